@@ -277,6 +277,7 @@ fn what_is_left_out_of_redis_has_the_documented_default() {
         timeout: Duration::from_millis(250),
         key_prefix: "idem:".to_owned(),
         max_records: None,
+        max_bytes: None,
         streams: 1,
         gateway: None,
     };
@@ -291,6 +292,7 @@ fn every_setting_of_redis_arrives_where_it_belongs() {
         timeout: Duration::from_millis(500),
         key_prefix: "payments:".to_owned(),
         max_records: Some(1_000_000),
+        max_bytes: Some(1 << 30),
         streams: 4,
         gateway: None,
     };

@@ -120,6 +120,7 @@ fn check_store(store: StoreSettings) -> Option<StoreConfig> {
         timeout: redis.timeout.value()?,
         key_prefix: redis.key_prefix.value()?,
         max_records: redis.max_records.value(),
+        max_bytes: redis.max_bytes.value(),
         streams: redis.streams.value()?,
         gateway,
     }))

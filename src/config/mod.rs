@@ -130,6 +130,8 @@ pub struct RedisConfig {
     pub key_prefix: String,
     /// `None`: not counted.
     pub max_records: Option<u32>,
+    /// `None`: not counted.
+    pub max_bytes: Option<u64>,
     /// Streams that each worker keeps open to Redis, each for a part of the slots.
     pub streams: u32,
     /// The HTTP gateway that the cluster leads to; `None` for the link.

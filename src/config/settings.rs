@@ -255,6 +255,9 @@ settings! {
         /// How many records this Envoy may have in Redis at the same time. If it is set, no caller can take all of these records: one that
         /// has too many gets 429 `over-share`, and the others are served. Redis needs memory for as many records of each Envoy.
         max_records: u32 [1..=16_777_216];
+        /// How many bytes of responses this Envoy may have in Redis at the same time. If it is set, no caller can take all of them. A
+        /// response over its caller's share reaches the client, but its retries get 409 `response-not-kept`.
+        max_bytes: u64 [TABLE_BYTES];
         /// How many streams one worker keeps open to Redis. Each carries the operations of a part of the slots, so
         /// that a shard that hangs delays its own part only: 1 for one server, 16 for a Redis Cluster. Gateways have
         /// none.

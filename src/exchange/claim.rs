@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::budget::{NoRoom, Reservation};
-use super::identify::parse_length;
+use super::identify::parse_decimal;
 use super::{Cx, Effect, State, StoreOp, Warning, lease};
 use crate::clock::Timestamp;
 use crate::config::{InFlight, OnAbandoned, OnStoreError, Rule};
@@ -381,7 +381,7 @@ fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut Cx<'_>) {
     for (name, value) in &stored.headers {
         if *name == FIRST_TRACE {
             cx.push(Effect::PublishField("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
-        } else if let (FIRST_TIME, Some(time)) = (*name, parse_length(value)) {
+        } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
             let age = cx.common.unix_seconds.saturating_sub(time);
             cx.push(Effect::PublishField("idempotency.age", age.to_string()));
         }

@@ -134,9 +134,9 @@ pub(super) const fn too_large(rule: &Rule) -> Problem {
 
 /// The `content-length`, or 0.
 pub(super) fn announced_length(headers: &HeaderBlock) -> u64 {
-    headers.first("content-length").and_then(parse_length).unwrap_or(0)
+    headers.first("content-length").and_then(parse_decimal).unwrap_or(0)
 }
 
-pub(super) fn parse_length(value: &[u8]) -> Option<u64> {
+pub(super) fn parse_decimal(value: &[u8]) -> Option<u64> {
     std::str::from_utf8(value).ok()?.trim().parse().ok()
 }

@@ -1,4 +1,4 @@
-//! How many records each caller of this Envoy has in a store that it shares with others.
+//! How many records and bytes each caller of this Envoy has in a store that it shares with others.
 
 use std::fmt;
 
@@ -6,23 +6,50 @@ use super::NoRoom;
 use crate::clock::Timestamp;
 use crate::config::{OnAbandoned, Rule};
 use crate::record::ClaimTerms;
+use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::reply::replay::tombstone_of;
+use crate::store::usage::Usage;
 use crate::store::{Claim, ClaimRef, Store, StoreError, Write};
 
-/// An embedded table with an entry for each record, whose rules for shares apply. `None`: nothing is counted.
+/// The counts that the configuration asks for.
 #[derive(Default)]
-pub struct Records(Option<Box<dyn Store>>);
+pub struct Records {
+    /// An embedded table with an entry for each record, whose rules for shares apply.
+    pub table: Option<Box<dyn Store>>,
+    /// The bytes of the responses.
+    pub usage: Option<Usage>,
+}
 
 impl fmt::Debug for Records {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Records({})", self.0.is_some())
+        f.write_str("Records")
     }
 }
 
 impl Records {
-    /// Counts in this table.
-    #[must_use]
-    pub fn in_table(table: Box<dyn Store>) -> Self {
-        Self(Some(table))
+    /// Counts and returns as much of a response as has room: all of it, a tombstone, or its status.
+    pub(super) fn fit(
+        &mut self,
+        claim: &ClaimRef,
+        response: Vec<u8>,
+        rule: &Rule,
+        now: Timestamp,
+    ) -> Vec<u8> {
+        let Some(usage) = &mut self.usage else { return response };
+        let mut fits =
+            |kept: &Vec<u8>| usage.take(claim.key.caller(), kept.len() as u64, rule.record_ttl, now);
+        if fits(&response) {
+            return response;
+        }
+        let status = || ResponseEncoder::tombstone(StoredResponse::decode(&response).ok()?.status, []);
+        tombstone_of(&response).filter(fits).or_else(status).unwrap_or(response)
+    }
+
+    /// Shares the counted bytes with the other workers.
+    pub fn flush(&mut self, now: Timestamp) {
+        if let Some(usage) = &mut self.usage {
+            usage.flush(now);
+        }
     }
 
     /// Counts the record of a new claim.
@@ -30,7 +57,7 @@ impl Records {
     /// # Errors
     /// When there is no room for it.
     pub(super) fn add(&mut self, claim: &ClaimRef, rule: &Rule, now: Timestamp) -> Result<(), NoRoom> {
-        let Some(table) = &mut self.0 else { return Ok(()) };
+        let Some(table) = &mut self.table else { return Ok(()) };
         let terms = ClaimTerms {
             owner: claim.owner,
             fingerprint: claim.fingerprint,
@@ -48,7 +75,7 @@ impl Records {
 
     /// The record is gone.
     pub(super) fn remove(&mut self, claim: &ClaimRef, now: Timestamp) {
-        if let Some(table) = &mut self.0 {
+        if let Some(table) = &mut self.table {
             let _ = table.write(claim, &Write::Release, now);
         }
     }

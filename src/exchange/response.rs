@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::budget::Reservation;
 use super::claim::Request;
-use super::identify::parse_length;
+use super::identify::parse_decimal;
 use super::lease::{Handover, Lease};
 use super::request::hold;
 use super::{ATTEMPT_HEADER, Body, Common, Cx, Effect, Gate, Head, State, StoreOp};
@@ -218,7 +218,7 @@ impl Forwarded {
         let first = |name| headers.and_then(|headers| headers.first(name));
         // A response without a body may still announce the length that another one would have (304, RFC 9110
         // section 8.6).
-        let announced = first("content-length").filter(|_| !end).and_then(parse_length);
+        let announced = first("content-length").filter(|_| !end).and_then(parse_decimal);
         let capture =
             Capture::start(&lease, facts.status, headers, announced, request_origin.as_deref(), cx.common);
         let refusal = headers
@@ -464,7 +464,7 @@ pub(super) fn keep_whole(
     let announced = headers
         .first("content-length")
         .filter(|_| body.is_none_or(|body| !body.is_empty()))
-        .and_then(parse_length);
+        .and_then(parse_decimal);
     let mut capture = Capture::start(lease, status, Some(headers), announced, request_origin, common);
     if let Capture::Keeping { encoder, .. } = &mut capture {
         match body {
@@ -516,13 +516,14 @@ impl Lease {
             && let claim = claim.of_redirect()
             && cx.common.records.add(&claim, &rule, cx.now).is_ok()
         {
-            let redirect = cx.common.protection.seal(&claim, redirect.clone(), cx.now);
+            let redirect = cx.common.records.fit(&claim, redirect.clone(), &rule, cx.now);
+            let redirect = cx.common.protection.seal(&claim, redirect, cx.now);
             let write = Write::Complete { response: Rc::from(redirect), record_ttl: rule.record_ttl };
             cx.push(Effect::Outbox { claim, write, rule: Rc::clone(&rule) });
         }
         let (write, word) = match claim_end(&rule, outcome) {
             ClaimEnd::Complete => {
-                let response = response.unwrap_or_default();
+                let response = cx.common.records.fit(&claim, response.unwrap_or_default(), &rule, cx.now);
                 if is_tombstone(&response) {
                     cx.count(Counter::Tombstones);
                 }

@@ -14,6 +14,7 @@ pub mod outbox;
 pub mod redis;
 pub mod shared_data;
 pub mod transition;
+pub mod usage;
 
 use std::fmt;
 use std::rc::Rc;
@@ -47,18 +48,6 @@ pub struct ClaimRef {
 }
 
 impl ClaimRef {
-    /// A claim that no request has. Its release changes nothing, and fails if the store refuses writes.
-    #[must_use]
-    pub fn probe(key: StoreKey, owner: Owner) -> Self {
-        Self { key, owner, fingerprint: Fingerprint::from_bytes([0; 32]), attempt: 0 }
-    }
-
-    /// Whether [`Self::probe`] made it.
-    #[must_use]
-    pub const fn is_probe(&self) -> bool {
-        self.attempt == 0
-    }
-
     /// The claim under which the redirect is kept that this request got. All workers compute the same owner.
     #[must_use]
     pub fn of_redirect(&self) -> Self {

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::aliases::Alias;
 use super::host::Host;
 use super::store::Backend;
 use super::warnings::Warnings;
@@ -33,6 +34,8 @@ pub struct Owed {
     handovers: Vec<Waiting>,
     /// Where workers on the same store leave what they still owe when they end: a name in shared data.
     spill_name: String,
+    /// The spills that this worker looks at, its own first.
+    aliases: Vec<Alias>,
     next_look: Timestamp,
     warnings: Warnings,
 }
@@ -47,13 +50,20 @@ struct Waiting {
 impl Owed {
     /// Nothing yet. `store_name`: the same for all workers on the same store.
     pub fn new(max_bytes: u64, store_name: &str) -> Self {
+        let spill_name = format!("idem:outbox:{store_name}");
         Self {
             outbox: Outbox::new(max_bytes),
             handovers: Vec::new(),
-            spill_name: format!("idem:outbox:{store_name}"),
+            aliases: vec![Alias::own(spill_name.clone())],
+            spill_name,
             next_look: Timestamp::default(),
             warnings: Warnings::default(),
         }
+    }
+
+    /// Also looks for writes under the other names that may lead to this Redis.
+    pub fn add_aliases(&mut self, shared: &impl Cas, key_prefix: &str) {
+        self.aliases.append(&mut Alias::register(shared, key_prefix, &self.spill_name));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -142,21 +152,41 @@ impl Owed {
     pub fn take_spill<H: Host>(
         &mut self,
         host: &mut H,
+        store: &mut Backend<H::Table>,
         now: Timestamp,
-        can_reach: impl FnOnce(&mut H) -> bool,
+        mut can_reach: impl FnMut(&mut H) -> bool,
     ) {
         if now < self.next_look {
             return;
         }
         self.next_look = now.after(LOOK_PAUSE);
         let shared = host.shared_data();
-        let Ok(slot) = shared.load(&self.spill_name) else { return };
-        if slot.bytes().is_empty() || !can_reach(host) {
-            return;
+        let mut taken = Vec::new();
+        for (index, alias) in self.aliases.iter_mut().enumerate().filter(|(_, alias)| !alias.is_refuted()) {
+            let Ok(slot) = shared.load(&alias.spill_name) else { continue };
+            if slot.bytes().is_empty() || !can_reach(host) {
+                continue;
+            }
+            if alias.is_proven() {
+                // Of two workers that see it, one empties it.
+                if shared.swap(&alias.spill_name, slot.seen(), &[]).is_ok() {
+                    taken.push(slot);
+                }
+            } else if let Backend::Remote(remote) = store {
+                alias.check(index, &slot, remote, now);
+            }
         }
-        // Of two workers that see it, one empties it.
-        if shared.swap(&self.spill_name, slot.seen(), &[]).is_ok() {
+        for slot in taken {
             self.change(host, |outbox, count| outbox.adopt(slot.bytes(), now, count));
+        }
+    }
+
+    /// The remote store answered a probe that [`Self::take_spill`] sent.
+    pub fn on_alias_checked(&mut self, index: usize, answer: Result<WriteReply, StoreError>, now: Timestamp) {
+        let Some(alias) = self.aliases.get_mut(index) else { return };
+        alias.on_answer(answer);
+        if alias.is_proven() {
+            self.next_look = now;
         }
     }
 

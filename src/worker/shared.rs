@@ -134,6 +134,10 @@ impl<H: Host> Shared<H> {
                 owed.settle(host, entry, write_answer(answer), now);
                 None
             }
+            By::Alias(index) => {
+                owed.on_alias_checked(index, write_answer(answer), now);
+                None
+            }
             By::Probe => None,
             By::Exchange { id, asked } => Some((id, exchange_answer(asked, answer))),
         }

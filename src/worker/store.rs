@@ -69,6 +69,8 @@ pub enum By {
     Outbox(EntryId),
     /// A probe: it shows whether the store accepts writes.
     Probe,
+    /// A probe for a claim of the [`Alias`](super::aliases::Alias) with this index.
+    Alias(usize),
 }
 
 /// What an exchange asked for.
@@ -144,8 +146,13 @@ impl Remote {
         while let Some(key) = self.health.next_silent(now)
             && let Some(owner) = owner()
         {
-            self.submit(Operation::Write(ClaimRef::probe(key, owner), Write::Release), By::Probe, now);
+            self.submit(Operation::Probe(key, owner), By::Probe, now);
         }
+    }
+
+    /// Asks whether the store has a claim that a worker left under another name.
+    pub fn look_for(&mut self, claim: &ClaimRef, alias: usize, now: Timestamp) {
+        self.submit(Operation::Probe(claim.key, claim.owner), By::Alias(alias), now);
     }
 
     fn submit(&mut self, operation: Operation, by: By, now: Timestamp) {

@@ -542,18 +542,30 @@ async fn a_listener_update_keeps_failures_and_renews_leases() {
 /// request comes until long after the lease has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_loses_no_result_when_no_request_follows_it() {
+    tokio::join!(push_without_requests(false), push_without_requests(true));
+}
+
+/// `is_renamed`: the new configuration reaches the same Redis under another name.
+async fn push_without_requests(is_renamed: bool) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let plugin = leases("1600ms");
-    let mut envoy = on(redis.addr(), 0, &origin, &plugin, Pace::BRISK).await;
+    let mut plugin = on_redis(leases("1600ms"), Pace::BRISK);
+    let builder = Envoy::builder().origin_addr(origin.addr()).plugin(plugin.clone());
+    let builder = with_direct_link(builder, "renamed", redis.addr());
+    let mut envoy = linked(builder, redis.addr(), Pace::BRISK).start().await;
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
         for rule in ["/takeover", "/retain"] {
             running.push(Running::start(&envoy, &origin, proto, rule).await);
         }
     }
-    let mut changed = on_redis(plugin, Pace::BRISK);
-    changed["rules"][2]["replay_header"] = json!("x-new");
-    envoy.reload_listener(changed).await.unwrap();
+    plugin["rules"][2]["replay_header"] = json!("x-new");
+    if is_renamed && native::is_asked_for(0) {
+        let url = format!("redis://{}/0", redis.addr());
+        plugin["store"]["redis"] = json!({"url": url, "timeout": Pace::BRISK.timeout});
+    } else if is_renamed {
+        plugin["store"]["redis"]["cluster"] = json!("renamed");
+    }
+    envoy.reload_listener(plugin).await.unwrap();
     // The end of the drain cuts the connections, and the old configuration goes at once.
     envoy.wait_drained(PATIENCE).await;
     let drained = std::time::Instant::now();

@@ -221,17 +221,18 @@ fn a_probe_changes_nothing_and_fails_where_writes_fail() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     assert_eq!(worker.claim(claim(&claim_ref(1, 1))), CLAIMED);
-    let mut probe = |key| {
-        let other = claim_ref(key, 2);
-        worker.write(&ClaimRef::probe(other.key, other.owner), Write::Release)
-    };
+    let mut probe = |of: ClaimRef| write_reply(worker.run(Operation::Probe(of.key, of.owner)));
+    let claims = [claim_ref(1, 1), claim_ref(1, 2), claim_ref(2, 1)];
     let content = || (redis.command(&["DBSIZE"]), redis.command(&["HGETALL", &name(&claim_ref(1, 1))]));
     let before = content();
     for setting in ["maxmemory", "min-replicas-to-write"] {
         redis.command(&["CONFIG", "SET", setting, "1"]);
-        assert_eq!([1, 2].map(&mut probe), [Err(StoreError::Unavailable); 2], "{setting}");
+        assert_eq!(claims.map(&mut probe), [Err(StoreError::Unavailable); 3], "{setting}");
         redis.command(&["CONFIG", "SET", setting, "0"]);
-        assert_eq!([1, 2].map(&mut probe), [Ok(WriteReply::Stale), Ok(WriteReply::Applied)]);
+        assert_eq!(
+            claims.map(&mut probe),
+            [WriteReply::Applied, WriteReply::Stale, WriteReply::Stale].map(Ok)
+        );
     }
     assert_eq!(content(), before);
 }

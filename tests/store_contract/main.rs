@@ -19,6 +19,7 @@ mod opening;
 mod operation;
 mod races;
 mod suite;
+mod usage;
 
 use std::time::Duration;
 

@@ -55,8 +55,12 @@ impl Target {
         }
         let memory = Memory::default();
         let (proxy, redis) = if setting.is_redis {
-            let max_records = &embedded["shared_data"]["max_records"];
-            top["store"] = json!({"redis": {"cluster": "redis", "max_records": max_records}});
+            top["store"] = json!({"redis": {"cluster": "redis"}});
+            for (name, limit) in embedded["shared_data"].as_object().unwrap() {
+                if name.starts_with("max_") {
+                    top["store"]["redis"][name] = limit.clone();
+                }
+            }
             let proxy = Proxy::with_remote_store(&memory, &configuration(&top, &rule));
             (proxy, Some(ReferenceStore::default()))
         } else {
@@ -164,10 +168,9 @@ fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
     }
 }
 
-/// On Redis, the share is one of records.
 #[test]
 fn a_caller_that_fills_the_table_with_answers_loses_its_own() {
-    for setting in SETTINGS.into_iter().filter(|setting| !setting.is_redis) {
+    for setting in SETTINGS {
         for when_full in ["reject", "evict_completed"] {
             let store = json!({"shared_data": {"max_records": 8192, "max_bytes": 8 * MEBIBYTE, "when_full": when_full}});
             let mut target = Target::with_store(setting, store, json!({}), json!({}));
@@ -176,6 +179,10 @@ fn a_caller_that_fills_the_table_with_answers_loses_its_own() {
                 target.respond(id, 200, vec![b'x'; 200_000]);
             }
             target.assert_that_the_victim_is_served();
+            let retries: Vec<_> = (0..100).map(|number| target.attack(&format!("a{number}")).1).collect();
+            let count = |start| retries.iter().filter(|outcome| outcome.starts_with(start)).count();
+            let (kept, lost) = (count("replayed 200"), count("409 response-not-kept"));
+            assert!((1..=32).contains(&kept) && kept + lost == 100, "{setting:?}: {kept} + {lost}");
         }
     }
 }

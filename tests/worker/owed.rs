@@ -4,9 +4,9 @@ use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::json;
 
-use crate::proxy::Call;
-use crate::redis::on_redis;
-use crate::{SECOND, proxy};
+use crate::proxy::{Call, Proxy};
+use crate::redis::{Redis, on_redis};
+use crate::{SECOND, configuration, proxy};
 
 #[test]
 fn a_write_the_store_did_not_take_waits_in_the_outbox_and_frees_nothing() {
@@ -110,4 +110,30 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
     assert_eq!(main.gauge(Gauge::Outbox), 0);
     redis.pass(&mut new, SECOND * 2);
     assert_eq!(redis.retry(&mut new, "b"), "424 failed");
+}
+
+#[test]
+fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
+    let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
+    let (mut old, mut redis) = on_redis(json!({}), rule.clone());
+    let [mut renamed, mut stranger] = ["renamed", "elsewhere"].map(|cluster| {
+        Proxy::new(&old.memory, &configuration(&json!({"store": {"redis": {"cluster": cluster}}}), &rule))
+    });
+    let mut other_redis = Redis::default();
+    assert_eq!(other_redis.retry(&mut stranger, "b"), "forwarded", "the same key, with another owner");
+    assert_eq!(redis.retry(&mut old, "b"), "forwarded");
+    let id = old.executions[0];
+    old.respond(id, 201, "paid");
+    old.end();
+    other_redis.pass(&mut stranger, SECOND * 5);
+    assert_eq!(stranger.count(Counter::OutboxQueued), 0);
+    // The first probes fail.
+    redis.is_read_only = true;
+    redis.pass(&mut renamed, SECOND * 3);
+    redis.is_read_only = false;
+    for _ in 0..50 {
+        assert_ne!(redis.retry(&mut renamed, "b"), "forwarded");
+        redis.pass(&mut renamed, SECOND / 10);
+    }
+    assert_eq!((redis.retry(&mut renamed, "b").as_str(), renamed.executions.len()), ("replayed 201 paid", 0));
 }

@@ -169,7 +169,7 @@ impl Redis {
         if self.is_read_only {
             let mut changed = self.store.clone();
             carry_out(&mut changed, &operation, now);
-            if changed != self.store || matches!(arguments, [_, b"probe"]) {
+            if changed != self.store || matches!(operation, Operation::Probe(..)) {
                 return Err("-NOREPLICAS Not enough good replicas to write.\r\n");
             }
         }
@@ -183,6 +183,10 @@ impl Redis {
                 WriteReply::Stale => vec![text("stale")],
                 WriteReply::Applied | WriteReply::AppliedAsTombstone => vec![text("applied")],
             },
+            Operation::Probe(key, owner) => {
+                let is_there = self.store.0.get(&key).is_some_and(|record| record.owner == owner);
+                vec![text(if is_there { "applied" } else { "stale" })]
+            }
             Operation::Claim(claim) => words_of(&self.store.claim(&claim, now).unwrap()),
         })
     }
@@ -214,6 +218,9 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
         let terms =
             ClaimTerms { owner, fingerprint, lock_ttl: millis(3), record_ttl: millis(4), on_abandoned };
         return Operation::Claim(Claim { key, terms, provenance: Default::default() });
+    }
+    if let [_, b"probe"] = arguments {
+        return Operation::Probe(key, owner);
     }
     if *script == SCRIPTS.release {
         let fingerprint = Fingerprint::from_bytes([0; 32]);

@@ -283,7 +283,7 @@ fn send(
     }
     let claim = asked.and_then(|asked| match asked.operation {
         Operation::Claim(claim) => Some(claim),
-        Operation::Write(..) => None,
+        Operation::Write(..) | Operation::Probe(..) => None,
     });
     Ok((std::mem::take(&mut worker.host().done), claim))
 }

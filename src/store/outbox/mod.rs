@@ -7,7 +7,7 @@
 
 mod spill;
 
-pub use spill::Spill;
+pub use spill::{Spill, spilled_claims};
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

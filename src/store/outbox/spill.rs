@@ -60,21 +60,33 @@ impl Outbox {
 
     /// Takes over what another outbox spilled. Bytes that can't be read are left out.
     pub fn adopt(&mut self, bytes: &[u8], now: Timestamp, count: &mut dyn FnMut(Counter)) {
-        let mut reader = Reader(bytes);
-        if reader.array::<1>() != Some(&[VERSION]) {
-            return;
-        }
-        while let Some(length) = reader.array::<4>() {
-            let Some(encoded) = reader.take(u32::from_le_bytes(*length) as usize) else { return };
-            if let Some(entry) = decode(encoded) {
-                let give_up = now.after(entry.remaining.min(entry.record_ttl));
-                let first_try = now.after(entry.wait);
-                let terms =
-                    Terms { lock_ttl: entry.lock_ttl, record_ttl: entry.record_ttl, first_try, give_up };
-                self.insert(entry.claim, entry.write, &terms, now, count);
-            }
+        for entry in entries(bytes) {
+            let give_up = now.after(entry.remaining.min(entry.record_ttl));
+            let first_try = now.after(entry.wait);
+            let terms = Terms { lock_ttl: entry.lock_ttl, record_ttl: entry.record_ttl, first_try, give_up };
+            self.insert(entry.claim, entry.write, &terms, now, count);
         }
     }
+}
+
+/// The claims of a spill that its store most likely has: those of executions, or else those of releases.
+#[must_use]
+pub fn spilled_claims(bytes: &[u8]) -> Vec<ClaimRef> {
+    let (mut executed, mut released) = (Vec::new(), Vec::new());
+    // The owner of a redirect is the same in every store.
+    for Spilled { claim, write, .. } in entries(bytes).filter(|entry| !entry.claim.is_of_redirect()) {
+        if write == Write::Release { released.push(claim) } else { executed.push(claim) }
+    }
+    if executed.is_empty() { released } else { executed }
+}
+
+fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
+    let mut reader = Reader(bytes.strip_prefix(&[VERSION]).unwrap_or_default());
+    let next = move || {
+        let length = u32::from_le_bytes(*reader.array()?);
+        reader.take(length as usize)
+    };
+    std::iter::from_fn(next).filter_map(decode)
 }
 
 struct Spilled {

@@ -95,7 +95,8 @@ impl Queue {
     fn of(&mut self, job: &Job) -> &mut VecDeque<Job> {
         let is_first = match &job.errand {
             Errand::Operation { operation: Operation::Write(_, write), .. } => *write != Write::Release,
-            Errand::Operation { operation: Operation::Claim(_), .. } | Errand::Eviction => false,
+            Errand::Operation { operation: Operation::Claim(_) | Operation::Probe(..), .. }
+            | Errand::Eviction => false,
         };
         if is_first { &mut self.first } else { &mut self.others }
     }
@@ -256,7 +257,9 @@ impl Job {
         };
         let answer = match operation {
             Operation::Claim(_) => read_claim(words).map(|answer| Answer::Claim(Ok(answer))),
-            Operation::Write(..) => read_write(words).map(|reply| Answer::Write(Ok(reply))),
+            Operation::Write(..) | Operation::Probe(..) => {
+                read_write(words).map(|reply| Answer::Write(Ok(reply)))
+            }
         };
         match answer {
             Ok(answer) => Settled::Answered(ticket, answer, self.quiet_at),
@@ -308,7 +311,7 @@ impl Job {
             Errand::Operation { ticket, operation: Operation::Claim(_) } => {
                 Settled::Answered(ticket, Answer::Claim(Err(error)), self.quiet_at)
             }
-            Errand::Operation { ticket, operation: Operation::Write(..) } => {
+            Errand::Operation { ticket, operation: Operation::Write(..) | Operation::Probe(..) } => {
                 Settled::Answered(ticket, Answer::Write(Err(error)), self.quiet_at)
             }
             Errand::Eviction => Settled::Eviction(None),

@@ -19,6 +19,8 @@ pub enum Operation {
     Claim(Claim),
     /// Carry out a fenced operation.
     Write(ClaimRef, Write),
+    /// Ask whether the record has this owner: [`WriteReply::Applied`] if so. It changes nothing, and fails if the store refuses writes.
+    Probe(StoreKey, Owner),
 }
 
 /// Longest life Redis is given. One it can't add to its clock would leave the record without an end.
@@ -42,6 +44,7 @@ impl Operation {
         match self {
             Self::Claim(claim) => push_claim(&mut argv, claim),
             Self::Write(claim, write) => push_write(&mut argv, claim, write),
+            Self::Probe(_, owner) => argv.extend([owned(hex(owner.bytes())), text("probe")]),
         }
         argv
     }
@@ -58,6 +61,7 @@ impl Operation {
         match self {
             Self::Claim(claim) => &claim.key,
             Self::Write(claim, _) => &claim.key,
+            Self::Probe(key, _) => key,
         }
     }
 
@@ -67,6 +71,7 @@ impl Operation {
         match self {
             Self::Claim(claim) => &claim.terms.owner,
             Self::Write(claim, _) => &claim.owner,
+            Self::Probe(_, owner) => owner,
         }
     }
 
@@ -76,7 +81,7 @@ impl Operation {
             Self::Write(_, Write::Renew { .. }) => &scripts.renew,
             Self::Write(_, Write::Complete { .. }) => &scripts.complete,
             Self::Write(_, Write::Fail { .. }) => &scripts.fail,
-            Self::Write(_, Write::Release) => &scripts.release,
+            Self::Write(_, Write::Release) | Self::Probe(..) => &scripts.release,
         }
     }
 }
@@ -119,7 +124,7 @@ fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Wr
             argv.extend(re_creation);
             argv.extend([millis(*failed_ttl), text(reason.as_str()), owned(reason.status().to_string())]);
         }
-        Write::Release => argv.extend(claim.is_probe().then(|| text("probe"))),
+        Write::Release => {}
     }
 }
 

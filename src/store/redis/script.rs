@@ -56,7 +56,7 @@ pub const SCRIPTS: Scripts = Scripts {
     renew: script!("renew.lua", "c8b9403452c7c2dc3dd2027eadac81ef61ebe9e8"),
     complete: script!("complete.lua", "ca12b8b8233e008a5d4a348442794df1093fbf4d"),
     fail: script!("fail.lua", "30780304691cd334ba5bcf9cafa855a58fe29761"),
-    release: script!("release.lua", "c6be02d7169ef5d064e4259b107a7b2e1c742fed"),
+    release: script!("release.lua", "bef246e303cbfd033d3d28ec6c0f6ea7c8a64bed"),
 };
 
 impl Script {

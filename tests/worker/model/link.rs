@@ -31,8 +31,7 @@ impl World {
         {
             let (ticket, operation) = (request.ticket, request.operation);
             let owner = *operation.owner();
-            if !self.owners.contains_key(&owner) && matches!(operation, Operation::Write(..)) {
-                // It only asks whether the store answers.
+            if let Operation::Probe(..) = operation {
                 let answer =
                     if self.is_away() { Answer::NotSent } else { Answer::Write(Ok(WriteReply::Applied)) };
                 self.call(worker, None, |proxy| proxy.answer(ticket, answer))?;

@@ -238,9 +238,7 @@ impl Search {
                 }
             }
             while let Some(request) = proxy.next_request() {
-                let is_known = |known: &Operation| known.owner() == request.operation.owner();
-                if matches!(request.operation, Operation::Write(..)) && !operations.iter().any(is_known) {
-                    // It only asks whether the store answers.
+                if let Operation::Probe(..) = request.operation {
                     proxy.answer(request.ticket, Answer::Write(Ok(WriteReply::Applied)));
                     continue;
                 }
@@ -290,7 +288,7 @@ impl Search {
                 client.phase = Phase::Over;
                 let is_end = |nth: u8| match &known.operations[usize::from(nth)] {
                     Operation::Write(_, write) => !matches!(write, Write::Renew { .. }),
-                    Operation::Claim(_) => false,
+                    Operation::Claim(_) | Operation::Probe(..) => false,
                 };
                 if state.ops.iter().any(|((of, nth), op)| *of == id && op.is_awaited && is_end(*nth)) {
                     return broken(Broken::SeenBeforeStored, format!("client {id}"));

@@ -4,7 +4,7 @@ use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
 use idempotency::record::Reason;
 use idempotency::store::redis::{Answer, Operation};
-use idempotency::store::{Claim, ClaimRef, StoreError, Write, WriteReply};
+use idempotency::store::{StoreError, Write, WriteReply};
 use testkit::reference::ReferenceStore;
 
 use crate::proxy::carry_out;
@@ -38,7 +38,7 @@ pub fn carry_out_with(
     now: Timestamp,
 ) -> Answer {
     let mut operation = operation.clone();
-    let (Operation::Claim(Claim { key, .. }) | Operation::Write(ClaimRef { key, .. }, _)) = &operation;
+    let key = operation.store_key();
     let found = store.0.get(key).map(|found| (found.owner, found.fingerprint));
     match (mistake, &mut operation) {
         (Some(Mistake::NoFencing), Operation::Write(claim_ref, _)) => {
@@ -73,6 +73,6 @@ pub fn carry_out_with(
 pub fn unavailable(operation: &Operation) -> Answer {
     match operation {
         Operation::Claim(_) => Answer::Claim(Err(StoreError::Unavailable)),
-        Operation::Write(..) => Answer::Write(Err(StoreError::Unavailable)),
+        Operation::Write(..) | Operation::Probe(..) => Answer::Write(Err(StoreError::Unavailable)),
     }
 }

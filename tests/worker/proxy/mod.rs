@@ -650,6 +650,7 @@ impl Proxy {
             let claim = match &request.operation {
                 Operation::Claim(claim) => (claim.key, claim.terms.owner),
                 Operation::Write(claim_ref, _) => (claim_ref.key, claim_ref.owner),
+                Operation::Probe(key, owner) => (*key, *owner),
             };
             let is_out = self.out.values().any(|other| *other == claim);
             assert!(!is_out, "{:?} while another operation of its claim is out", request.operation);
@@ -667,5 +668,7 @@ pub fn carry_out(store: &mut impl Store, operation: &Operation, now: Timestamp) 
             redis::Answer::Claim(reply)
         }
         Operation::Write(claim_ref, write) => redis::Answer::Write(store.write(claim_ref, write, now)),
+        // These workers have one name for their store, so they probe with new owners only.
+        Operation::Probe(..) => redis::Answer::Write(Ok(idempotency::store::WriteReply::Stale)),
     }
 }

@@ -1,6 +1,9 @@
--- release: owner; and "probe" if it has to fail where Redis refuses writes. The probe's write changes nothing.
-if ARGV[2] and redis.call('HSET', key, 'v', FORMAT) == 1 then
-    redis.call('DEL', key)
+-- release: owner. With "probe", it only says whether the record has this owner, after a write that changes nothing.
+if ARGV[2] then
+    if redis.call('HSET', key, 'v', FORMAT) == 1 then
+        redis.call('DEL', key)
+    end
+    return { record and record.owner == ARGV[1] and 'applied' or 'stale' }
 end
 if not record then
     return { 'applied' }
