@@ -113,9 +113,9 @@ native-miri: ## Miri over the native module's `unsafe` code; installs Miri for r
 	rustup component add --toolchain nightly miri rust-src
 	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --test hooks
 
-.PHONY: native-valgrind
-native-valgrind: setup setup-redis setup-prometheus setup-node build build-test-hooks build-tests ## the e2e tests with the native module under memcheck, 12 s for each Envoy; ARGS=… as for e2e
-	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=native scripts/memcheck.sh $(CARGO_TEST) --test e2e -- $(ARGS) $(WASM_ONLY)
+.PHONY: native-asan
+native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
+	@$(WITH_ENVOY) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- $(ARGS) $(WASM_ONLY)
 
 .PHONY: run
 run: setup build $(MODULE) ## Envoy in front of a demo payments service, with a story, or of your own: UPSTREAM=HOST:PORT; stays up unless ONCE=1

@@ -3,5 +3,6 @@
 
 fn main() {
     println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");
+    println!("cargo::rustc-check-cfg=cfg(asan)");
     println!("cargo::rerun-if-changed=build.rs");
 }

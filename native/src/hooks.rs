@@ -27,7 +27,7 @@ pub extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     #[cfg(feature = "test-hooks")]
     if std::env::var_os("IDEMPOTENCY_USE_AFTER_FREE").is_some() {
         let freed = std::hint::black_box(ptr::from_ref(&*Box::new(0_u8)));
-        // SAFETY: none. It shows that memcheck sees this module's memory.
+        // SAFETY: none. It shows that AddressSanitizer sees this module's memory.
         log::info!("read after it was freed: {}", unsafe { freed.read_volatile() });
     }
     ABI_VERSION.as_ptr()
