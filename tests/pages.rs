@@ -451,6 +451,13 @@ fn no_diagram_has_a_semicolon() {
     assert!(count > 10, "only {count} diagrams");
 }
 
+#[test]
+fn no_diagram_is_drawn_with_characters() {
+    for page in pages() {
+        assert!(!read(&page.path).contains(['─', '│']), "{}: draw it in Mermaid", page.name());
+    }
+}
+
 /// Those of the client's guide are run by `tests/e2e/client_guide.rs`; the others have to parse at least.
 #[test]
 fn every_python_that_is_shown_parses() {

@@ -241,6 +241,15 @@ fn table(settings: &[Setting]) -> String {
 /// Settings with tables of their own.
 const SECTIONS: [&str; 6] = ["store", "defaults", "rules", "match", "statuses", "limits"];
 
+/// Settings whose fields repeat those of their parent, which has the rows.
+const NESTED: [(&str, &str); 2] = [("key.from.all", "key.from"), ("fingerprint.previous", "fingerprint")];
+
+/// Frequent kinds of strings, which the page defines once.
+const TERMS: [(&str, &str); 2] = [
+    ("1 to 64 letters, digits, `_`, `.` or `-`", "a *name*"),
+    ("a string of 1 to 256 bytes without control characters", "a *text*"),
+];
+
 fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
     for setting in settings {
         let name = format!("{parent}{}", setting.name);
@@ -250,7 +259,14 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
             None => String::new(),
         };
         let has_table = SECTIONS.contains(&setting.name);
-        let allowed = if has_table { String::new() } else { allowed(&setting.kind) };
+        let mut allowed = if has_table { String::new() } else { allowed(&setting.kind) };
+        for (definition, term) in TERMS {
+            allowed = allowed.replace(definition, term);
+        }
+        let nested = NESTED.iter().find(|(nested, _)| *nested == name);
+        if let Some((_, parent)) = nested {
+            allowed = allowed.replace("the fields below", &format!("the other fields of `{parent}`"));
+        }
         let row =
             [&format!("`{name}`"), &type_name(&setting.kind), &default, setting.description.trim(), &allowed];
         for cell in row {
@@ -258,7 +274,7 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
             text.push_str(if cell.is_empty() { "" } else { " " });
         }
         text.push_str("|\n");
-        if !has_table {
+        if !has_table && nested.is_none() {
             add_rows(setting.kind.settings(), &format!("{name}."), text);
         }
     }
@@ -304,9 +320,9 @@ fn allowed(kind: &Kind) -> String {
             let most = if *most == usize::MAX { String::new() } else { format!("at most {most}, ") };
             format!("{least}{most}each item: {}", allowed(items))
         }
-        Kind::Object(_, Members::Any) => "an object with any of the fields below".to_owned(),
+        Kind::Object(_, Members::Any) => "any of the fields below".to_owned(),
         Kind::Object(_, Members::One | Members::OneOrPair(..)) => {
-            "an object with exactly one of the fields below".to_owned()
+            "exactly one of the fields below".to_owned()
         }
         Kind::Either(one, other) => [allowed(one), allowed(other)].join(", or "),
     }

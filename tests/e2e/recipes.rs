@@ -13,9 +13,10 @@ use serde_json::{Value, json};
 use testkit::envoy::config::repository;
 use testkit::*;
 
-/// The first YAML or JSON of a how-to.
-fn recipe(page: &str, language: &str) -> Value {
-    let text = std::fs::read_to_string(repository().join("docs/howto").join(page)).unwrap();
+/// The first YAML or JSON in a section of the recipes.
+fn recipe(section: &str, language: &str) -> Value {
+    let text = std::fs::read_to_string(repository().join("docs/howto/recipes.md")).unwrap();
+    let (_, text) = text.split_once(&format!("\n## {section}\n")).unwrap();
     let code = text.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
     serde_saphyr::from_str(code).unwrap()
 }
@@ -60,7 +61,7 @@ async fn a_transcoded_response_is_replayed() {
     let origin = Origin::start().await;
     let descriptor = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&descriptor, payments().encode_to_vec()).unwrap();
-    let mut filters = recipe("grpc-json-transcoder.md", "yaml");
+    let mut filters = recipe("gRPC behind the JSON transcoder", "yaml");
     filters[1]["typed_config"]["proto_descriptor"] = json!(descriptor.path());
     let filters = filters.as_array().unwrap().clone();
     let with = async |filters: &[Value]| {
@@ -99,7 +100,7 @@ async fn a_transcoded_response_is_replayed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_upload_is_known_by_its_digest() {
     let origin = Origin::start().await;
-    let plugin = recipe("large-uploads.md", "json");
+    let plugin = recipe("Large uploads", "json");
     let envoy = Envoy::builder().plugin(plugin).origin_addr(origin.addr()).start().await;
     let body = vec![b'x'; 12 << 20];
     for proto in Protocol::BOTH {
@@ -323,7 +324,7 @@ async fn runs_once(origin: &Origin, addr: SocketAddr, sender: &Sender) {
 async fn a_limit_behind_the_filter_counts_new_keys_only() {
     const NEW_KEYS: usize = 100;
     let origin = Origin::start().await;
-    let filters = recipe("limit-new-keys.md", "yaml").as_array().unwrap().clone();
+    let filters = recipe("Limit new keys", "yaml").as_array().unwrap().clone();
     let envoy = Envoy::builder().origin_addr(origin.addr()).filters_after(filters).start().await;
     let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
     let pay = |account: &str, key: &str| Request::post("/pay").account(account).key(key).body("amount=1");

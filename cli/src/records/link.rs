@@ -267,7 +267,7 @@ impl Peer {
             "the user or the password is refused: check --redis-user, and {PASSWORD} or --redis-password-file ({said})"
         ),
         () if code == "NOPERM" => {
-            format!("the user may not do this: give it the rights that docs/command-records.md lists ({said})")
+            format!("the user may not do this: give it the rights that docs/command.md lists ({said})")
         }
         () if error.is_connection_refusal() => {
             format!("nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs")

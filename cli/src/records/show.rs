@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::record::{Found, Resolved, State};
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
-/// As JSON: docs/command-records.md says what each member means.
+/// As JSON: docs/command.md says what each member means.
 pub fn to_json(found: &Found, show_body: bool) -> Value {
     let mut json = json!({
         "redis_key": found.redis_key,

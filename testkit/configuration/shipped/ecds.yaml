@@ -4,7 +4,7 @@
 #
 #   make build && envoy -c envoy/ecds.yaml      (from the project's root: the paths are relative)
 #
-# docs/howto/remote-code-and-ecds.md describes how to change it. With a control plane that serves the resource, replace
+# docs/howto/recipes.md describes how to change it. With a control plane that serves the resource, replace
 # path_config_source with ads or api_config_source.
 --- # node
 # Required for ECDS.

@@ -6,7 +6,7 @@
 #   make build && sha256sum dist/idempotency.wasm
 #
 # Envoy fetches it at its start, before the listener opens. If that fails or the digest differs, Envoy refuses every request,
-# whether a rule covers it or not, unless failure_policy is FAIL_OPEN. docs/howto/remote-code-and-ecds.md describes monitoring
+# whether a rule covers it or not, unless failure_policy is FAIL_OPEN. docs/howto/recipes.md describes monitoring
 # and recovery.
 --- # code
 remote:
