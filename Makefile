@@ -101,7 +101,7 @@ build-tests: ## build all tests, and target/test-hooks/libidempotency.so: the na
 	@install -D -m 0644 "$(TARGET_DIR)/debug/libidempotency_native.so" target/test-hooks/libidempotency.so
 
 .PHONY: native-test
-native-test: setup setup-redis build build-test-hooks build-tests ## the native module: its own tests, the end-to-end tests that can differ, and both builds on one Redis
+native-test: setup setup-redis build build-test-hooks build-tests ## test the native module, alone and on one Redis with the Wasm module
 	@$(WITH_TEST_MODULE) "$$(scripts/install-envoy.sh)" --mode validate -c envoy/native.yaml -l warning
 	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard native/tests/*.rs))))
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(ON_NATIVE) $(WASM_ONLY)
@@ -109,28 +109,28 @@ native-test: setup setup-redis build build-test-hooks build-tests ## the native 
 
 # The clock's thread never ends.
 .PHONY: native-miri
-native-miri: ## Miri over the native module's `unsafe` code; installs Miri for rustup's nightly
+native-miri: ## run Miri over the native module's `unsafe` code; installs Miri for rustup's nightly
 	rustup component add --toolchain nightly miri rust-src
 	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --test hooks
 
 .PHONY: native-asan
-native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
+native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
 	@$(WITH_ENVOY) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- $(ARGS) $(WASM_ONLY)
 
 .PHONY: run
-run: setup build $(MODULE) ## Envoy in front of a demo payments service, with a story, or of your own: UPSTREAM=HOST:PORT; stays up unless ONCE=1
+run: setup build $(MODULE) ## run the demo, or protect your own service with UPSTREAM=HOST:PORT; Envoy stays up unless ONCE=1
 	@$(DEMO)
 
 .PHONY: run-redis
-run-redis: setup setup-redis build $(MODULE) ## the same with two Envoys on one Redis, one of them killed; stays up unless ONCE=1
+run-redis: setup setup-redis build $(MODULE) ## run the demo with two Envoys on one Redis, and kill one of them
 	@$(DEMO) redis
 
 .PHONY: run-cluster
-run-cluster: setup setup-redis build $(MODULE) ## the same on a Redis Cluster of six nodes, one of them killed; stays up unless ONCE=1
+run-cluster: setup setup-redis build $(MODULE) ## run the demo on a Redis Cluster of six nodes, and kill one of them
 	@$(DEMO) cluster
 
 .PHONY: test
-test: setup setup-redis setup-webdis setup-node ## everything: format, lints, unit, configurations, e2e, command, native module, planted bugs, the story
+test: setup setup-redis setup-webdis setup-node ## run all checks: format, lints, unit, configurations, e2e, command, native module, planted bugs, demo
 	@fail() { printf '\n=== make test: FAILED in `make %s` after %d s\n' "$$1" "$$SECONDS" >&2; exit 1; }; \
 	mkdir -p target; nice -n 19 $(MAKE) $(IDLE_STEPS) >target/idle-steps.log 2>&1 & \
 	for step in $(TEST_STEPS); do \
@@ -142,13 +142,13 @@ test: setup setup-redis setup-webdis setup-node ## everything: format, lints, un
 	printf '\n=== make test: passed in %d s\n' "$$SECONDS"
 
 .PHONY: fmt-check
-fmt-check: ## is everything formatted?
+fmt-check: ## check the formatting
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 
 .PHONY: lint
 lint: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
-lint: ## clippy, native and wasm32 (where test-hooks are), and rustdoc; warnings are errors
+lint: ## run clippy (native and wasm32) and rustdoc; warnings are errors
 	@scripts/setup-rust.sh
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 -- -D warnings
@@ -157,20 +157,20 @@ lint: ## clippy, native and wasm32 (where test-hooks are), and rustdoc; warnings
 	@for script in .ci/run scripts/*.sh $(wildcard tests/*.sh); do bash -n "$$script"; done
 
 .PHONY: unit
-unit: setup-redis ## every native test: unit, configuration, scenarios, store contract, model, documents
+unit: setup-redis ## run the tests that need no Envoy: unit, configuration, scenarios, store contract, model, documents
 	$(CARGO_TEST) --no-fail-fast --lib $(addprefix --test ,$(NATIVE_TESTS))
 
 .PHONY: model
-model: ## the random model with a larger budget; RUNS=… (50000), STEPS=… (160), SEED=… (the time)
+model: ## run the random model with a larger budget; RUNS=… (50000), STEPS=… (160), SEED=… (the time)
 	MODEL_RUNS=$(or $(RUNS),50000) MODEL_STEPS=$(or $(STEPS),160) MODEL_SEED=$(or $(SEED),$$(date +%s)) \
 	    cargo test --locked --release --test worker -- model::random model::late --nocapture
 
 .PHONY: configurations
-configurations: ## write the files of envoy/ and deploy/ anew from testkit/configuration
+configurations: ## regenerate the files of envoy/ and deploy/ from testkit/configuration
 	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy the_shipped_configurations
 
 .PHONY: validate
-validate: setup build ## does Envoy accept the configurations in envoy/ and deploy/?
+validate: setup build ## check that Envoy accepts the configurations in envoy/ and deploy/
 	@envoy=$$(scripts/install-envoy.sh); \
 	for config in $(filter-out envoy/native.yaml,$(wildcard envoy/*.yaml envoy/recipes/*.yaml)) deploy/envoy.yaml; do \
 	    echo "$$config"; \
@@ -178,16 +178,16 @@ validate: setup build ## does Envoy accept the configurations in envoy/ and depl
 	done
 
 .PHONY: e2e
-e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## the tests on a real Envoy; ARGS='name --nocapture' goes to the test binary
+e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## run the tests on a real Envoy; ARGS='name --nocapture' goes to the test binary
 	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY))
 
 .PHONY: cli
-cli: ## build dist/idempotency: the command that checks and explains configurations, and looks after records
+cli: ## build dist/idempotency: the command that checks and explains configurations, and manages records
 	cargo build --release --locked --package idempotency-cli --target-dir "$(TARGET_DIR)"
 	@mkdir -p dist && install -m 0755 "$(TARGET_DIR)/release/idempotency" dist/idempotency
 
 .PHONY: cli-test
-cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## the tests of the `idempotency` command, with a real Redis and a real Envoy
+cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the `idempotency` command with a real Redis and a real Envoy
 	@$(WITH_TEST_MODULE) $(CARGO_TEST) --bins --test main
 
 .PHONY: clients
@@ -200,19 +200,19 @@ chaos: setup setup-redis build build-test-hooks ## break real processes under lo
 	    $(CARGO_TEST) --test e2e -- chaos::storm redis_cluster::storm --nocapture --test-threads 1
 
 .PHONY: e2e-matrix
-e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## the same on every Envoy in VERSIONS, some minutes each
+e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on every Envoy in VERSIONS, some minutes each
 	@scripts/e2e-matrix.sh $(VERSIONS) -- $(ARGS)
 
 .PHONY: planted
-planted: ## does each planted bug turn the tests red?
+planted: ## check that each planted bug fails the tests
 	@tests/planted-bugs.sh
 
 .PHONY: story
-story: ## the story of `make run`, once
+story: ## run the demo once and exit
 	@$(MAKE) run ONCE=1
 
 .PHONY: bench
-bench: setup setup-redis build native ## what the filter costs, side by side, in bench/results/; SECTIONS=cpu,body,grid,shards,peers,growth,memory,callgrind FULL=1 ROUNDS=5 SECONDS_EACH=1
+bench: setup setup-redis build native ## run the benchmarks and write bench/results/; SECTIONS=cpu,body,grid,shards,peers,growth,memory,callgrind FULL=1 ROUNDS=5 SECONDS_EACH=1
 	@for tool in wrk valgrind; do command -v $$tool >/dev/null || { echo "make: no $$tool: apt-get install $$tool" >&2; exit 1; }; done
 	@cargo build --quiet --locked --release --example bench --example core_costs
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
@@ -220,7 +220,7 @@ bench: setup setup-redis build native ## what the filter costs, side by side, in
 	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/release/examples/core_costs" "$(TARGET_DIR)/release/examples/bench"
 
 .PHONY: callgrind
-callgrind: ## does the core take more instructions than bench/results/callgrind.json says? a minute
+callgrind: ## compare the core's instruction counts with bench/results/callgrind.json
 	@command -v valgrind >/dev/null || { echo 'make: no valgrind: apt-get install valgrind' >&2; exit 1; }
 	@cargo build --quiet --locked --release --example bench --example core_costs
 	@SECTIONS=callgrind CHECK=1 CORE_COSTS="$(TARGET_DIR)/release/examples/core_costs" "$(TARGET_DIR)/release/examples/bench"
@@ -244,7 +244,7 @@ dist: build ## pack a release into dist/: modules, image, command, examples, sch
 	scripts/dist.py pack --wasm dist/idempotency.wasm --out dist --commands "$$commands" --native "$$native" --add "$$add" $(if $(RUNBOOKS),--runbooks "$(RUNBOOKS)")
 
 .PHONY: dist-test
-dist-test: ## is dist/ what another clone gives, does skopeo read the image, does the command start on bare systems? as root on Debian
+dist-test: ## check that dist/ is reproducible, and that its image and commands work (as root on Debian)
 	@scripts/test-dist.sh
 
 .PHONY: dashboard-image

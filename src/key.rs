@@ -181,7 +181,7 @@ impl KeyError {
 impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            KeyError::SeveralLines => f.write_str("the header comes on more than one line"),
+            KeyError::SeveralLines => f.write_str("the header occurs more than once"),
             KeyError::List { index } => write!(f, "a list of keys: comma outside quotes at byte {index}"),
             KeyError::Empty => f.write_str("the key is empty"),
             KeyError::NotAString { index } => {
@@ -195,7 +195,7 @@ impl fmt::Display for KeyError {
             }
             KeyError::Space { index } => write!(f, "a space within the key at byte {index}"),
             KeyError::ControlCharacter { index } => write!(f, "a control character at byte {index}"),
-            KeyError::NonAscii { index } => write!(f, "a byte beyond ASCII at byte {index}"),
+            KeyError::NonAscii { index } => write!(f, "a non-ASCII byte at byte {index}"),
             KeyError::InvalidEscape { index } => write!(f, "an invalid escape at byte {index}"),
             KeyError::Unterminated { index } => write!(f, "the quote at byte {index} is never closed"),
             KeyError::InvalidParameter { index } => write!(f, "an invalid parameter at byte {index}"),
@@ -887,7 +887,7 @@ mod tests {
         assert_eq!(parse(b"a b").unwrap_err().to_string(), "a space within the key at byte 1");
         assert_eq!(
             parse_key([&b"a"[..], b"b"], &LENIENT).unwrap_err().to_string(),
-            "the header comes on more than one line"
+            "the header occurs more than once"
         );
     }
 

@@ -42,7 +42,7 @@ metrics! {
         Conflicts = "conflicts",
         /// 422: the key was used for a different request.
         Mismatches = "mismatches",
-        /// Some of them: the record was made with another `fingerprint` setting, and could not be compared.
+        /// Mismatches whose record was made with another `fingerprint` setting, and could not be compared.
         MismatchesRecipe = "mismatches.recipe",
         /// Bodies that were compared byte by byte although the rule compares values.
         FingerprintFallback = "fingerprint.fallback",

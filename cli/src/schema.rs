@@ -42,7 +42,7 @@ fn schema() -> Value {
         json!({
             "$schema": "https://json-schema.org/draft/2020-12/schema",
             "title": "envoy-idempotency plugin configuration",
-            "$comment": "Durations have bounds that a pattern can't hold; they are in the descriptions.",
+            "$comment": "The descriptions state the bounds of durations, which a pattern can't express.",
             "anyOf": [in_defaults, everywhere],
         }),
     );

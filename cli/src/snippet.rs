@@ -27,7 +27,7 @@ pub struct Args {
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME")]
     filter: Option<String>,
-    /// Which build of the filter; by default native if the store has a `url`.
+    /// The build of the filter; the default is native if the store has a `url`.
     #[arg(long, value_enum)]
     host: Option<Build>,
     /// The kind of store; by default that of the configuration.
@@ -64,7 +64,7 @@ pub struct Args {
     /// The port for clients, with --whole.
     #[arg(long, default_value_t = 10000)]
     port: u16,
-    /// The admin interface of --whole.
+    /// The port of the admin interface, with --whole.
     #[arg(long, default_value_t = 9901)]
     admin_port: u16,
 }

@@ -85,7 +85,7 @@ settings! {
         /// Request headers that count.
         headers: Vec<String> [headers(FINGERPRINT_HEADER)] = [];
         body: BodyPart = true;
-        /// What `fingerprint` was before, for as long as there are records of that time: they are compared as they were then. Without
+        /// Earlier values of `fingerprint`, which the filter uses to compare the records that were made with them. Without
         /// it, a retry of an earlier request gets 422.
         previous: Vec<Recipe> [PREVIOUS] = [];
     }

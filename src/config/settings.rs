@@ -55,7 +55,7 @@ words! {
 
     /// What the rule does.
     pub enum Mode {
-        /// It applies.
+        /// It protects requests.
         Enforce = "enforce",
         /// It only counts what it would do. Neither the client nor the service notices anything.
         Shadow = "shadow",
@@ -242,15 +242,15 @@ settings! {
         url: String [Text::Printable(1, 512)];
         /// In place of `url`: the addresses of some nodes of a Redis Cluster, which know the others, or of Sentinels.
         urls: Vec<String> [URLS];
-        /// The addresses are those of Sentinels, and they call the primary by this name.
+        /// The primary's name in Sentinel. If it is set, `urls` lists the Sentinels.
         sentinel: String [Text::Name];
         /// The environment variable of Envoy that holds the password for `url`.
         password_env: String [Text::Name];
-        /// How long an operation may take in all, with queueing and one retry. After that, `on_store_error` decides.
+        /// How long an operation may take in total, with queueing and one retry. After that, `on_store_error` decides.
         /// The `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a rule that waits
         /// at least as long.
         timeout: Duration [Span("10ms", "30s", "250ms")] = "250ms";
-        /// What every key in Redis begins with.
+        /// The prefix of every key in Redis.
         key_prefix: String [Text::KeyPrefix] = "idem:";
         /// How many records this Envoy may have in Redis at the same time. If it is set, no caller can take all of these records: one that
         /// has too many gets 429 `over-share`, and the others are served. Redis needs memory for as many records of each Envoy.
@@ -352,7 +352,7 @@ settings! {
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
         /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status here wins over its
-        /// class in `replay_statuses`, and may not stand there itself: to replay one of the defaults, list the others.
+        /// class in `replay_statuses`, and must not also be listed there: to replay one of the defaults, list the others.
         /// 307 and 308 always mean this, unless `replay_statuses` lists them singly: the client sends the same request to
         /// another target.
         release_statuses: Vec<ListedStatus> [RELEASED] = [401, 407, 408, 421, 425, 429, 501, 503];
@@ -447,13 +447,13 @@ settings! {
 settings! {
     /// How much memory one worker may use, see [Limits](#limits).
     LimitSettings => Limits: Any "an object with any of: captured_bytes, detached_bytes, held_bytes, waiters" {
-        /// Response bodies that are being captured, together, in bytes. Beyond that, a new one is not kept.
+        /// The total size of the response bodies that are being captured. Beyond that, a new one is not kept.
         captured_bytes: u64 [WORKER_BYTES] = 67108864;
-        /// Detached executions, together, in bytes. Each takes its request body and `max_response_body_bytes`, and the
+        /// The total memory of detached executions. Each takes its request body and `max_response_body_bytes`, and the
         /// largest that a rule allows must fit. A request that finds no room is refused before it runs: 503
         /// `execution-unavailable`.
         detached_bytes: u64 [WORKER_BYTES] = 67108864;
-        /// Request bodies that are held until their claim is answered, together, in bytes. Envoy holds them. A request that finds no
+        /// The total size of the request bodies that wait for their claim. Envoy holds them. A request that finds no
         /// room is refused before any claim: 503 `execution-unavailable`.
         held_bytes: u64 [HELD_BYTES] = 268435456;
         /// How many requests may wait for another one (`in_flight` `"wait"`). A further one gets 409 at once. Envoy holds the

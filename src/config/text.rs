@@ -18,7 +18,7 @@ pub(super) enum Text {
     Cluster,
     /// The `:authority` of callouts.
     Authority,
-    /// What every key in Redis begins with.
+    /// The prefix of every key in Redis.
     KeyPrefix,
     /// So many bytes, from the first number to the second, without control characters.
     Printable(usize, usize),

@@ -155,7 +155,7 @@ impl Warning {
                  must add it, or every answer counts as unknown"
             }
             Self::ExecutionTooLate => {
-                "this worker was replaced or blocked before a detached request left; it was not executed"
+                "this worker was replaced or blocked before it sent a detached request, which was not executed"
             }
             Self::ScopeNotAScalar => {
                 "requests are refused, because a part of the scope can't tell their callers apart"

@@ -121,7 +121,7 @@ fn check_protocol(rule: &Rule, head: &RequestHead<'_>) -> Result<(), Unclaimed> 
     let why = if let Some(method) = misspelt_method(rule, head.method()) {
         format!("Methods are case-sensitive: write {method}")
     } else if head.authority().is_ambiguous {
-        "The host is more than a name and a port".to_owned()
+        "The host must consist of a name and an optional port".to_owned()
     } else {
         return Ok(());
     };

@@ -71,10 +71,10 @@ impl Unfit {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Kind => "its headers name no format that has values",
+            Self::Kind => "its content-type is neither JSON nor a form",
             Self::Encoding => "it has a content-encoding, a byte order mark, or another charset than UTF-8",
             Self::NotUtf8 => "it is not UTF-8",
-            Self::Syntax => "it is not what its content-type says",
+            Self::Syntax => "it does not match its content-type",
             Self::Form => "it is a form that is malformed, not UTF-8, or has more than 100,000 fields",
             Self::RepeatedName => "an object has two members of one name",
             Self::LoneSurrogate => "a string has half of a surrogate pair",

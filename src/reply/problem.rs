@@ -170,7 +170,7 @@ impl Problem {
             Self::InvalidScope { .. } => "The caller of this request could not be determined",
             Self::InvalidRequest { .. } => "The request is not valid",
             Self::GrpcNotProtected => "gRPC is not accepted here",
-            Self::UpgradeNotProtected => "Another protocol is not accepted here",
+            Self::UpgradeNotProtected => "Protocol upgrades are not accepted here",
             Self::BodyTimeout => "The request body did not arrive in time",
             Self::PayloadTooLarge { .. } => "The request body is too large",
             Self::InFlight { .. } => "A request with this idempotency key is still being executed",
@@ -234,7 +234,7 @@ impl Problem {
             Self::InFlight { retry_after } => format!(
                 "Send the same request again in {retry_after} s: you will get the response of the first one."
             ),
-            Self::Mismatch => "The method, the host, the path, the query, the body or a header that counts differs \
+            Self::Mismatch => "The method, the host, the path, the query, the body or a compared header differs \
                                from the request this key was first used for. Use a new key for a new request; \
                                nothing was executed."
                 .to_owned(),
@@ -266,7 +266,7 @@ impl Problem {
             Self::StoreFull => {
                 "Nothing was forwarded. Send the request again later with the same key.".to_owned()
             }
-            Self::OverShare => "Other callers need the room that is left. Nothing was executed. Send the request again later \
+            Self::OverShare => "The remaining capacity is reserved for other callers. Nothing was executed. Send the request again later \
                                 with the same key."
                 .to_owned(),
             Self::ExecutionUnavailable => {

@@ -103,10 +103,10 @@ async fn each_key_runs_once_over_the_rest_dialect_of_upstash() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
     for (dialect, token, says) in [
-        ("webdis", TOKEN, "the gateway gives no answer of its dialect in time"),
-        ("upstash_resp2", "stolen", "the gateway refuses what it is sent"),
+        ("webdis", TOKEN, "the gateway sent no valid reply in time"),
+        ("upstash_resp2", "stolen", "the gateway rejects the commands"),
         // The Redis behind it is gone.
-        ("upstash_base64", TOKEN, "the gateway gives no answer of its dialect in time"),
+        ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
     ] {
         let (mut redis, origin) = (Redis::start().await, Origin::start().await);
         let gateway = Gateway::start(dialect, &redis).await;

@@ -41,7 +41,7 @@ impl Progress {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the progress of a command is about its own time")]
+#[allow(clippy::disallowed_methods, reason = "progress output needs the real clock")]
 fn now() -> Instant {
     Instant::now()
 }

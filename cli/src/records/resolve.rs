@@ -27,7 +27,7 @@ use crate::output::Output;
             --status 201 --header 'content-type: application/json' --body paid.json\n  \
     It had no effect: the next retry runs.\n    \
         idempotency resolve --redis-key eb19260d --release --note 'not in the ledger'\n  \
-    Several at once, after one question:\n    \
+    Release several records after one confirmation:\n    \
         idempotency list --reason reset --json | idempotency resolve --redis-key - --release")]
 pub struct Args {
     /// The request took effect: answer retries with this status. Needs --config, because the rule defines what is stored.
@@ -57,7 +57,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let refuses = |state: &State| match state {
         State::Failed { .. } | State::Abandoned { .. } => None,
         State::InFlight { remaining } => Some(format!(
-            "its lease holds for {} more: the request is running, or its lease has not expired yet",
+            "its lease holds for {} more: the request may still be running",
             show::span(*remaining)
         )),
         State::Completed | State::Unreadable { .. } => {

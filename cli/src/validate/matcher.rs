@@ -39,7 +39,7 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
                 "the matcher skips the filter for paths such as {method} {path}, which a service may read as one that rule {name} covers"
             ),
             Some((Skipped::Unknown, _)) => {
-                format!("it can't be shown that the matcher skips nothing that rule {name} covers")
+                format!("the matcher is too complex to check: it may skip requests that rule {name} covers")
             }
         };
         report.error("matcher-skips", at, message, ADVICE);

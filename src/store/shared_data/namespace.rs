@@ -56,7 +56,7 @@ impl fmt::Display for OpenError {
             ),
             Self::TooFewBytes { max_bytes, max_records, index_bytes } => write!(
                 f,
-                "max_bytes {max_bytes} is too little: the index of max_records {max_records} alone takes \
+                "max_bytes {max_bytes} is too small: the index of max_records {max_records} alone takes \
                  {index_bytes}, and response bodies need room beside it"
             ),
             Self::Host => f.write_str("the host refused to read or write shared data"),
