@@ -71,7 +71,7 @@ setup-webdis: ## install webdis if it is missing, for the tests of gateways (as 
 	@webdis=$$(scripts/install-webdis.sh) && echo "Webdis: $$webdis"
 
 .PHONY: setup-prometheus
-setup-prometheus: ## unpack Debian's prometheus into .tools/ if there is none (installs nothing, starts no service)
+setup-prometheus: ## unpack Debian's prometheus into .tools/ if it is missing (installs nothing, starts no service)
 	@prometheus=$$(scripts/install-prometheus.sh) && echo "Prometheus: $$prometheus"
 
 .PHONY: setup-node

@@ -22,7 +22,7 @@ impl Timestamp {
         self.0
     }
 
-    /// This moment and `duration` more; the end of time at the most.
+    /// Adds `duration`, saturating at the largest timestamp.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))

@@ -71,7 +71,6 @@ impl Plain {
         Self { hash, mark: None }
     }
 
-    /// The hash.
     #[must_use]
     pub const fn bytes(&self) -> &[u8; 32] {
         &self.hash
@@ -155,7 +154,7 @@ impl FingerprintHasher {
         }
         self.has_body = true;
         let Self { rule, kind, current, older, unfit, found, .. } = self;
-        // The values that are the key are found by the way.
+        // The same pass finds the values of the key.
         match current.update_body(&rule.fingerprint.body, kind, chunk, &rule.key_pointers) {
             Some(Ok(value)) => {
                 *unfit = value.is_empty().then_some(Unfit::NothingSelected);
@@ -237,7 +236,7 @@ impl Hashing {
         Self { hasher, length: 0 }
     }
 
-    /// Gives the body's value, or why it has none, if that counts.
+    /// Returns the body's value, or why it has none, if that counts.
     fn update_body(
         &mut self,
         part: &BodyPart,
@@ -254,7 +253,7 @@ impl Hashing {
             BodyPart::Value(selection) => selection,
         };
         let read = kind.read(chunk, selection, sought);
-        // Two bodies that have nothing of what counts are not the same for that.
+        // Two bodies must not compare equal merely because both lack all selected values.
         if let Ok(value) = &read
             && !value.is_empty()
         {

@@ -95,7 +95,6 @@ impl HeaderBlock {
         self.len
     }
 
-    /// Whether there is no line.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0

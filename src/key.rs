@@ -137,10 +137,7 @@ pub enum KeyError {
         index: usize,
     },
     /// The decoded value is over `max_length`.
-    TooLong {
-        /// The bound.
-        max_length: usize,
-    },
+    TooLong { max_length: usize },
     /// The rule requires a UUID, and the key isn't one.
     NotAUuid,
     /// The value at the key's place is neither a string nor an integer.
@@ -444,7 +441,7 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// Skips as long as `wanted` holds; says how many bytes that were.
+    /// Skips as long as `wanted` holds; returns how many bytes that were.
     fn skip(&mut self, wanted: impl Fn(u8) -> bool) -> usize {
         let mut skipped = 0;
         while self.peek().is_some_and(&wanted) {
@@ -586,7 +583,6 @@ impl ShortHex {
         ShortHex(digits)
     }
 
-    /// The digits.
     #[must_use]
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()

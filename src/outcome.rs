@@ -60,7 +60,7 @@ pub enum Outcome {
     SentElsewhere,
     /// The request did not reach an upstream.
     NotSent,
-    /// Something may have happened.
+    /// The request may have taken effect.
     Failed(Reason),
 }
 
@@ -71,11 +71,11 @@ pub enum ClaimEnd {
     Complete,
     /// A failed record.
     Fail(Reason),
-    /// Given back.
+    /// The claim is released.
     Release(Released),
 }
 
-/// Why a claim was given back.
+/// Why a claim was released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Released {
     /// A status that means "not processed".
@@ -184,7 +184,7 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
         return ResponseSource::Failed(Reason::Truncated);
     }
     if attempts == 0 && !details.starts_with(b"upstream_") && details != b"response_timeout" {
-        // A later filter's refusal, or a time-out in one: no upstream was ever tried.
+        // A later filter's refusal, or a timeout in one: no upstream was ever tried.
         return ResponseSource::NotSent;
     }
     if TIMEOUTS.contains(&details) {
@@ -306,7 +306,7 @@ pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
     }
 }
 
-/// How much of a body tells an intermediary's reply, in bytes.
+/// The number of body bytes that identify an intermediary's reply.
 pub const TELLTALE_BYTES: usize = 256;
 
 const ENVOY_RESET_TEXT: &[u8] = b"upstream connect error or disconnect/reset before headers";
@@ -327,7 +327,7 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
 ];
 
 /// Whether a body is the text of an Envoy behind this one that lost a request which may have run
-/// (`source/common/router/router.cc`): a reset for a reason that proves nothing, a retried one, or a time-out.
+/// (`source/common/router/router.cc`): a reset for a reason that proves nothing, a retried one, or a timeout.
 fn is_intermediary_failure(body: &[u8]) -> bool {
     if ENVOY_TIMEOUT_TEXTS.iter().any(|text| body.starts_with(text)) {
         return true;

@@ -18,7 +18,7 @@ pub enum Coverage<'c> {
     /// No: it passes untouched.
     Bypass(Bypass),
     /// The route names a rule that doesn't exist. The request is refused: passing it would drop the protection
-    /// that somebody asked for.
+    /// that the operator configured.
     Misconfigured,
 }
 

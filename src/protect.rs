@@ -77,7 +77,7 @@ impl Protection {
         found == plain.as_hashed(*plain.bytes()) || found == self.keyed(plain)
     }
 
-    /// Who reads the store could guess a small body by its plain hash.
+    /// A reader of the store could guess a small body from its plain hash.
     fn keyed(&self, plain: Plain) -> Fingerprint {
         plain.as_hashed(match &self.hashing {
             Some(hashing) => hashing.clone().chain_update(plain.bytes()).finalize().into_bytes().into(),

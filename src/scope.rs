@@ -1,6 +1,6 @@
 //! Who the caller is: the parts of a rule's scope, taken from one request and framed for hashing.
 //!
-//! Nothing here falls back: a part that can't be had is an error, never a scope that callers share. No error
+//! There is no fallback: a missing part is an error, never a scope that callers share. No error
 //! and no `Debug` output holds a part's value. How far a source can be trusted is the operator's choice.
 
 use std::fmt;
@@ -87,7 +87,6 @@ pub enum ScopeFault {
     },
     /// Longer than allowed.
     TooLong {
-        /// The bound.
         max_length: usize,
     },
 }

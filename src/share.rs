@@ -1,4 +1,4 @@
-//! How much of something that all callers share one caller may hold.
+//! Limits how much of a shared resource one caller may hold.
 //!
 //! A caller gets more as long as it holds no more than three times what is free. Alone it gets three quarters, and `n` greedy callers
 //! get `3 / (3n + 1)` each, so something is always left for the others. The rule needs no list of callers and no configured share; it
@@ -9,7 +9,7 @@ use crate::scope::ScopeValues;
 /// How many times what is free one caller may hold.
 const TIMES_FREE: u64 = 3;
 
-/// Whether a caller that gets nothing more has itself to blame. If not, there are too many others, and the operator has to know.
+/// Whether a refusal is due to the caller's own usage. Otherwise there are too many callers, and the operator has to know.
 #[must_use]
 pub const fn is_heavy(held: u64, whole: u64) -> bool {
     held > whole / 4
@@ -36,7 +36,6 @@ impl Caller {
         Self(number)
     }
 
-    /// The hash.
     #[must_use]
     pub const fn number(self) -> u64 {
         self.0

@@ -35,14 +35,12 @@ impl<K: Into<u64>, V> IdMap<K, V> {
         self.places.insert(id, place);
     }
 
-    /// Takes a value out.
     pub fn remove(&mut self, id: K) -> Option<V> {
         let place = self.places.remove(&id.into())?;
         self.free.push(place);
         self.values.get_mut(place as usize)?.take()
     }
 
-    /// The value with this id.
     pub fn get_mut(&mut self, id: K) -> Option<&mut V> {
         self.values.get_mut(*self.places.get(&id.into())? as usize)?.as_mut()
     }
@@ -57,13 +55,11 @@ impl<K: Into<u64>, V> IdMap<K, V> {
         self.values.iter_mut().flatten()
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Whether the map is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
@@ -118,7 +114,6 @@ pub fn repeats(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) ->
 pub struct NameSet<'a>(Vec<&'a [u8]>);
 
 impl<'a> NameSet<'a> {
-    /// These names.
     #[must_use]
     pub fn new(names: &[&'a [u8]]) -> Self {
         let at = |position: usize| names.get(position).copied().unwrap_or_default();

@@ -200,7 +200,7 @@ fn the_readme_stays_short() {
 }
 
 /// Phrases that readers stumbled over, and what to write in their place.
-const UNCLEAR: [(&str, &str); 13] = [
+const UNCLEAR: [(&str, &str); 15] = [
     ("nobody", "name what can't do it: no client, no worker, no retry"),
     ("whoever", "name who: the service, Envoy, every process that can connect"),
     ("for ever", "say how long, or: indefinitely"),
@@ -214,6 +214,8 @@ const UNCLEAR: [(&str, &str); 13] = [
     ("all the same", "use: still, anyway"),
     ("ran out", "use: expired, is used up"),
     ("looks after", "use: manages"),
+    ("store elsewhere", "use: remote store"),
+    ("hangs up", "use: disconnects"),
 ];
 const UNCLEAR_IN_GERMAN: [(&str, &str); 6] = [
     ("statt dessen", "stattdessen"),
@@ -247,7 +249,7 @@ fn prose(path: &Path) -> String {
     let text = read(path);
     if path.extension().is_some_and(|kind| kind == "rs") {
         let program = text.split("#[cfg(test)]").next().unwrap();
-        let speaks = |line: &&str| line.contains("//") || line.contains('"');
+        let speaks = |line: &&str| line.contains("//") || line.contains('"') || line.ends_with('\\');
         return program
             .lines()
             .map(|line| Some(line).filter(speaks).unwrap_or_default())
@@ -282,9 +284,10 @@ fn pages_comments_and_messages_use_plain_words() {
     assert_eq!(unclear("Nobody knows.\nIt is nonesuch.", &UNCLEAR).len(), 1);
     assert_eq!(unclear("Der Client, der auflegt", &UNCLEAR_IN_GERMAN).len(), 1);
     let mut paths: Vec<PathBuf> = pages().into_iter().map(|page| page.path).collect();
-    for folder in ["src", "cli/src", "native/src"] {
+    for folder in ["src", "cli/src", "native/src", "testkit", "examples"] {
         sources(Path::new(folder), &mut paths);
     }
+    paths.push("Makefile".into());
     assert!(paths.len() > 150, "only {} files", paths.len());
     let mut all = Vec::new();
     for path in &paths {

@@ -133,7 +133,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         parts.set("environment", listed);
     }
     if let (StoreConfig::Redis(redis), false) = (&config.store, is_native) {
-        // Below half; a quarter where a shard may hang.
+        // The timeout stays below half of the store's, or at a quarter if a shard may hang.
         let share = if topology == Topology::RedisCluster { 0.25 } else { 0.4 };
         parts.set("op_timeout", format!("{}s", redis.timeout.as_secs_f64() * share));
         parts.set("link_name", &redis.cluster);

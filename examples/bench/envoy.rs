@@ -180,7 +180,6 @@ pub struct Around<'a> {
     pub redis: &'a RedisServer,
 }
 
-/// The running Envoy.
 pub struct Proxy {
     pub envoy: Envoy,
     /// From its start to its readiness.
@@ -220,7 +219,7 @@ impl Proxy {
         Self { envoy, started_in: start.elapsed() }
     }
 
-    /// A variant as what is measured.
+    /// Returns a variant as a subject of the benchmark.
     pub fn subject(&self, variant: &Variant) -> Subject {
         let is_filter = matches!(variant.filter, Filter::Idempotency(_) | Filter::Floor(_) | Filter::Lua(_));
         Subject {
@@ -239,7 +238,6 @@ impl Proxy {
         }
     }
 
-    /// All of them.
     pub fn subjects(&self, variants: &[Variant]) -> Vec<Subject> {
         variants.iter().map(|variant| self.subject(variant)).collect()
     }

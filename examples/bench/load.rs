@@ -1,4 +1,4 @@
-//! Load by wrk, or by clients of this program where wrk can't make it, and proof that it was the load it says.
+//! Generates load with wrk or with built-in clients, and verifies it by the service's execution count.
 
 use std::fs;
 use std::process::Command;
@@ -11,7 +11,7 @@ use testkit::{Client, H1, H2, Protocol, Request, Response, all_at_once, wait_unt
 
 use crate::{Fallible, RUNTIME, upstream, wait};
 
-/// Under what all subjects take their turns.
+/// The conditions under which all subjects are measured.
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {
     pub workers: u32,
@@ -75,7 +75,7 @@ impl Content {
     }
 }
 
-/// What must come of a load; anything else is an error, since it would measure something else.
+/// The required result of a load. Any other result invalidates the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
     /// The service runs once for each request.
@@ -84,7 +84,7 @@ pub enum Expected {
     NoExecutions,
 }
 
-/// Who tells how often the service ran.
+/// The source of the service's execution count.
 #[derive(Debug, Clone, Copy)]
 pub enum Counter {
     /// The service of this program.
@@ -101,7 +101,7 @@ impl Counter {
         }
     }
 
-    /// The same once what is on its way has arrived.
+    /// Returns the count after pending requests have arrived.
     fn settled(self) -> Fallible<u64> {
         let mut last = (self.read()?, Instant::now());
         wait_until(Duration::from_secs(30), "the service's count settles", || {

@@ -46,9 +46,8 @@ pub fn wait<T>(future: impl Future<Output = T>) -> T {
     RUNTIME.block_on(future)
 }
 
-/// What all sections go by.
+/// The settings that all sections share.
 pub struct Bench {
-    /// The service.
     pub upstream: SocketAddr,
     /// How long and how often each subject is measured.
     pub effort: Effort,
@@ -84,7 +83,7 @@ fn run() -> Fallible<()> {
         println!("\n=== {name}");
         let start = Instant::now();
         let result = measure(&bench).map_err(|error| format!("{name}: {error}"))?;
-        // A check that kept what it found would let the counts creep.
+        // A check saves no results, or the baseline would drift upwards.
         if std::env::var_os("CHECK").is_some() {
             continue;
         }

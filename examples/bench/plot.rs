@@ -52,7 +52,6 @@ fn short(value: f64) -> String {
     }
 }
 
-/// The whole picture.
 pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> String {
     let points = || series.iter().flat_map(|series| series.points.iter());
     let x_axis = Axis::over(points().map(|(x, _)| *x));

@@ -31,7 +31,7 @@ pub fn write(bench: &Bench, name: &str, result: Value) -> Fallible<PathBuf> {
     Ok(file)
 }
 
-/// What took turns, as Markdown for the documents: a column for each setting.
+/// Formats the results as a Markdown table with a column for each setting.
 fn tables(name: &str, result: &Value) -> String {
     let settings = result["settings"].as_array();
     settings.map_or_else(String::new, |settings| format!("## {name}\n\n{}\n", table(settings)))

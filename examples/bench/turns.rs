@@ -77,7 +77,7 @@ impl Measured {
         median(of(&subject.name).zip(of(&subject.against)).map(|(own, other)| own / other).collect())
     }
 
-    /// For the screen.
+    /// Formats the results for the terminal.
     fn table(&self) -> String {
         let mut text = format!(
             "  {:<28} {:>10} {:>9} {:>9} {:>8}   {}\n",
@@ -119,7 +119,7 @@ impl Measured {
     }
 }
 
-/// To so many places.
+/// Rounds to this many decimal places.
 pub fn round(value: f64, places: i32) -> f64 {
     let factor = 10f64.powi(places);
     (value * factor).round() / factor

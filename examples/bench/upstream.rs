@@ -1,4 +1,4 @@
-//! The service behind the proxies: takes any request, counts it, and answers the same 200 bytes at once, unless told to
+//! The service behind the proxies. It counts each request and returns the same 200 bytes at once, unless a header makes it
 //! take its time.
 
 use std::convert::Infallible;
@@ -75,7 +75,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     EXECUTED.fetch_add(1, Ordering::SeqCst);
     let waits = request.headers().contains_key(HOLD);
     let work = request.headers().get(WORK).and_then(|value| value.to_str().ok()?.parse().ok());
-    // The whole request is taken before it is answered; one that breaks off has nobody to answer.
+    // The service reads the whole request first, and doesn't answer a truncated one.
     let _ = request.into_body().collect().await;
     if waits {
         let mut passed = barrier().subscribe();

@@ -23,8 +23,8 @@ pub async fn tell(story: &mut Story, cluster: &mut RedisCluster) {
     let is_spread = records[..SHARDS].iter().all(|records| *records > 0)
         && records[..SHARDS].iter().sum::<usize>() == PAYMENTS;
     let difference = (!is_spread).then(|| "expected some records on every primary".to_owned());
-    let told = format!("records on the primaries: {:?}", &records[..SHARDS]);
-    story.page.verdict(&told, difference.as_slice());
+    let summary = format!("records on the primaries: {:?}", &records[..SHARDS]);
+    story.page.verdict(&summary, difference.as_slice());
 
     story.page.chapter("Ten of them again, through Envoy B");
     replay(story, &orders[..10], &firsts[..10], PAYMENTS).await;

@@ -56,7 +56,7 @@ async fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Nothing if an expectation was not met.
+/// Returns `None` if an expectation was not met.
 async fn play() -> Option<Running> {
     if let Some(upstream) = setting("UPSTREAM") {
         return Some(in_front_of(&upstream).await);
@@ -216,7 +216,7 @@ fn invitation(envoys: &[Envoy], inspect: &str) -> String {
     )
 }
 
-/// Nothing if an expectation was not met.
+/// Returns `None` if an expectation was not met.
 async fn conclude(story: Story, invitation: String, store: impl std::any::Any) -> Option<Running> {
     let met = story.conclude().await;
     let Story { service, envoys, .. } = story;

@@ -56,7 +56,7 @@ async fn kill_an_envoy(story: &mut Story, redis: &Redis) {
     story.envoys[A].kill9();
     drop(pending);
     let killed = Instant::now();
-    story.page.event("SIGKILL for Envoy A; the service had charged the card, and nobody got its response");
+    story.page.event("SIGKILL for Envoy A; the service had charged the card, and its response was lost");
     story.count(&slow, 1, Vec::new());
     let keys = redis.ask(&["KEYS", "idem:*"]).await;
     let record = keys.lines().find(|key| !before.contains(key)).expect("the record of the claim");

@@ -10,7 +10,6 @@ use tokio::sync::watch;
 
 const USUAL_PORT: u16 = 8080;
 
-/// The running service.
 pub struct Service {
     origin: Origin,
     /// While it is true, `/payments` executes and does not answer.

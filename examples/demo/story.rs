@@ -19,7 +19,7 @@ pub enum Expected<'a> {
     Refused(u16, &'static str, Option<&'static str>),
 }
 
-/// The stage: a service behind one or more Envoys.
+/// A service behind one or more Envoys.
 pub struct Story {
     pub service: Service,
     pub envoys: Vec<Envoy>,

@@ -134,7 +134,7 @@ stream_hooks! {
         });
     }
 
-    // A thread of this module has called this one: see `seat`. The stream is only the way here.
+    // A thread of this module has woken this one (see `seat`). The stream only carries the wake-up.
     fn envoy_dynamic_module_on_http_filter_scheduled(stream, _event: u64) {
         stream.seat.enter(|worker| {
             worker.host().is_called = false;
@@ -178,7 +178,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_http_callout
     });
 }
 
-/// A hook that only a stream with an exchange has to do with. `None` as for [`Stream::enter`].
+/// Runs a hook that concerns only streams with an exchange. Returns `None` as [`Stream::enter`] does.
 fn decide(
     stream: &Stream,
     hook: &str,
@@ -210,7 +210,7 @@ pub extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_new() -> 
     ptr::null()
 }
 
-/// Hooks that Envoy looks for and that have nothing to do.
+/// Envoy requires these hooks, but the module doesn't use them.
 macro_rules! unused {
     ($($name:ident)+) => { $(#[unsafe(no_mangle)] pub extern "C" fn $name() {})+ };
 }

@@ -28,7 +28,7 @@ use crate::seat::{Pace, Seat};
 use crate::table::{TableStore, lock};
 
 const ROUTE_METADATA: &[u8] = b"idempotency";
-/// Envoy gave nothing, or took nothing; it does not say why.
+/// A call to Envoy failed. The ABI reports no reason.
 const REFUSED: HostError = HostError(1);
 
 /// What this module knows of one stream. It is used on the stream's own thread only.
@@ -122,10 +122,10 @@ impl Stream {
         holds_more.then_some(buffered).into_iter().chain([received])
     }
 
-    /// Only while the worker is free.
+    /// The caller must not hold the worker's lock.
     pub fn carry_out(&self, act: Act) {
         match act {
-            // A panic, or the act before, has ended it.
+            // A panic or the previous action has ended the exchange.
             _ if self.exchange.get().is_none() => {}
             Act::Reply(reply) => self.send(reply),
             // SAFETY: a stream with an exchange is open.
@@ -158,13 +158,13 @@ impl Stream {
     }
 }
 
-/// What a worker wants done to a stream. Envoy calls back while it does that, so it waits until the worker is free.
+/// An action on a stream. Envoy re-enters the module during it, so it runs after the worker's lock is released.
 pub enum Act {
     Reply(LocalReply),
     Resume(Direction),
 }
 
-/// What a worker is to do beside its streams' hooks.
+/// A task of a worker outside the hooks of its streams.
 #[derive(Default)]
 pub struct Errands {
     pub is_woken: bool,
@@ -172,7 +172,7 @@ pub struct Errands {
     pub answers: Vec<(CalloutId, Answer)>,
 }
 
-/// What came of a callout.
+/// The result of a callout.
 pub enum Answer {
     /// Envoy could not send it.
     Unsent(CalloutError),
@@ -224,9 +224,9 @@ pub struct Envoy {
     /// The open streams that have an exchange, or may just get one. No id comes twice.
     streams: BTreeMap<StreamId, Arc<Stream>>,
     last_stream: u64,
-    /// The way to this worker's thread. It leads through one of the streams, and ends with it.
+    /// Wakes this worker's thread. It belongs to one of the streams, and ends with that stream.
     way: Option<(StreamId, Scheduler)>,
-    /// The thread was called, and has not come yet.
+    /// A wake-up of the thread is pending.
     pub is_called: bool,
     pub acts: Vec<(Arc<Stream>, Act)>,
     pub errands: Errands,
@@ -239,7 +239,7 @@ pub struct Envoy {
     /// The seat of this worker, to which Redis answers.
     pub seat: Weak<Seat>,
     last_callout: u32,
-    /// What the main thread is to send, and the way there with this worker's number.
+    /// The callouts for the main thread, and its scheduler with this worker's number.
     pub callouts: Vec<Callout>,
     main_thread: Scheduler,
     number: u64,
@@ -290,7 +290,7 @@ impl Envoy {
         self.streams.get(&id).ok_or(REFUSED)
     }
 
-    /// At the end of each hook: while there is a stream, there is a way. The newest stream is likely to stay longest.
+    /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
     pub fn keep_way(&mut self) {
         if let (None, Some((id, newest))) = (&self.way, self.streams.last_key_value()) {
             self.way = Some((*id, Scheduler::of(newest.filter)));
@@ -298,7 +298,7 @@ impl Envoy {
         }
     }
 
-    /// Has the errands done on the worker's own thread. Gives `false` if no stream leads there: then no stream is open that the worker
+    /// Has the errands done on the worker's own thread. Returns `false` if no stream leads there: then no stream is open that the worker
     /// could act on, and any thread may do them.
     pub fn call(&mut self) -> bool {
         let Some((_, scheduler)) = &self.way else { return false };
@@ -489,7 +489,7 @@ impl Host for Envoy {
                 let lines: Vec<_> = headers.lines(name).collect();
                 (!lines.is_empty()).then(|| lines.join(&b","[..]))
             }
-            // The whole is asked for to see whether there is any.
+            // The worker requests the whole value only to see whether it exists.
             ["xds", "route_metadata", "filter_metadata", _] => {
                 // SAFETY: the stream is open.
                 let keys = unsafe { abi::http_get_metadata_keys_count(filter, source, namespace) };

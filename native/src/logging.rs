@@ -34,7 +34,7 @@ impl Log for EnvoyLog {
 
 /// Sends what this module logs to Envoy.
 pub fn start() {
-    // A second call finds it done.
+    // A second call fails harmlessly.
     if log::set_logger(&EnvoyLog).is_ok() {
         log::set_max_level(LevelFilter::Info);
     }

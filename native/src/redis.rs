@@ -1,6 +1,6 @@
 //! Redis: a thread for all workers of a configuration.
 //!
-//! What a command says, when it is sent again and what its reply means is the library's affair. Here it gets to a server and back. The
+//! The library encodes commands, retries them and interprets replies. This module only transports them. The
 //! connection is made by a task of its own, at once and then at most every [`PAUSE`]: a command that waits for it may give up.
 
 use std::collections::{BTreeSet, HashMap};
@@ -64,7 +64,7 @@ impl Redis {
     /// # Errors
     /// What the operator has to change.
     pub fn open(server: &ServerConfig) -> Result<Self, String> {
-        // A second configuration finds it done.
+        // This fails harmlessly for a second configuration.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let place = Place::of(server)?;
         let (orders, inbox) = unbounded_channel();
@@ -76,7 +76,6 @@ impl Redis {
         Ok(Self(orders))
     }
 
-    /// Sends a command.
     pub fn send(&self, words: &[impl AsRef<[u8]>], timeout: Duration, on_reply: OnReply) {
         let mut command = Cmd::with_capacity(words.len(), words.iter().map(|word| word.as_ref().len()).sum());
         for word in words {
@@ -249,7 +248,7 @@ impl Connection {
 /// The connection in use, and how many tries there were before.
 type Line = Option<(u64, Connection)>;
 
-/// Another connection is needed than the one of this number.
+/// The connection with this number must be replaced.
 type Loss = (u64, Why);
 
 #[derive(PartialEq)]
@@ -284,7 +283,7 @@ async fn serve(place: Place, mut orders: UnboundedReceiver<Order>) {
     }
 }
 
-/// Keeps a connection there. Says so if it is a cluster.
+/// Maintains a connection, and reports whether the server is part of a cluster.
 async fn connect(
     mut place: Place,
     cluster: Arc<OnceLock<Vec<ConnectionInfo>>>,
@@ -324,7 +323,7 @@ async fn connect(
                 place = Place::Cluster(cluster.get_or_init(|| vec![info.clone()]).clone());
             }
             Place::Server(_) | Place::Primary(..) if why == Why::Dead => drop(line.send_replace(None)),
-            // The other nodes of a cluster are as good as before.
+            // The connections to the other nodes of a cluster remain usable.
             Place::Server(_) | Place::Primary(..) | Place::Cluster(_) => {}
         }
     }
@@ -365,7 +364,7 @@ fn encode(reply: RedisResult<Value>) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     match reply {
         Ok(value) => encode_value(&value, &mut bytes)?,
-        // An error without a code is no server's.
+        // An error without a code comes from the client, not from a server.
         Err(error) => {
             let detail = error.detail().unwrap_or_default().replace(['\r', '\n'], " ");
             write!(bytes, "-{} {detail}\r\n", error.code()?).ok()?;
@@ -374,7 +373,7 @@ fn encode(reply: RedisResult<Value>) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// `None` for what no command of this filter is answered with.
+/// Returns `None` for reply types that this filter's commands never produce.
 #[allow(clippy::wildcard_enum_match_arm, reason = "the crate may add kinds of values")]
 fn encode_value(value: &Value, out: &mut Vec<u8>) -> Option<()> {
     match value {

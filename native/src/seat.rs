@@ -1,4 +1,4 @@
-//! A worker for each of Envoy's threads, and who runs it.
+//! Keeps a worker for each of Envoy's threads, and decides which thread runs it.
 //!
 //! Hooks about a stream come on the stream's own thread. Ticks and replies of Redis come on threads of this module: Envoy has no timer for
 //! HTTP filters, and no way to one of its threads but a stream on it. So a thread with an errand for a worker calls its thread through an
@@ -85,7 +85,7 @@ impl Seat {
     }
 }
 
-/// Does what is to be done beside hooks about a stream. A panic costs one errand, not the others.
+/// Runs the pending errands. A panic loses one errand, not the others.
 pub fn run_errands(worker: &mut Worker<Envoy>) {
     let Errands { is_woken, is_tick_due, answers } = std::mem::take(&mut worker.host().errands);
     for (id, answer) in answers {
@@ -107,7 +107,7 @@ fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
     let (lines, head, body) = match answer {
         Answer::Unsent(why) => return worker.on_unsent(id, why),
         Answer::Missing => (0, None, Vec::new()),
-        // Of a reply of Redis, too, there is something to read.
+        // A reply of Redis has no headers, but zero lines would mean a failed callout.
         Answer::Given(head, body) => (head.as_ref().map_or(1, HeaderBlock::len), head, body),
     };
     let size = AnswerSize { lines, body: body.len(), trailers: 0 };
@@ -118,7 +118,7 @@ fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
 /// One configuration of the filter.
 pub struct Plugin {
     seats: Vec<Arc<Seat>>,
-    /// Whose the callouts are that are out, by Envoy's ids.
+    /// The workers of the pending callouts, by Envoy's ids.
     sent: Mutex<BTreeMap<u64, (Arc<Seat>, CalloutId)>>,
 }
 
@@ -156,7 +156,7 @@ impl Plugin {
         self.seats.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
     }
 
-    /// Sends what the worker of that number wants sent; on the main thread.
+    /// Sends the callouts of the worker with this number. Only the main thread may call it.
     pub fn send_callouts(&self, envoy: abi::Config, number: u64) {
         let Some(seat) = usize::try_from(number).ok().and_then(|number| self.seats.get(number)) else {
             return;
@@ -165,7 +165,7 @@ impl Plugin {
             match guard("config_scheduled", || callout.send(envoy)) {
                 Some(Ok(id)) => drop(lock(&self.sent).insert(id, (Arc::clone(seat), callout.id))),
                 Some(Err(why)) => seat.deliver(callout.id, Answer::Unsent(why)),
-                // It may have left.
+                // The request may have been sent.
                 None => seat.deliver(callout.id, Answer::Missing),
             }
         }

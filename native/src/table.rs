@@ -49,7 +49,7 @@ struct Entry {
 
 struct Shard {
     entries: HashTable<Box<Entry>>,
-    /// The place at which the next look for something that may go begins.
+    /// The position at which the next search for removable records begins.
     next: usize,
     /// The second before which no record expires.
     first_end: u64,
@@ -57,7 +57,7 @@ struct Shard {
 
 struct Table {
     shards: Vec<Mutex<Shard>>,
-    /// Its secret seed decides where a key is: else a client could look for keys that meet.
+    /// A secret seed places the keys, so that a client can't search for collisions.
     hasher: RandomState,
     records: Sum,
     bytes: Sum,
@@ -65,7 +65,7 @@ struct Table {
     first_end: AtomicU64,
 }
 
-/// How much is taken of something that all callers share.
+/// The usage of a resource that all callers share.
 #[derive(Default)]
 struct Sum {
     whole: AtomicU64,
@@ -77,7 +77,7 @@ pub struct TableStore {
     table: Arc<Table>,
     limits: Limits,
     when_full: WhenFull,
-    /// The shard that next has to give something up.
+    /// The shard from which the next eviction takes a record.
     next: usize,
     events: StoreEvents,
 }
@@ -89,7 +89,7 @@ struct Limits {
     bytes: u64,
 }
 
-/// What a record takes.
+/// The memory of a record.
 #[derive(Clone, Copy, PartialEq)]
 enum Room {
     Place,
@@ -314,7 +314,7 @@ impl Table {
         shard
     }
 
-    /// Removes the expired records of the next places; says whether there were any.
+    /// Removes the expired records of the next places; returns whether there were any.
     fn sweep(&self, shard: &mut Shard, places: usize, now: Timestamp) -> bool {
         let mut has_swept = false;
         for place in shard.next_places(places) {

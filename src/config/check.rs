@@ -1,4 +1,4 @@
-//! Settings compared with each other, and the configuration that they make.
+//! Checks settings against each other, and builds the configuration from them.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -249,7 +249,7 @@ pub(super) fn is_detached(rule: &SharedSettings) -> bool {
     matches!(rule.execution.known(), Some((ExecutionKind::Detached, _)))
 }
 
-/// What detached rules need beside themselves.
+/// Checks the other settings that detached rules require.
 fn check_detached(
     cluster: &Field<String>,
     detached_bytes: &Field<u64>,
@@ -451,7 +451,7 @@ fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mu
 
 fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &mut Problems) {
     // A lease is renewed a third of it after the claim was sent, and at two thirds where that failed. With a quarter
-    // as the time-out, that second renewal has its whole time before the lease ends.
+    // as the timeout, that second renewal has its whole time before the lease ends.
     refuse_short(
         &rule.lock_ttl,
         &redis.timeout,
@@ -494,7 +494,7 @@ fn refuse_short(
     }
 }
 
-/// The rule's own setting is to blame rather than one of `defaults`, and the first rather than the second.
+/// The error names the rule's own setting rather than one of `defaults`, and the first rather than the second.
 fn most_specific<'a>(first: Option<&'a str>, second: Option<&'a str>) -> Option<&'a str> {
     [first, second].into_iter().flatten().find(|path| in_rule(path)).or(first).or(second)
 }

@@ -1,4 +1,4 @@
-//! Reading the members of an object: spellings, repeats, unknown names. What a value means is not known here.
+//! Reads the members of an object, and detects repeated and unknown names. It doesn't interpret values.
 
 use super::json::{Json, got, quoted};
 use super::problem::Problems;
@@ -22,7 +22,7 @@ pub(super) enum Field<T> {
     /// Not given, and without a default.
     #[default]
     Absent,
-    /// Given and refused; checks that need it are passed over.
+    /// The value is invalid, so checks that need it are skipped.
     Invalid,
     /// Valid by itself. A built-in default has no path.
     Known { value: T, path: Option<String> },
@@ -233,7 +233,7 @@ fn nearest(given: &str, allowed: &[&'static str]) -> Option<&'static str> {
         .map(|(_, name)| name)
 }
 
-/// A name without what the spellings of one word differ in.
+/// Normalizes a name, so that its spellings compare equal.
 fn bare(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | '.' | ' ')).map(|c| c.to_ascii_lowercase()).collect()
 }

@@ -1,4 +1,4 @@
-//! From the bytes that Envoy hands over to a checked configuration.
+//! Turns the bytes from Envoy into a checked configuration.
 
 use super::Config;
 use super::check::check;
@@ -19,7 +19,7 @@ pub fn load(bytes: &[u8]) -> Result<Config, ConfigErrors> {
     let tree = parse(bytes).map_err(|message| problems.refuse("", message)).ok();
     let config = tree.and_then(|tree| read(&tree, &mut problems));
     let warnings = problems.into_warnings()?;
-    // Whatever yields no configuration has said why; this says so where it has not.
+    // Each failure should have reported its reason. This message is the fallback.
     config
         .map(|config| Config { warnings, ..config })
         .ok_or_else(|| single_error("configuration", "refused for an unknown reason"))

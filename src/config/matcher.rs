@@ -31,18 +31,17 @@ pub enum HostPattern {
 /// How the path (without its query) must look.
 #[derive(Debug, Clone)]
 pub enum PathMatcher {
-    /// Every path.
     Any,
     /// The whole path.
     Exact(String),
-    /// Begins so.
+    /// The path begins with this prefix.
     Prefix(String),
     /// Matches as a whole, as Envoy's `safe_regex` does.
     Regex(Regex),
 }
 
 impl PathMatcher {
-    /// The same in this case only, and with a final slash only where the pattern has one. A rule that is off covers no more.
+    /// Matches case-sensitively, and with a final slash only if the pattern has one. Rules that are off use this.
     pub(crate) fn into_written(self) -> Self {
         let Self::Regex(regex) = &self else { return self };
         let pattern = regex.as_str().strip_prefix(BEGIN).and_then(|rest| rest.strip_suffix(END));
@@ -53,7 +52,7 @@ impl PathMatcher {
         }
     }
 
-    /// What every path begins with that it covers, in any case.
+    /// The case-insensitive prefix of all covered paths.
     #[must_use]
     pub fn beginning(&self) -> &str {
         let pattern = match self {

@@ -67,7 +67,7 @@ pub struct Config {
     pub log_fields: bool,
     /// The `header` of every rule, each once.
     pub key_headers: Vec<String>,
-    /// What the operator should hear about at load; none of it makes the configuration wrong.
+    /// Warnings to log at load. They don't invalidate the configuration.
     pub warnings: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, and what is merely worth saying about it.
+//! Errors and warnings about a configuration.
 
 use std::fmt;
 
@@ -63,7 +63,7 @@ impl Problems {
     }
 }
 
-/// Each once, where it stands first.
+/// Keeps only the first occurrence of each message.
 fn once<T: Ord>(all: Vec<T>) -> Vec<T> {
     let mut repeats = repeats(all.len(), &mut |a, b| all.get(a).cmp(&all.get(b))).into_iter().peekable();
     let first = |(at, item)| {

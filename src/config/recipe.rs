@@ -24,7 +24,6 @@ pub struct Recipe {
 /// What counts of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuthorityPart {
-    /// Nothing.
     Ignored,
     /// The host and its port, unless that is the scheme's own.
     Whole,
@@ -35,11 +34,8 @@ pub enum AuthorityPart {
 /// What counts of the body.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BodyPart {
-    /// Nothing.
     Ignored,
-    /// Its bytes.
     Bytes,
-    /// Its value.
     Value(Selection),
 }
 
@@ -222,7 +218,7 @@ impl Value for BodyPart {
     }
 }
 
-/// Their order makes no other recipe.
+/// Their order must not change the recipe.
 fn sorted(pointers: &[Pointer]) -> Vec<Pointer> {
     let at = |at: usize| pointers.get(at);
     let order = sorted_positions(pointers.len(), &mut |a, b| at(a).cmp(&at(b)));

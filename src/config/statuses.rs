@@ -14,7 +14,6 @@ pub enum StatusMeaning {
     Replay,
     /// Not processed: the claim is released.
     Release,
-    /// Failed.
     Failure,
 }
 

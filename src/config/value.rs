@@ -41,7 +41,6 @@ pub(super) trait Value: Clone {
 pub struct Setting {
     /// Its name in the object that it belongs to.
     pub name: &'static str,
-    /// What it may be.
     pub kind: Kind,
     /// Whether its object is refused without it.
     pub is_required: bool,
@@ -59,9 +58,7 @@ pub(super) const fn description(own: &'static str, about: &'static str) -> &'sta
 /// What a setting may be.
 #[derive(Debug, Clone)]
 pub enum Kind {
-    /// `true` or `false`.
     Boolean,
-    /// `true`.
     True,
     /// A whole number of this range.
     Integer(RangeInclusive<u64>),
@@ -69,29 +66,26 @@ pub enum Kind {
     Duration(&'static str, &'static str),
     /// One of these, each with its meaning.
     Words(Vec<(&'static str, &'static str)>),
-    /// A text.
     Text {
         /// A regular expression that every allowed text matches.
         pattern: String,
         /// What is allowed, in words.
         allowed: String,
-        /// What is not, although it matches: in any case, and with a `*` for any end.
+        /// Values that are refused although they match. Case is ignored, and `*` matches any suffix.
         refused: Vec<&'static str>,
     },
-    /// A list.
     List {
         /// What each item may be.
         items: Box<Kind>,
-        /// How few there may be.
+        /// The minimum number of items.
         least: usize,
-        /// How many there may be.
+        /// The maximum number of items.
         most: usize,
-        /// Whether an item may stand in it once only.
+        /// Whether the items must be unique.
         distinct: bool,
     },
     /// An object with any of these, or with exactly one of them.
     Object(Vec<Setting>, Members),
-    /// One or the other.
     Either(Box<Kind>, Box<Kind>),
 }
 
@@ -116,9 +110,7 @@ impl Kind {
 /// How many of an object's settings are given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Members {
-    /// Any of them.
     Any,
-    /// Exactly one.
     One,
     /// Exactly one, or these two together.
     OneOrPair(&'static str, &'static str),
@@ -287,17 +279,17 @@ pub(super) fn one_of(words: &[&str]) -> String {
 pub(super) struct Items<T: Value> {
     /// What each item may be.
     pub(super) of: T::Allowed,
-    /// How few there may be.
+    /// The minimum number of items.
     pub(super) least: usize,
-    /// How many there may be.
+    /// The maximum number of items.
     pub(super) most: usize,
-    /// Whether an item may stand in it once only.
+    /// Whether the items must be unique.
     pub(super) distinct: bool,
     /// What a refusal asks for.
     pub(super) expected: &'static str,
 }
 
-/// A list in which nothing may stand twice.
+/// A list without duplicates.
 pub(super) const fn list<T: Value>(of: T::Allowed, least: usize, expected: &'static str) -> Items<T> {
     Items { of, least, most: usize::MAX, distinct: true, expected }
 }
@@ -330,7 +322,7 @@ impl<T: Value + Ord> Value for Vec<T> {
     }
 }
 
-/// Reads the items of a list: `read` says how many are valid so far. Gives the indexes of those, and whether nothing was refused.
+/// Reads the items of a list: `read` says how many are valid so far. Returns the indexes of those, and whether nothing was refused.
 ///
 /// Like the next one, it is the same code for every type: the module that Envoy loads should be small.
 #[inline(never)]

@@ -1,4 +1,4 @@
-//! What an operator should hear about a configuration that is valid.
+//! Warnings about a valid configuration.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::payload::Selection;
 /// What Envoy holds of a request by default, in bytes.
 const ENVOYS_BUFFER: u64 = 1024 * 1024;
 
-/// What money or a destination is usually called in a body.
+/// Common field names for amounts and recipients.
 const MATTERS: [&[u8]; 6] = [b"amount", b"currency", b"total", b"quantity", b"to", b"account"];
 
-/// Requests that wait longer than this for a store are taken for lost by many clients.
+/// Many clients time out if a request waits longer than this for the store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn warn_about_redis(
@@ -55,7 +55,7 @@ pub(super) fn warn_about_redis(
     }
 }
 
-/// A key that seals nothing is on its way in or out.
+/// A key that encrypts nothing is being introduced or retired.
 pub(super) fn warn_about_keys(
     protect: &Field<ProtectSettings>,
     rules: &[RuleSettings],
@@ -78,7 +78,7 @@ pub(super) fn warn_about_keys(
     }
 }
 
-/// A time-out for waiting has no effect where no rule waits.
+/// A timeout for waiting has no effect where no rule waits.
 pub(super) fn warn_about_waiting(rules: &[RuleSettings], problems: &mut Problems) {
     let waits = |rule: &RuleSettings| matches!(rule.shared.in_flight.known(), Some((InFlight::Wait, _)));
     let any_waits = rules.iter().any(waits);

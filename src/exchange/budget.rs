@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use crate::share::{Caller, is_heavy};
 
-/// So many bytes, of which exchanges take their part.
+/// A number of bytes from which exchanges reserve memory.
 pub struct Budget {
     limit: u64,
     taken: Cell<u64>,
@@ -15,7 +15,7 @@ pub struct Budget {
     held: Cell<BTreeMap<u64, u64>>,
 }
 
-/// Why a budget gives nothing.
+/// Why a reservation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoRoom {
     /// Too little is free for all callers.
@@ -37,7 +37,7 @@ impl Budget {
         self.taken.get()
     }
 
-    /// A part of nothing, which may grow.
+    /// Returns an empty reservation, which may grow.
     #[must_use]
     pub fn begin(self: &Rc<Self>, caller: Caller) -> Reservation {
         Reservation { budget: Rc::clone(self), caller, bytes: 0 }

@@ -1,4 +1,4 @@
-//! The claim of an exchange: asked for, waited for, and what each answer of the store comes to.
+//! Requests the claim of an exchange, waits for it, and handles each reply of the store.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 const FIRST_POLL: Duration = Duration::from_millis(25);
 const LONGEST_POLL: Duration = Duration::from_secs(1);
 
-/// What of the request is needed after its head is gone.
+/// The request data that the exchange needs after the headers callback.
 #[derive(Debug)]
 pub(super) struct Request {
     pub rule: Rc<Rule>,
@@ -82,7 +82,7 @@ pub(super) struct Claiming {
     fingerprint: Fingerprint,
     /// The lease is assumed to start no later.
     asked_at: Timestamp,
-    /// The client left, or another filter answered it.
+    /// The client disconnected, or another filter answered it.
     pub is_closed: bool,
     wait: Option<Wait>,
     /// The request's key, while the store is asked for the redirect that the request may have been answered with.
@@ -187,7 +187,7 @@ impl Claiming {
         }
         let Self { request, taken, fingerprint: asked_as, asked_at, wait, redirect_of, .. } = self;
         let answer = match answer {
-            // Another may have taken over by now.
+            // Another request may have taken over by now.
             Ok(ClaimReply::Claimed { .. }) if cx.now >= lease::end(asked_at, &request.rule) => {
                 Err(StoreError::Unavailable)
             }
@@ -309,7 +309,7 @@ impl Claiming {
     }
 }
 
-/// A place to wait in, or the next pause of one that waits; `None` when it is time for the refusal.
+/// Reserves a waiting slot, or computes a waiter's next pause. Returns `None` if the request must be refused.
 fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &Cx<'_>) -> Option<Wait> {
     match wait {
         None if rule.in_flight == InFlight::Wait => Some(Wait {

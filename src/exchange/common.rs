@@ -14,7 +14,7 @@ pub struct Common {
     pub config: Config,
     /// What seals and opens kept responses.
     pub(super) protection: Protection,
-    /// Records in a store elsewhere.
+    /// Records in a remote store.
     pub records: Records,
     /// Bytes of response captures.
     pub captured: Rc<Budget>,

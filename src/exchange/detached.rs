@@ -31,13 +31,13 @@ use crate::reply::replay::{
 use crate::reply::{LocalReply, fit_a_reply};
 use crate::store::{ClaimRef, Write};
 
-/// How much earlier than asked for a callout's time-out may come.
+/// Tolerance for callout timeouts that fire early.
 const TIMER_SLACK: Duration = Duration::from_millis(50);
 
 /// How a detached execution ended, as its callout tells.
 #[derive(Debug)]
 pub enum ExecutionAnswer<'a> {
-    /// It never left.
+    /// The request was never sent.
     NotDispatched(NotDispatched),
     /// No answer, or one that was cut off.
     Unanswered,
@@ -51,7 +51,7 @@ pub enum ExecutionAnswer<'a> {
     },
 }
 
-/// Why an execution never left.
+/// Why a detached request was never sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotDispatched {
     /// The held request could not be read.
@@ -60,7 +60,7 @@ pub enum NotDispatched {
     UnknownCluster,
     /// The cluster has no healthy endpoint.
     Unreachable,
-    /// The filter is on its way out, or another may have taken over.
+    /// The configuration is being removed, or another request may have taken over.
     TooLate,
 }
 
@@ -196,7 +196,7 @@ fn judge(
     let known = |name| headers.first(name).filter(|value| !matches!(*value, b"" | b"-"));
     let facts = ExecutionFacts {
         code_details: known(DETAILS_HEADER),
-        // What the listener does not say proves nothing.
+        // A missing report of the listener doesn't prove that nothing ran.
         attempts: known(DETAILS_HEADER).map(|_| {
             known(ATTEMPTS_HEADER)
                 .and_then(|value| std::str::from_utf8(value).ok())
@@ -231,7 +231,7 @@ fn judge(
     let telltale = facts.body.get(..TELLTALE_BYTES).unwrap_or(facts.body);
     let refusal = refusal_mark(headers, status, &lease.client_key);
     let outcome = match upstream_outcome(&lease.rule, status, refusal, telltale) {
-        // Unread, it may be the text of a proxy that lost the request.
+        // An unread body may be the error of a proxy that lost the request.
         Outcome::NotProcessed if body.is_none() && refusal.is_none() => Outcome::Failed(Reason::Intermediary),
         frozen @ (Outcome::Completed
         | Outcome::NotProcessed
@@ -258,7 +258,7 @@ fn reply_for(
             cx.count(Counter::ExecutionUnavailable);
             cx.problem(Problem::ExecutionUnavailable, Some(key))
         }
-        // Envoy gave the callout up: it made the answer.
+        // Envoy aborted the callout and generated this response.
         Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if was_made_on_the_way => {
             cx.problem(Problem::NoAnswer { reason }, Some(key))
         }

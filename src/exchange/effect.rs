@@ -27,7 +27,7 @@ pub enum Effect {
     Execute {
         /// How long the upstream may take.
         timeout: Duration,
-        /// Then it is too late to send it.
+        /// The deadline for sending the request.
         before: Timestamp,
         attempt: u32,
         /// A claim is held.
@@ -85,13 +85,13 @@ pub enum Warning {
     RequestUnreadable,
     /// `execute_cluster` names no cluster.
     ExecuteClusterUnknown,
-    /// `execute_cluster` leads nowhere.
+    /// `execute_cluster` is unreachable.
     ExecutionUnreachable,
     /// The execution listener has this filter in it.
     ExecutionLoops,
     /// The execution listener does not say how an execution ended.
     ExecutionDetailsMissing,
-    /// The filter goes before an execution left, or the lease ended.
+    /// The configuration was removed or the lease expired before the request was sent.
     ExecutionTooLate,
     /// A part of the scope can't tell callers apart.
     ScopeNotAScalar,
@@ -103,7 +103,7 @@ pub enum Warning {
 pub const ROUTE_MISCONFIGURED: &str = "requests are refused, because their route's metadata names no rule";
 
 impl Warning {
-    /// Why an execution never left.
+    /// Why a detached request was never sent.
     #[must_use]
     pub const fn of(why: NotDispatched) -> Self {
         match why {
@@ -114,7 +114,6 @@ impl Warning {
         }
     }
 
-    /// The log line.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -41,7 +41,7 @@ pub enum Event<'a> {
         /// All of the body, where [`super::Body::Whole`] is needed.
         body: &'a [u8],
     },
-    /// The store answered the operation that is out.
+    /// The store answered the operation that is pending.
     StoreAnswered(StoreAnswer),
     /// The head of a response arrived, of the service or of Envoy.
     ResponseHead {

@@ -1,4 +1,4 @@
-//! Which key a covered request brings, and which record that is; or why it has none.
+//! Determines the key and the store key of a covered request.
 
 use super::{Cx, Effect, Warning};
 use crate::config::{MissingKey, Rule, Unprotectable};
@@ -48,7 +48,7 @@ impl Unread {
     }
 }
 
-/// Who asks for what. Until the body is read, a key that may be in it is unknown, and the identity that of no key.
+/// Identifies caller and key. A key that may be in the body is a placeholder until the body is read.
 pub(super) fn identify(
     rule: &Rule,
     head: &RequestHead<'_>,
@@ -87,7 +87,7 @@ pub(super) fn identify(
     Ok((Identity { client_key, key }, values.map(|head| Unread { scope, head })))
 }
 
-/// What comes of a request without a key, or with one that is wrong.
+/// Handles a request with a missing or invalid key.
 fn require(rule: &Rule, key: Result<Option<IdempotencyKey>, KeyError>) -> Result<IdempotencyKey, Unclaimed> {
     match key {
         Ok(Some(key)) => Ok(key),

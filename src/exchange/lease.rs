@@ -33,14 +33,14 @@ pub(super) struct Lease {
     pub claim: ClaimRef,
     pub rule: Rc<Rule>,
     pub provenance: Rc<Provenance>,
-    /// When the lease that holds was asked for.
+    /// When the current lease was requested.
     asked_at: Timestamp,
     renew_at: Timestamp,
-    /// When the renewal that is out was asked for.
+    /// When the pending renewal was requested.
     renewal: Option<Timestamp>,
     is_lost: bool,
     /// Why the upstream may have executed before the answer that ends this: a redirect that Envoy followed, or an earlier attempt of
-    /// the route's retries. Such a claim is never given back as not processed.
+    /// the route's retries. Such a claim is never released as not processed.
     pub ran_before: Option<Reason>,
 }
 
@@ -142,7 +142,7 @@ impl Handover {
     pub(super) fn adopt(self, cx: &mut Cx<'_>) -> State {
         let Self { mut lease, request_origin, started, protected } = self;
         lease.ran_before = Some(Reason::Redirected);
-        // A renewal that is out answers the pass that asked for it.
+        // The reply to a pending renewal goes to the pass that requested it.
         lease.renewal = None;
         cx.count(Counter::HandedOver);
         Box::new(Forwarded { lease, request_origin, started, protected, held_back: None }).go_on(cx)

@@ -68,7 +68,7 @@ impl Records {
         match table.claim(&Claim { key: claim.key, terms, provenance: Default::default() }, now) {
             Err(StoreError::Full) => Err(NoRoom::Full),
             Err(StoreError::OverShare) => Err(NoRoom::OverShare),
-            // A count that fails refuses no request.
+            // A failure to count must not refuse the request.
             Ok(_) | Err(StoreError::Unavailable | StoreError::Unreadable) => Ok(()),
         }
     }

@@ -96,7 +96,7 @@ fn leave(why: Unclaimed, rule: &Rule, marks: Marks, cx: &mut Cx<'_>) -> State {
     }
 }
 
-/// Asks for the claim of a request that is there as far as it is needed.
+/// Requests the claim once the needed parts of the request have arrived.
 fn claim(mut request: Request, unread: Option<Unread>, hasher: FingerprintHasher, cx: &mut Cx<'_>) -> State {
     let taken = hasher.finish();
     if taken.unfit.is_some() {
@@ -119,7 +119,7 @@ pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Resul
 }
 
 impl Request {
-    /// A part of a body that is not compared arrives while the claim is open. Gives the next state if the request is refused.
+    /// A part of a body that is not compared arrives while the claim is open. Returns the next state if the request is refused.
     pub fn on_body(&mut self, arrived: usize, end: bool, cx: &mut Cx<'_>) -> Option<State> {
         self.is_body_open = !end;
         // No 413 yet: that says that nothing ran, and an earlier attempt may have been forwarded without being held.

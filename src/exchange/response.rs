@@ -104,7 +104,7 @@ impl Delivery {
         match self {
             Self::Stream { holds_response: true } => Gate::HoldResponse,
             Self::Stream { holds_response: false } => Gate::Pass,
-            // What was executed detached never goes on by itself.
+            // The client's own request is never forwarded after a detached execution.
             Self::After(_) | Self::Before(_) | Self::NoClient => Gate::HoldRequest,
         }
     }
@@ -299,7 +299,7 @@ impl Capture {
         Self::Tombstone(ResponseEncoder::tombstone(status, lines).unwrap_or_default())
     }
 
-    /// Gives up what was kept of the body.
+    /// Discards the captured body.
     fn drop_body(&mut self) {
         if let Self::Keeping { encoder, .. } = self {
             *self = Self::Tombstone(encoder.to_tombstone(is_kept_by_tombstones));
@@ -345,7 +345,7 @@ impl Responding {
         }
     }
 
-    /// Whether what was seen so far leaves open that an Envoy behind this one answered for a lost request.
+    /// Whether the response may still turn out to be another Envoy's error for a lost request.
     fn is_undecided(&self) -> bool {
         let begun = self.capture.begin_of_body();
         self.is_head_undecided || (!begun.is_empty() && may_become_intermediary(begun))
@@ -406,7 +406,7 @@ impl Responding {
             // Every byte was there: what happened after that does not change it.
             return self.finish(cx);
         }
-        // A status that is replayed is no Envoy's answer for a lost request.
+        // Envoy never reports a lost request with a status that is replayed.
         if meaning != StatusMeaning::Replay && self.is_undecided() {
             return self.lease.end_stream(Outcome::Failed(Reason::Intermediary), None, false, cx);
         }
@@ -419,7 +419,7 @@ impl Responding {
                     Outcome::Completed => {
                         let reason = closed_reason(facts, true);
                         if reason == Reason::ClientGone {
-                            // The service has answered: its status says more than that the client left.
+                            // The service has responded, so its status decides the outcome despite the disconnect.
                             self.capture.drop_body();
                             return self.finish(cx);
                         }
@@ -452,7 +452,7 @@ impl Responding {
     }
 }
 
-/// What is kept of a response that is there as a whole: without its body where that is not, or must not be.
+/// Encodes a complete response for the store, without its body if that is missing or must not be stored.
 pub(super) fn keep_whole(
     lease: &Lease,
     status: u16,
@@ -579,7 +579,7 @@ impl Saving {
     }
 }
 
-/// Puts the filter's own lines right in the head that Envoy made of them.
+/// Restores the filter's own headers in the response that Envoy built from them.
 pub(super) fn replace_head(own: Option<HeaderBlock>, made: Option<&HeaderBlock>, cx: &mut Cx<'_>) {
     if let Some(head) = own.zip(made).and_then(|(own, made)| put_right(&own, made)) {
         cx.push(Effect::ReplaceResponseHead(head));

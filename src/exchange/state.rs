@@ -12,7 +12,7 @@ use crate::headers::HeaderBlock;
 pub(super) enum State {
     /// Nothing has arrived.
     Idle,
-    /// The request is not this filter's business.
+    /// The request passes without protection.
     Bypassed,
     /// The request is hashed as it arrives.
     Reading(Box<Reading>),
@@ -110,7 +110,7 @@ impl State {
         }
     }
 
-    /// Whether no event can matter any more but the end of the stream.
+    /// Whether the exchange ignores all events except the end of the stream.
     pub const fn is_inert(&self) -> bool {
         matches!(self, Self::Idle | Self::Bypassed | Self::Spent | Self::Done)
     }

@@ -20,7 +20,7 @@ use crate::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, PipeId, StreamId, open_shared_table,
 };
 
-/// What the host gave is not what its ABI says.
+/// The host returned data that violates its ABI.
 const MALFORMED: HostError = HostError(u32::MAX);
 
 /// Envoy, seen from one root.

@@ -14,7 +14,6 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Defines them all.
     pub fn define() -> Self {
         let define = |kind, name: &str| define_metric(kind, &format!("idempotency.{name}")).ok();
         Self {
@@ -27,17 +26,14 @@ impl Metrics {
         }
     }
 
-    /// Adds to a counter.
     pub fn count(&self, counter: Counter, many: u64) {
         add(&self.counters, counter.index(), i64::try_from(many).unwrap_or(i64::MAX));
     }
 
-    /// Moves a gauge.
     pub fn shift(&self, gauge: Gauge, by: i64) {
         add(&self.gauges, gauge.index(), by);
     }
 
-    /// Records a sample.
     pub fn record(&self, histogram: Histogram, value: u64) {
         if let Some(Some(id)) = self.histograms.get(histogram.index()) {
             let _ = record_metric(*id, value);

@@ -5,7 +5,7 @@ use super::text::{bytes_equal, first_special, push_byte, push_part};
 
 /// How many fields a form may have.
 const MOST_FIELDS: usize = 100_000;
-/// So many bytes of decoded fields are never too many.
+/// Decoded fields may always take this many bytes.
 const ALWAYS_FITS: usize = 1 << 20;
 
 /// The fields of a form in their order.

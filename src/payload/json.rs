@@ -54,7 +54,7 @@ struct Object {
     /// After the `{`, and at the `}`.
     start: usize,
     end: usize,
-    /// Where those are that count, in the order of their names.
+    /// The positions of the selected members, sorted by name.
     members: Vec<Range<usize>>,
 }
 
@@ -577,7 +577,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What stands there; 0 behind the end.
+/// Returns the byte at this position, or 0 past the end.
 #[inline(always)]
 fn byte_at(text: &[u8], at: usize) -> u8 {
     text.get(at).copied().unwrap_or(0)
@@ -593,7 +593,7 @@ pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
     if length < 8 { word & !(u64::MAX >> (8 * length)) } else { word }
 }
 
-/// Gives `order` the sort keys of the members by their names, of which no two may be the same. Says whether they are known to have been in
+/// Returns `order` the sort keys of the members by their names, of which no two may be the same. Says whether they are known to have been in
 /// order. `object`: the canonical text from `start` on.
 #[inline(always)]
 fn sort(members: &[Member], object: &[u8], start: usize, order: &mut Vec<u64>) -> Result<bool, Unfit> {
@@ -652,7 +652,7 @@ fn write_number(
         out.push(b'0');
         return Ok(());
     }
-    // No text is as long as what is left below the largest number.
+    // No text is long enough to make this overflow.
     let exponent = exponent.ok_or(Unfit::Exponent)? + zeros as i64 - fraction as i64;
     if exponent.unsigned_abs() >= 10_u64.pow(MOST_EXPONENT_DIGITS as u32) {
         return Err(Unfit::Exponent);

@@ -24,14 +24,12 @@ pub enum Kind {
     Multipart(Vec<u8>),
     /// One of these, but compressed or in another character set than UTF-8.
     Encoded,
-    /// Anything else.
     Other,
 }
 
 /// Which values of a body count.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Selection {
-    /// Every one.
     All,
     /// Those at these places, of which none is within another.
     Only(Vec<Pointer>),
@@ -39,7 +37,7 @@ pub enum Selection {
     AllBut(Vec<Pointer>),
 }
 
-/// Why a body is no value.
+/// Why a body can't be parsed as a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unfit {
     /// Its headers name another format.
@@ -119,7 +117,7 @@ impl Kind {
     /// Reads a body of this kind. A form is an object that has a list of the values of each name.
     ///
     /// # Errors
-    /// Why it is no value.
+    /// Returns the reason if the body can't be parsed.
     pub fn read(&self, body: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, Unfit> {
         let fields = match self {
             Self::Encoded => return Err(Unfit::Encoding),

@@ -23,7 +23,7 @@ impl Pointer {
     /// Reads a pointer that names a member or an item.
     ///
     /// # Errors
-    /// Why the text is no pointer.
+    /// Returns the reason if the text is not a valid pointer.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let mut names: Vec<String> = Vec::new();
         let mut chars = text.chars();

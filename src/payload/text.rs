@@ -35,7 +35,7 @@ pub(super) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>
     }
 }
 
-/// Where a text stops to be plain: at a quote, a backslash or a control character, or at its end.
+/// Finds the first quote, backslash or control character, or the end of the text.
 #[inline(always)]
 pub(super) fn plain_end(text: &[u8], mut at: usize) -> usize {
     while let Some(word) = text.get(at..).and_then(<[u8]>::first_chunk) {

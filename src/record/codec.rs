@@ -20,7 +20,7 @@ const FIXED: usize = 18;
 pub const EMPTY: usize = FIXED;
 const BODY_LENGTH_AT: usize = 10;
 
-/// Why bytes are no kept response.
+/// Why a stored response can't be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecodeError {
     /// A format this build does not know.
@@ -96,7 +96,6 @@ impl ResponseEncoder {
         Self::tombstone(response.status, lines).unwrap_or_default()
     }
 
-    /// Appends body bytes.
     pub fn push(&mut self, chunk: &[u8]) {
         self.bytes.extend_from_slice(chunk);
     }
@@ -113,7 +112,6 @@ impl ResponseEncoder {
         self.bytes.capacity()
     }
 
-    /// The encoding.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         let length = (self.body().len() as u64).to_le_bytes();
@@ -175,7 +173,7 @@ impl<'a> StoredResponse<'a> {
         let origin_length = u32::from_le_bytes(*rest.array()?);
         let body_length = u64::from_le_bytes(*rest.array()?);
         let origin = rest.take(origin_length as usize)?;
-        // A count is a claim, not a fact: a header takes six bytes at the least.
+        // The count is untrusted. Each header takes at least six bytes.
         let mut headers = Vec::with_capacity(usize::from(count).min(rest.0.len() / 6));
         for _ in 0..count {
             let name_length = u16::from_le_bytes(*rest.array()?);

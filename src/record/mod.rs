@@ -35,7 +35,6 @@ impl Owner {
         Self(bytes)
     }
 
-    /// The token's bytes.
     #[must_use]
     pub const fn bytes(&self) -> &[u8; 16] {
         &self.0
@@ -59,7 +58,7 @@ pub enum Reason {
     Reset,
     /// The response had no proper end.
     Truncated,
-    /// The client left after the request was forwarded.
+    /// The client disconnected after the request was forwarded.
     ClientGone,
     /// A proxy between this one and the upstream answered for a request that may have run.
     Intermediary,
@@ -70,7 +69,6 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Every reason.
     pub const ALL: [Self; 8] = [
         Self::Status(0),
         Self::Timeout,
@@ -159,7 +157,7 @@ pub enum RecordState<R> {
     Failed { reason: Reason },
 }
 
-/// The attempt to become the one that executes.
+/// A request's attempt to claim its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimTerms {
     /// The token of this attempt.
@@ -174,7 +172,7 @@ pub struct ClaimTerms {
     pub on_abandoned: OnAbandoned,
 }
 
-/// What a claim comes to.
+/// The result of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimDecision {
     /// Write [`in_flight`] with this attempt number; the claim holds.
@@ -251,7 +249,7 @@ pub enum WriteKind {
     Complete,
     /// Keep the failure.
     Fail,
-    /// Give the claim back.
+    /// Release the claim.
     Release,
 }
 
@@ -260,9 +258,9 @@ pub enum WriteKind {
 pub enum WriteDecision {
     /// Write (or, for a release, delete).
     Apply,
-    /// It is as the operation wants it: nothing to write.
+    /// The record is already in the requested state.
     AlreadyApplied,
-    /// Another owner's, or another end: nothing may be written.
+    /// The record has another owner or another outcome, so nothing may be written.
     Stale,
 }
 

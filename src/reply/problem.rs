@@ -26,7 +26,6 @@ pub fn refusal_mark<'a>(headers: &'a HeaderBlock, status: u16, key: &Idempotency
     (refused == key.digits().as_str().as_bytes()).then_some(mark)
 }
 
-/// A refusal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {
     /// The rule requires a key.
@@ -45,10 +44,7 @@ pub enum Problem {
         why: String,
     },
     /// The head is not fit for a covered request.
-    InvalidRequest {
-        /// What is wrong.
-        why: String,
-    },
+    InvalidRequest { why: String },
     /// gRPC has no one response to keep.
     GrpcNotProtected,
     /// Another protocol has no one response to keep.
@@ -62,7 +58,7 @@ pub enum Problem {
     },
     /// Another request with this key is being executed.
     InFlight {
-        /// When to come again, in seconds.
+        /// When to retry, in seconds.
         retry_after: u64,
     },
     /// The key was used for another request.

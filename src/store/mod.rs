@@ -42,7 +42,7 @@ pub struct ClaimRef {
     pub key: StoreKey,
     /// The claim's token.
     pub owner: Owner,
-    /// What the key is used for: needed where the record is gone and has to be written anew.
+    /// What the key is used for: needed where the record is gone and has to be written again.
     pub fingerprint: Fingerprint,
     pub attempt: u32,
 }
@@ -85,7 +85,7 @@ pub enum Write {
         /// The record's life, from now.
         failed_ttl: Duration,
     },
-    /// Give the claim back: as if it had never been.
+    /// Release the claim.
     Release,
 }
 
@@ -110,7 +110,7 @@ pub fn count_stale(write: &Write, count: &mut dyn FnMut(Counter)) {
     }
 }
 
-/// What a claim comes to.
+/// The result of a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ClaimReply {
     /// The claim holds: execute.
@@ -128,13 +128,13 @@ pub enum ClaimReply {
     },
     /// The lease has expired, and this claim may not take over.
     Abandoned { fingerprint: Fingerprint },
-    /// Done before.
+    /// An earlier request has completed.
     Completed {
         fingerprint: Fingerprint,
         /// As [`crate::record::codec`] encodes it.
         response: Vec<u8>,
     },
-    /// Failed before.
+    /// An earlier request has failed.
     Failed { fingerprint: Fingerprint, reason: Reason },
 }
 
@@ -152,14 +152,14 @@ impl ClaimReply {
     }
 }
 
-/// What a fenced operation comes to.
+/// The result of a fenced operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WriteReply {
-    /// The store is as the operation wants it.
+    /// The record is in the requested state.
     Applied,
     /// The response had no room: what was written is a tombstone.
     AppliedAsTombstone,
-    /// Another owner's, or another end: nothing was written.
+    /// The record has another owner or another outcome, so nothing was written.
     Stale,
 }
 
@@ -197,7 +197,7 @@ impl fmt::Display for StoreError {
 
 /// A store that answers at once.
 pub trait Store {
-    /// Tries to become the one that executes.
+    /// Tries to claim the key.
     ///
     /// # Errors
     /// [`StoreError::Full`] when a new record has no room; the others as they say.
@@ -206,7 +206,7 @@ pub trait Store {
     /// Carries out a fenced operation.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when a record that is gone has no room to be written anew; the others as they say. It may
+    /// [`StoreError::Full`] when a record that is gone has no room to be written again; the others as they say. It may
     /// have been executed.
     fn write(&mut self, claim: &ClaimRef, write: &Write, now: Timestamp) -> Result<WriteReply, StoreError>;
 

@@ -52,7 +52,7 @@ pub fn completed<R>(
     Record { state: RecordState::Completed { response }, expires: now.after(record_ttl), ..record }
 }
 
-/// The hold's record where it is gone from the store.
+/// Recreates the claim's record if the store has lost it.
 fn re_created<R>(claim: &ClaimRef, lock_ttl: Duration, record_ttl: Duration, now: Timestamp) -> Record<R> {
     let terms = ClaimTerms {
         owner: claim.owner,

@@ -1,4 +1,4 @@
-//! Whether the store elsewhere accepts writes, so that an outage doesn't look like owners that are gone.
+//! Tracks whether the remote store accepts writes, so that an outage is not mistaken for crashed owners.
 //!
 //! While the store is unreachable or read-only, no worker can renew a lease or record how an execution ended. When it is back, leases have run out whose
 //! owners live. They write within [`GRACE`], and until then nothing is taken over. To notice every outage that is longer than a lease,
@@ -19,7 +19,7 @@ use crate::store::shared_data::cas::Cas;
 pub const GRACE: Duration = Duration::from_secs(3);
 /// What an answer may take beyond the silence before it: an idle worker ticks twice a second.
 const SHORTEST_MARGIN: Duration = Duration::from_secs(1);
-/// What a worker may need beyond the try that the outage ended, which takes up to half of the time-out.
+/// What a worker may need beyond the try that the outage ended, which takes up to half of the timeout.
 const PAUSES: Duration = Duration::from_millis(1500);
 /// How often a worker shares what it knows.
 const SHARE_PAUSE: Duration = Duration::from_millis(500);
@@ -31,7 +31,7 @@ pub struct Health {
     key_prefix: String,
     /// [`GRACE`], or longer where the store has longer to answer.
     grace: Duration,
-    /// Silence after which a part is asked.
+    /// The idle time after which a part is probed.
     silence: Duration,
     /// After so long without an operation it is unknown whether the part was reachable meanwhile.
     gap: Duration,
@@ -94,7 +94,7 @@ impl Health {
         self.parts.get_mut(at)
     }
 
-    /// Whether a lease that ended says that its owner is gone.
+    /// Whether an expired lease shows that its owner has crashed.
     pub fn may_take_over(&mut self, key: &StoreKey, now: Timestamp) -> bool {
         let Self { gap, grace, .. } = *self;
         self.part(key).is_some_and(|Part { answers, .. }| {
@@ -128,7 +128,7 @@ impl Health {
         Some(*key)
     }
 
-    /// Shares what this worker knows, and learns what it can't know yet.
+    /// Exchanges the store's health with the other workers.
     pub fn share(&mut self, shared: &impl Cas, now: Timestamp) {
         if now < self.next_share {
             return;

@@ -48,7 +48,7 @@ struct Waiting {
 }
 
 impl Owed {
-    /// Nothing yet. `store_name`: the same for all workers on the same store.
+    /// `store_name` must be the same for all workers on the same store.
     pub fn new(max_bytes: u64, store_name: &str) -> Self {
         let spill_name = format!("idem:outbox:{store_name}");
         Self {
@@ -218,7 +218,7 @@ impl Owed {
             let Ok(slot) = shared.load(&self.spill_name) else { return false };
             let mut all = slot.bytes().to_vec();
             let spill = self.outbox.spill(MAX_SPILL.saturating_sub(all.len() as u64), now);
-            // The format's version leads, once.
+            // The format version appears once, at the beginning.
             let fresh = if all.is_empty() { Some(spill.bytes.as_slice()) } else { spill.bytes.get(1..) };
             all.extend_from_slice(fresh.unwrap_or_default());
             if shared.swap(&self.spill_name, slot.seen(), &all).is_ok() {

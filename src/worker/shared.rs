@@ -119,7 +119,7 @@ impl<H: Host> Shared<H> {
         self.owed.flush(&mut self.host, &mut self.store, now);
     }
 
-    /// The remote store answered. Gives the exchange that waits for it, and what that one learns.
+    /// The remote store answered. Returns the exchange that waits for it, and what that one learns.
     pub fn receive(
         &mut self,
         ticket: Ticket,

@@ -1,6 +1,6 @@
-//! Where a worker's records are: in this process, or in a store elsewhere.
+//! Where a worker's records are: in this process, or in a remote store.
 //!
-//! Operations on a store elsewhere leave with a [`Ticket`], and their answers return with it. Who carries them doesn't matter
+//! Operations on a remote store leave with a [`Ticket`], and their answers return with it. Who carries them doesn't matter
 //! here: the [`Link`](super::redis_link::Link), a client of the proxy's own, or a test. Each operation has exactly one answer.
 //!
 //! Each owner has only one operation out at a time: a renewal that is carried out after the claim's release would
@@ -21,7 +21,6 @@ use crate::store::outbox::EntryId;
 use crate::store::redis::{Answer, Operation};
 use crate::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
-/// Where records are.
 pub enum Backend<T> {
     /// In this process: answers at once.
     Embedded(T),
@@ -29,7 +28,7 @@ pub enum Backend<T> {
     Remote(Box<Remote>),
 }
 
-/// Names an operation on a store elsewhere.
+/// Names an operation on a remote store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub(super) u64);
 
@@ -86,7 +85,7 @@ pub enum Asked {
 /// How long after it was asked for an operation may be carried out, where a host carries it.
 const LONGEST_OPERATION: Duration = Duration::from_millis(500);
 
-/// The operations on a store elsewhere that are out.
+/// The operations on a remote store that are out.
 #[derive(Debug)]
 pub struct Remote {
     pub health: Health,
@@ -180,7 +179,7 @@ impl Remote {
         self.requests.pop_front()
     }
 
-    /// The operation was answered. Gives who waits for that, and lets the owner's next operation go.
+    /// The operation was answered. Returns who waits for that, and lets the owner's next operation go.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(ticket)?;
         let sign = match answer {

@@ -74,7 +74,7 @@ impl Entry {
         }
     }
 
-    /// Feeds the answer to something that was out.
+    /// Delivers the reply to a pending operation.
     pub fn answer<H: Host>(&mut self, event: Event<'_>, now: Timestamp, ground: &mut Ground<'_, H>) {
         self.out = self.out.saturating_sub(1);
         self.feed_outside(event, now, ground);
@@ -143,7 +143,7 @@ impl<H: Host> Worker<H> {
         // Envoy gives an empty map in place of one that is too large to serialize; single lines can still be read.
         let all =
             || host.headers(stream, HeaderMap::Request).ok().filter(|all| all.first(":method").is_some());
-        // Each value that the proxy returns is expensive. A request with a body most likely needs all lines, one without needs its method.
+        // Each value that the proxy returns is expensive. A request with a body most likely needs all headers; others need only the method.
         let mut headers = if end { None } else { all() };
         let method = match &headers {
             Some(headers) => headers.first(":method").unwrap_or_default().to_vec(),
@@ -434,7 +434,7 @@ fn source<H: Host>(host: &H, stream: StreamId) -> (Vec<u8>, Option<u64>) {
     let details = host.attribute(stream, &["response", "code_details"]);
     match (details, host.attribute(stream, &["upstream", "request_attempt_count"])) {
         (Ok(details), Ok(attempts)) => (details.unwrap_or_default(), attempts.as_deref().and_then(number)),
-        // What the proxy does not say proves nothing.
+        // A missing attribute doesn't prove that nothing ran.
         (Err(_), _) | (_, Err(_)) => (b"not_reported".to_vec(), Some(u64::MAX)),
     }
 }

@@ -1,4 +1,4 @@
-//! Owns a deployment with each kind of store: one Envoy with the embedded store, or two Envoys on one Redis.
+//! A deployment with each kind of store: one Envoy with the embedded store, or two Envoys on one Redis.
 
 use std::net::SocketAddr;
 
@@ -86,7 +86,7 @@ impl Deployment {
         .await;
     }
 
-    /// Nothing is in flight any more, nothing waits to be written, and nothing happened that can't.
+    /// Waits until no request is in flight and no write is pending, and checks that no internal error occurred.
     pub async fn settled(&self) {
         for envoy in &self.envoys {
             envoy.settled().await;
@@ -137,7 +137,7 @@ impl Running {
         Running { key, request, pending, barrier }
     }
 
-    /// The service answers, and the client hears it.
+    /// Lets the service respond, and waits for the client's response.
     pub async fn finish(self) -> (String, Request, Response) {
         self.barrier.open();
         let answer = self.pending.finish().await.expect("an answer");
@@ -145,7 +145,7 @@ impl Running {
         (self.key, self.request, answer)
     }
 
-    /// The client hangs up.
+    /// The client disconnects.
     pub fn leave(self) -> (String, Request) {
         self.pending.abort();
         (self.key, self.request)

@@ -1,4 +1,4 @@
-//! Owns the execution listener of detached rules: the shipped one, with a test's routes.
+//! The execution listener of detached rules: the shipped one, with a test's routes.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Owns the link through which a test's filter reaches Redis: the shipped one.
+//! The link through which a test's filter reaches Redis: the shipped one.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Owns the deep merge that option patches are applied with.
+//! The deep merge that option patches are applied with.
 
 use serde_json::Value;
 

@@ -93,7 +93,7 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
     settings["dynamic_module_config"]["metrics_namespace"] = json!("wasmcustom");
     if let Some(redis) = redis {
         let configuration = &mut settings["filter_config"]["value"];
-        // What is no JSON is a test's own mistake.
+        // Some tests pass invalid JSON on purpose.
         let text = configuration.as_str().and_then(|text| serde_json::from_str(text).ok());
         match text {
             Some(mut plugin) => {

@@ -1,4 +1,4 @@
-//! Owns the recording upstream: HTTP/1.1 and h2c on one port, every request recorded before it is answered.
+//! The recording upstream: HTTP/1.1 and h2c on one port, every request recorded before it is answered.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -452,7 +452,7 @@ impl Handler {
             tokio::time::sleep(reply.delay).await;
         }
         if reply.hangs_up {
-            return Err(std::io::Error::other("the origin hangs up"));
+            return Err(std::io::Error::other("the origin disconnects"));
         }
         Ok(response(reply))
     }

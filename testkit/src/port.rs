@@ -1,4 +1,4 @@
-//! Owns free ports of this machine.
+//! Free ports of this machine.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ impl Port {
         Port(socket)
     }
 
-    /// Whether nobody listens on it.
+    /// Whether the port has no listener.
     pub fn is_free(number: u16) -> bool {
         std::net::TcpListener::bind(("127.0.0.1", number)).is_ok()
     }
@@ -36,8 +36,7 @@ impl Port {
         self.addr().port()
     }
 
-    /// Listens on it.
     pub fn listen(self) -> tokio::net::TcpListener {
-        self.0.listen(1024).expect("a port that nobody listens on")
+        self.0.listen(1024).expect("a free port")
     }
 }

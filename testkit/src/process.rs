@@ -1,4 +1,4 @@
-//! Owns child processes: started so that they can't outlive this process, awaited until they serve, ended by their id.
+//! Child processes: started so that they can't outlive this process, awaited until they serve, ended by their id.
 
 use std::fs::File;
 use std::io;
@@ -99,7 +99,7 @@ impl Process {
         assert_eq!(unsafe { libc::kill(self.pid().cast_signed(), signal) }, 0, "{}", self.name);
     }
 
-    /// SIGKILL, and waits for the end. Says how it had ended without being told to, if it had. A crash that is under way
+    /// Sends SIGKILL and waits. Returns the exit status if the process had ended by itself. A crash that is under way
     /// counts: its signal shows in the status even if the kill comes before the end.
     pub fn kill(&mut self) -> Option<String> {
         // It may have ended already.

@@ -1,4 +1,4 @@
-//! Owns the raw upstream: a TCP server whose answer is exact bytes and a chosen way to end.
+//! The raw upstream: a TCP server whose answer is exact bytes and a chosen way to end.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

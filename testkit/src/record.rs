@@ -1,4 +1,4 @@
-//! Owns operations on records, and records in a Redis as the filter's operations make them.
+//! Operations on records, and records in a Redis as the filter's operations make them.
 
 use std::rc::Rc;
 use std::time::Duration;

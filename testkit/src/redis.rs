@@ -1,4 +1,4 @@
-//! Owns a real Redis: blocking for tests without a runtime, and async for those between Envoys.
+//! A real Redis: blocking for tests without a runtime, and async for those between Envoys.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -15,7 +15,7 @@ use crate::process::{Process, blocking};
 /// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A `redis-server` that keeps nothing on disk unless told to. Every call blocks. It ends with this value.
+/// A `redis-server` that keeps nothing on disk by default. Every call blocks. It ends with this value.
 pub struct RedisServer {
     process: Process,
     port: Port,

@@ -29,7 +29,7 @@ impl RedisCluster {
     pub async fn start(arguments: &[&str]) -> RedisCluster {
         let buses: Vec<Port> = (0..2 * SHARDS).map(|_| Port::new()).collect();
         let nodes = all_at_once(buses.iter().map(async |bus| {
-            // A dead shard refuses its own keys only. The time-out is longer than a busy machine stalls: then every node would look dead.
+            // A dead shard refuses its own keys only. The timeout is longer than a busy machine stalls: then every node would look dead.
             let bus = bus.number().to_string();
             let own = [
                 "--cluster-enabled",

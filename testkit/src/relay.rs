@@ -1,4 +1,4 @@
-//! Owns the network between Envoy and Redis: a TCP relay that a test can cut, silence, slow down, or lead to another server.
+//! The network between Envoy and Redis: a TCP relay that a test can cut, silence, slow down, or lead to another server.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -97,7 +97,7 @@ impl Relay {
     }
 
     /// For so long nothing passes on the connections that are open now. What is sent arrives afterwards, even if its sender has closed
-    /// the connection meanwhile. New connections are not delayed. Gives how many there are.
+    /// the connection meanwhile. New connections are not delayed. Returns how many there are.
     pub fn delay(&self, time: Duration) -> usize {
         let mut connections = self.connections.lock().unwrap();
         connections.retain(|held_until| !held_until.is_closed());
@@ -193,7 +193,7 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
                 Some(Damage::Swapped) => overtaken = Some(std::mem::take(&mut bytes)),
             }
             if !matches!(*replies_on.borrow(), Road::Mute(_)) {
-                // Requests go on, even if nobody waits for their replies.
+                // Requests are still forwarded after their sender has disconnected.
                 let _ = to_client.write_all(&bytes).await;
             }
         }

@@ -1,4 +1,4 @@
-//! Owns the tests' seeded randomness: the same bytes in every run, so that a failure can be repeated.
+//! The tests' seeded randomness: the same bytes in every run, so that a failure can be repeated.
 
 /// SplitMix64.
 pub struct Rng(u64);

@@ -1,4 +1,4 @@
-//! Owns the shipped configurations as tests read them, and what a test's machine must have of its own in them.
+//! The shipped configurations as tests read them, and what a test's machine must have of its own in them.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Owns certificates for a Redis that speaks TLS.
+//! Certificates for a Redis that speaks TLS.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Owns waiting: polling a condition up to a deadline, in place of sleeps.
+//! Waiting: polling a condition up to a deadline, in place of sleeps.
 
 use std::time::{Duration, Instant};
 

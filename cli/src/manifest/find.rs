@@ -95,7 +95,7 @@ impl Plugin {
         Self { json: bytes.to_vec(), tree, lines_before: 0 }
     }
 
-    /// The same where it is YAML in a file by itself: the filter would not read that.
+    /// A configuration in a standalone YAML file, which the filter would not accept.
     pub fn yaml_as_json(&self) -> Option<Vec<u8>> {
         let tree = self.tree.as_ref().filter(|tree| !tree.members().is_empty())?;
         let is_yaml = !self.json.trim_ascii_start().starts_with(b"{");
@@ -108,7 +108,7 @@ impl Plugin {
         Self { json, tree, lines_before: node.lines_before_text() }
     }
 
-    /// What control planes and `google.protobuf.Struct` have as a part of their own document.
+    /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
     pub fn tree(node: Option<&Node>, line: usize) -> Self {
         let json = node.map(|node| node.to_json().to_string().into_bytes()).unwrap_or_default();
         Self { json, tree: node.cloned(), lines_before: line.saturating_sub(1) }
@@ -274,7 +274,7 @@ impl Manifest {
                     self.embedded(bootstrap, &format!("{path}spec.bootstrap.value: "));
                 }
             }
-            // Istio's bootstrap has it.
+            // Istio's bootstrap includes this extension.
             Some("EnvoyFilter") => self.has_internal_listener_extension = true,
             Some(_) | None => {}
         }

@@ -254,7 +254,7 @@ impl Peer {
         let what = match () {
         () if error.is_timeout() => {
             let timeout = humantime::format_duration(self.timeout);
-            // A Redis without TLS waits for more of what it takes for a command.
+            // A Redis without TLS reads the handshake as an incomplete command, and waits.
             let hint = if self.is_tls { ": if it does not speak TLS on this port, use redis:// or its TLS port" } else { "" };
             format!("no answer within {timeout}{hint}")
         }

@@ -19,7 +19,7 @@ pub struct Scanned {
     pub moved: usize,
 }
 
-/// Gives `take` each record whose key begins with `prefix`, each once.
+/// Returns `take` each record whose key begins with `prefix`, each once.
 pub fn scan(link: Link<'_>, prefix: &str, mut take: impl FnMut(Found)) -> Result<Scanned, Failure> {
     let (mut scanned, mut seen, mut progress) = (Scanned::default(), HashSet::new(), Progress::default());
     for node in &mut link.into_nodes()? {

@@ -140,7 +140,7 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// What Envoy does with the request; what can't be known from its method and path may be either.
+    /// Evaluates the matcher. A condition on anything but method and path may be true or false.
     fn tries(&self, matcher: &Node) -> Verdict {
         let mut may_skip = false;
         let mut take = |holds: Option<bool>, on_match: &Node| {
@@ -203,7 +203,7 @@ impl Request<'_> {
         if let Some(not) = predicate.get("not_matcher") {
             return self.holds(not).map(|holds| !holds);
         }
-        // Whichever decides: a part that holds for "or", one that doesn't for "and".
+        // One true part decides an "or", and one false part decides an "and".
         let (parts, decides) = parts("or_matcher")
             .map(|parts| (parts, true))
             .or_else(|| Some((parts("and_matcher")?, false)))?;

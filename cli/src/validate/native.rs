@@ -1,4 +1,4 @@
-//! What is different where the filter is a native module.
+//! Checks the requirements of the native module.
 
 use idempotency::config::{Config, Execution, StoreConfig};
 use idempotency::native::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
@@ -45,7 +45,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// What both `validate` and `envoy-snippet` say.
+/// The message that `validate` and `envoy-snippet` share.
 pub struct RedisUrl;
 
 impl RedisUrl {

@@ -1,4 +1,4 @@
-//! What copies a request behind the filter: retries, hedging, mirroring.
+//! Checks retries, hedging and mirroring, which copy a request behind the filter.
 
 use std::rc::Rc;
 

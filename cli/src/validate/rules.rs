@@ -131,7 +131,7 @@ impl Paths {
             .start_kind(StartKind::Anchored)
             .dfa_size_limit(Some(LARGEST))
             .determinize_size_limit(Some(LARGEST));
-        // As regex-lite reads them: classes such as \d are of ASCII.
+        // Classes such as \d match only ASCII, as in regex-lite.
         let syntax = syntax::Config::new().unicode(false).utf8(false);
         // Both ends are anchored: a match is one of the whole path.
         dense::Builder::new()

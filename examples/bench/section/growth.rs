@@ -57,7 +57,7 @@ fn point(bench: &Bench, subjects: &[Subject], size: u64, setting: Setting, round
     Ok(Point { size, samples: samples.collect() })
 }
 
-/// Fills the table by executions, as anybody would.
+/// Fills the table with real executions.
 fn with_records(bench: &Bench, subjects: &[Subject; 2]) -> Fallible<Value> {
     let [first, _] = subjects;
     let mut points = Vec::new();

@@ -86,8 +86,8 @@ fn idle(around: Around, variant: &Variant, workers: u32) -> Fallible<Memory> {
 }
 
 fn memory(envoy: &Proxy) -> Fallible<Memory> {
-    let told: Value = serde_json::from_str(&wait(envoy.envoy.admin_get("/memory")))?;
-    let allocated = told["allocated"].as_str().and_then(|text| text.parse().ok());
+    let reported: Value = serde_json::from_str(&wait(envoy.envoy.admin_get("/memory")))?;
+    let allocated = reported["allocated"].as_str().and_then(|text| text.parse().ok());
     Ok(Memory {
         resident: envoy.envoy.rss_bytes(),
         allocated: allocated.ok_or("/memory tells no `allocated`")?,

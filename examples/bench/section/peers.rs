@@ -18,7 +18,7 @@ use crate::load::{Content, Counter, Expected, Keys, Setting, Subject, send};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, upstream, wait};
 
-/// The simple form: the key is set if it isn't there, the answer put in its place, and sent to whoever comes later.
+/// A minimal implementation: it sets the key if absent, stores the response under it, and replays that to retries.
 const WEBDIS: &str = r#"
 local function redis(handle, command)
   local headers, answer = handle:httpCall("webdis",
@@ -61,7 +61,7 @@ struct Peer {
 struct Running {
     /// First executions.
     first: Subject,
-    /// The same without the peer's work, where that can be had of the same program.
+    /// The same program without idempotency, if it supports that.
     bare: Option<Subject>,
     _process: Process,
     _port: Port,
@@ -177,7 +177,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     }))
 }
 
-/// Among the measured, if it does its work.
+/// Adds the peer to the measurement if it passes the check.
 fn try_out(
     name: &str,
     like: &str,

@@ -40,7 +40,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             let mut turns = [Vec::new(), Vec::new()];
             for _ in 0..bench.effort.rounds {
                 for (hangs, turns) in [false, true].into_iter().zip(&mut turns) {
-                    // The replica too: nobody takes its place.
+                    // The replica stops too, so that no failover happens.
                     let shard = [&cluster.nodes[SHARDS - 1], &cluster.nodes[2 * SHARDS - 1]];
                     if hangs {
                         shard.iter().for_each(|node| node.pause());

@@ -24,7 +24,7 @@ use crate::sorted::IdMap;
 
 /// Releases that may wait. In an outage each refused request adds one.
 const MAX_RELEASES: usize = 65_536;
-/// A lease of next to nothing must not keep its write from being tried.
+/// Renewals of a very short lease must not starve its write.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -113,13 +113,11 @@ impl Outbox {
         self.entries.len()
     }
 
-    /// Whether none waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         *self = Self::new(self.max_bytes);
     }
@@ -214,7 +212,7 @@ impl Outbox {
         due.push(Reverse((entry.due_at(), id)));
     }
 
-    /// What came of an operation that [`Self::take_due`] gave out.
+    /// Handles the result of an operation from [`Self::take_due`].
     pub fn settle(
         &mut self,
         id: EntryId,
@@ -272,7 +270,7 @@ impl Outbox {
         self.wait(id);
     }
 
-    /// Makes every write due, and every release at `releases_at`: there will be no later.
+    /// Makes every write due now, and every release at `releases_at`, because the worker is shutting down.
     pub fn hurry(&mut self, now: Timestamp, releases_at: Timestamp) {
         for entry in self.entries.values_mut() {
             entry.next_try = if entry.write == Write::Release { releases_at } else { now };
@@ -325,7 +323,7 @@ impl Entry {
         self.write == Write::Release
     }
 
-    /// When there is something to do for it.
+    /// When the entry's next operation is due.
     fn due_at(&self) -> Timestamp {
         if self.is_release() { self.next_try } else { self.next_try.min(self.renew_at) }
     }

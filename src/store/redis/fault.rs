@@ -12,10 +12,10 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Reads a `-` reply. No script says anything by one.
+    /// Reads an error reply. The scripts never return one themselves.
     #[must_use]
     pub fn of_error(error: &[u8]) -> Self {
-        // Redis 6 puts what a command within a script said behind words of its own.
+        // Redis 6 prefixes the error of a command in a script with its own text.
         let says = |word: &[u8]| error.windows(word.len()).any(|window| window == word);
         if error.starts_with(b"NOSCRIPT") {
             Self::NoScript
@@ -56,12 +56,11 @@ const WORDS: &[(&[u8], Cause)] = &[
 
 macro_rules! causes {
     ($($(#[$doc:meta])* $name:ident = $word:literal),* $(,)?) => {
-        /// What kept an answer away, for logs and metrics.
+        /// The cause of a failed operation, for logs and metrics.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Cause { $($(#[$doc])* $name),* }
 
         impl Cause {
-            /// Every cause.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
             /// The word used in logs and metrics.
@@ -109,7 +108,7 @@ causes! {
 }
 
 impl Cause {
-    /// Whether the same operation may fare better a moment later.
+    /// Whether an immediate retry may succeed.
     ///
     /// A connection that Redis closed while it was idle fails the first command sent over it.
     #[must_use]

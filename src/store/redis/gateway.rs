@@ -46,7 +46,7 @@ pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
         }
         Dialect::UpstashResp2 | Dialect::UpstashBase64 => {
             match argv.split_last() {
-                // JSON has no bytes.
+                // JSON can't carry binary data.
                 Some((last, words)) if std::str::from_utf8(last).is_err() => {
                     path.clear();
                     words.iter().for_each(|word| push_segment(&mut path, word));

@@ -1,4 +1,4 @@
-//! An operation on its way to Redis, and what each reply to it comes to.
+//! Tracks one Redis operation and interprets its replies.
 //!
 //! | a reply | its operation |
 //! |---|---|
@@ -23,7 +23,7 @@ use super::slot::range_of;
 use crate::clock::Timestamp;
 use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
-/// A reply that says `late` shows the time, so a second one is a clock that runs wild.
+/// A `late` reply contains the time, so a second one means that the clock is unstable.
 const MOST_LATE: u8 = 3;
 
 /// What became of an operation.
@@ -41,24 +41,20 @@ pub enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Errand {
     /// An operation of the contract; its answer returns with the ticket.
-    Operation {
-        /// Names it.
-        ticket: u64,
-        operation: Operation,
-    },
+    Operation { ticket: u64, operation: Operation },
     /// Whether Redis evicts records.
     Eviction,
 }
 
-/// An errand on its way.
+/// An errand in progress.
 #[derive(Debug)]
 pub struct Job {
     errand: Errand,
     call: Call,
     range: usize,
-    /// It is answered by then.
+    /// The deadline of the whole operation.
     deadline: Timestamp,
-    /// The try that is out is given up then, and Redis does nothing for it any more.
+    /// The deadline of the current attempt, after which Redis ignores it.
     until: Timestamp,
     /// No earlier try can be carried out from then on.
     quiet_at: Timestamp,
@@ -67,7 +63,7 @@ pub struct Job {
     lates: u8,
 }
 
-/// What a reply comes to.
+/// The result of a reply.
 #[derive(Debug)]
 pub enum Settled {
     /// The operation with this ticket is answered. The owner's next operation has to wait until then: an earlier try of this one may
@@ -112,13 +108,12 @@ impl Queue {
         self.first.pop_front().or_else(|| self.others.pop_front())
     }
 
-    /// Whether none waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.first.is_empty() && self.others.is_empty()
     }
 
-    /// Gives up those whose time is over.
+    /// Fails the jobs that have timed out.
     pub fn expire(&mut self, now: Timestamp) -> Vec<Settled> {
         let mut over = Vec::new();
         for queue in [&mut self.first, &mut self.others] {
@@ -140,7 +135,7 @@ pub struct Context {
     timeout: Duration,
     clock: RedisClock,
     last_nonce: u64,
-    /// What operations failed of since this was last taken.
+    /// The causes of failures that have not been reported yet.
     causes: Vec<Cause>,
 }
 
@@ -156,7 +151,7 @@ impl Context {
         self.last_nonce = nonce;
     }
 
-    /// What operations failed of since this was last called.
+    /// Returns the causes of failures since the last call.
     pub fn take_causes(&mut self) -> Vec<Cause> {
         std::mem::take(&mut self.causes)
     }
@@ -188,7 +183,7 @@ impl Job {
         self.range
     }
 
-    /// Whether its time is over.
+    /// Whether the job has timed out.
     #[must_use]
     pub fn is_over(&self, now: Timestamp) -> bool {
         now >= self.deadline
@@ -200,7 +195,7 @@ impl Job {
         (context.timeout / 2).min(self.deadline.since(now)).max(Duration::from_millis(1))
     }
 
-    /// Whether the reply to the try that is out should have come.
+    /// Whether the reply to the try that is pending should have come.
     #[must_use]
     pub fn is_overdue(&self, now: Timestamp) -> bool {
         now >= self.until
@@ -225,7 +220,7 @@ impl Job {
         }
     }
 
-    /// What a reply comes to.
+    /// The result of a reply.
     #[must_use]
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let words = match reply {

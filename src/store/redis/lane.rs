@@ -32,7 +32,6 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// Takes a job.
     pub fn submit(&mut self, job: Job) {
         self.waiting.push(job);
     }
@@ -64,7 +63,7 @@ impl Lane {
         message
     }
 
-    /// Bytes of replies arrived. Gives `false` when the stream has to be given up: call [`Self::on_end`] then.
+    /// Bytes of replies arrived. Returns `false` when the stream has to be given up: call [`Self::on_end`] then.
     #[must_use]
     pub fn on_data(
         &mut self,
@@ -128,11 +127,11 @@ impl Lane {
         }
     }
 
-    /// Time passed. Gives `false` when a reply is overdue and the stream has to be given up: call [`Self::on_end`] then.
+    /// Time passed. Returns `false` when a reply is overdue and the stream has to be given up: call [`Self::on_end`] then.
     #[must_use]
     pub fn on_tick(&mut self, now: Timestamp, settled: &mut Vec<Settled>) -> bool {
         settled.extend(self.waiting.expire(now));
-        // Not at first sight: after a long turn of the event loop, the tick may come before replies that are there already.
+        // Wait one more tick: after a long iteration of the event loop, a tick may precede replies that have already arrived.
         let is_overdue = self.out.iter().any(|(job, _)| job.is_overdue(now));
         let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
         !(is_overdue && was_overdue)

@@ -1,4 +1,4 @@
-//! Records in Redis: what is asked of it, and what its replies are worth. No IO.
+//! Encodes operations for Redis and interprets its replies, without I/O.
 //!
 //! ```text
 //! Operation ─ job ─> lane ─> a stream to Envoy's redis_proxy, or gateway ─> a callout ─> Redis: scripts/*.lua

@@ -1,4 +1,4 @@
-//! An operation as a command, and its reply as what the contract knows.
+//! Converts operations to commands, and replies to the types of the store contract.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 /// One operation of the contract.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Try to become the one that executes.
+    /// Try to claim the key.
     Claim(Claim),
     /// Carry out a fenced operation.
     Write(ClaimRef, Write),
@@ -23,7 +23,7 @@ pub enum Operation {
     Probe(StoreKey, Owner),
 }
 
-/// Longest life Redis is given. One it can't add to its clock would leave the record without an end.
+/// The longest TTL that is sent to Redis. One that overflows its clock would leave the record without an expiry.
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3_600);
 
 impl Operation {

@@ -39,12 +39,12 @@ impl Value<'_> {
     }
 }
 
-/// Why bytes are no value.
+/// Why bytes can't be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecodeError {
     /// They end too early.
     Incomplete,
-    /// They are no RESP2, or more than is taken.
+    /// They are not RESP2, or they exceed the decoder's limits.
     Malformed,
 }
 
@@ -130,7 +130,7 @@ impl<'a> Decoder<'a> {
         (0..length).map(|_| self.value(depth)).collect::<Result<_, _>>().map(Value::Array)
     }
 
-    /// `None` for the length of nothing, -1.
+    /// Returns `None` for the null length, -1.
     fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         match self.number()? {
             -1 => Ok(None),

@@ -20,7 +20,6 @@ pub enum Call {
 /// One script for each operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scripts {
-    /// Makes a claim.
     pub claim: Script,
     /// Extends a lease.
     pub renew: Script,
@@ -28,7 +27,7 @@ pub struct Scripts {
     pub complete: Script,
     /// Keeps a failure.
     pub fail: Script,
-    /// Gives a claim back.
+    /// Releases a claim.
     pub release: Script,
 }
 

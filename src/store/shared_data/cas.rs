@@ -46,7 +46,7 @@ impl Slot {
 /// Why a [`Cas`] call did nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CasError {
-    /// Somebody wrote since: read again.
+    /// Another worker has written since the read, so read again.
     Lost,
     /// The host refused.
     Host,
@@ -65,6 +65,6 @@ pub trait Cas {
     /// The host's `cas = None` overwrites unconditionally; no implementation ever passes it.
     ///
     /// # Errors
-    /// [`CasError::Lost`] when somebody did; [`CasError::Host`].
+    /// [`CasError::Lost`] if the value has changed; [`CasError::Host`].
     fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError>;
 }

@@ -17,7 +17,7 @@ use crate::store::{ClaimRef, StoreError, WriteReply};
 
 /// Longest encoding that is kept of a response whose body had no room.
 const LONGEST_TOMBSTONE: usize = 2_048;
-/// How long a seat is kept for a record that is written anew. It takes microseconds.
+/// How long a seat is kept for a record that is written again. It takes microseconds.
 const SEAT_KEPT: Duration = Duration::from_secs(10);
 
 /// What is to be kept.
@@ -47,7 +47,7 @@ enum Tried {
     Eviction,
     /// It is kept without its body.
     Tombstone,
-    /// Only its status is.
+    /// Only its status is kept.
     Status,
 }
 
@@ -64,7 +64,7 @@ impl<C: Cas> SharedDataStore<C> {
         let is_bare = decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
         let draft = if is_bare { None } else { BodyDraft::of(place.tag, claim.owner, response) };
         if let Some(draft) = &draft {
-            // The most of late, which wears off: some room too much is cheaper than a write for more.
+            // This is a decaying maximum, because reserving too much is cheaper than another write.
             self.usual_size = draft.size().max(self.usual_size - self.usual_size / 64);
         }
         let mut saving = Saving { draft, written: None, tried: Tried::Nothing };

@@ -65,7 +65,7 @@ use crate::record::{ClaimDecision, Owner, WriteDecision, decide_claim, decide_wr
 /// How often an operation starts again because another one came first. Each loss is another's success, so only
 /// a broken host comes near.
 const TRIES: u32 = 256;
-/// More than one worker has in flight, mostly.
+/// This usually exceeds the number of one worker's running requests.
 const REMEMBERED_SLOTS: usize = 1024;
 
 /// What the table did beside answering, since it was last asked.
@@ -140,7 +140,6 @@ impl<C: Cas> SharedDataStore<C> {
         })
     }
 
-    /// The table's shape.
     pub const fn geometry(&self) -> &Geometry {
         &self.geometry
     }
@@ -188,7 +187,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
                 (ClaimDecision::Completed, Some(entry)) => {
                     let response = match self.read_response(&place, &entry)? {
                         Some(response) => response,
-                        // Somebody may have emptied the slot on the way to changing the entry.
+                        // Another worker may have emptied the slot before it changes the entry.
                         None if doubted.as_ref() != Some(&entry) => {
                             doubted = Some(entry);
                             continue;
@@ -197,7 +196,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
                     };
                     return Ok(ClaimReply::Completed { fingerprint: entry.record.fingerprint, response });
                 }
-                // Only a claim that takes is decided over nothing.
+                // Without a record, the decision is always to grant the claim.
                 (
                     ClaimDecision::InFlight { .. }
                     | ClaimDecision::Abandoned

@@ -103,7 +103,7 @@ pub(super) fn hold_namespace<C: Cas>(
     Err(OpenError::Host)
 }
 
-/// Notes which rules use the namespace; says whether the last ones were others. `rules`: what tells them apart.
+/// Notes which rules use the namespace; returns whether the last ones were others. `rules`: what tells them apart.
 pub fn has_other_rules<'a>(cas: &impl Cas, namespace: &str, rules: impl Iterator<Item = &'a str>) -> bool {
     let name = Names::rules(namespace);
     let Ok(slot) = cas.load(&name) else { return false };
@@ -113,7 +113,7 @@ pub fn has_other_rules<'a>(cas: &impl Cas, namespace: &str, rules: impl Iterator
     if slot.bytes() == &*rules {
         return false;
     }
-    // Another worker that comes first says the same.
+    // A worker that wins the race writes the same value.
     cas.swap(&name, slot.seen(), &rules).is_ok() && slot != Slot::Absent
 }
 

@@ -85,7 +85,7 @@ impl<C: Cas> SharedDataStore<C> {
             let bucket = if step == 0 { first } else { self.next_to_sweep(group, buckets) };
             let position = self.geometry.position_of(bucket);
             let granted = ledger.account(position).granted;
-            // A bucket that can't be read or won keeps what it has.
+            // A bucket keeps its grant if the read or the swap fails.
             if let Ok(Some(account)) = self.sweep_bucket(bucket, now, granted, missing) {
                 freed = freed.saturating_add(granted.saturating_sub(account.granted).into());
                 settled.push((position, account));
@@ -108,7 +108,7 @@ impl<C: Cas> SharedDataStore<C> {
         self.geometry.bucket_at(group, position)
     }
 
-    /// Takes back what a bucket doesn't use of what it was `granted`, and of the oldest bodies what is missing. Gives its new account.
+    /// Takes back what a bucket doesn't use of what it was `granted`, and of the oldest bodies what is missing. Returns its new account.
     fn sweep_bucket(
         &mut self,
         index: u32,
@@ -119,7 +119,7 @@ impl<C: Cas> SharedDataStore<C> {
         for _ in 0..SWEEP_TRIES {
             let mut loaded = self.load_bucket(index)?;
             self.drop_expired(index, &mut loaded, now);
-            // Who completes asks again. Who has died does not.
+            // A worker that completes its record requests the room again. A crashed one does not.
             loaded.bucket.take_rooms(&mut loaded.leftovers);
             let evicted =
                 missing.map_or(0, |missing| self.evict_bodies(index, &mut loaded, granted, missing));

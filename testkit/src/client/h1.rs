@@ -1,4 +1,4 @@
-//! Owns the raw HTTP/1.1 client: exact bytes out, header lines in order and unaltered in.
+//! The raw HTTP/1.1 client: exact bytes out, header lines in order and unaltered in.
 
 use std::net::SocketAddr;
 
@@ -127,7 +127,7 @@ impl H1 {
         Ok(std::mem::take(&mut self.partial))
     }
 
-    /// Hangs up with a reset.
+    /// Disconnects with a reset.
     pub fn abort(self) {
         self.stream.set_zero_linger().expect("SO_LINGER");
     }

@@ -1,4 +1,4 @@
-//! Owns the HTTP/2 client: prior knowledge, chosen DATA frame sizes, trailers, and resets.
+//! The HTTP/2 client: prior knowledge, chosen DATA frame sizes, trailers, and resets.
 
 use std::net::SocketAddr;
 
@@ -177,7 +177,7 @@ impl H2Stream {
         Ok(std::mem::take(&mut self.partial))
     }
 
-    /// Hangs up with RST_STREAM(CANCEL); the connection lives on for its other streams.
+    /// Disconnects with RST_STREAM(CANCEL); the connection lives on for its other streams.
     pub fn reset(mut self) {
         self.send.send_reset(Reason::CANCEL);
     }

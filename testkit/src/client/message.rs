@@ -1,4 +1,4 @@
-//! Owns what the clients send and receive: requests, responses, and the ways an exchange fails.
+//! What the clients send and receive: requests, responses, and the ways an exchange fails.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Owns the tests' HTTP clients: one `Request` and `Response` over raw HTTP/1.1 and over HTTP/2.
+//! The tests' HTTP clients: one `Request` and `Response` over raw HTTP/1.1 and over HTTP/2.
 
 pub mod h1;
 pub mod h2;
@@ -126,7 +126,7 @@ impl Pending {
         .await
     }
 
-    /// Hangs up: a TCP reset on HTTP/1.1, RST_STREAM on HTTP/2.
+    /// Disconnects: a TCP reset on HTTP/1.1, RST_STREAM on HTTP/2.
     pub fn abort(self) {
         match self {
             Pending::Http1(client) => client.abort(),

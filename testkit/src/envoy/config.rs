@@ -1,4 +1,4 @@
-//! Owns the bootstrap and the listeners that the tests' Envoys run with.
+//! The bootstrap and the listeners that the tests' Envoys run with.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

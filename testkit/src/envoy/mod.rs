@@ -1,4 +1,4 @@
-//! Owns a real Envoy for one test: its options, start, reload, restart, and what can be read from it.
+//! A real Envoy for one test: its options, start, reload, restart, and what can be read from it.
 
 pub mod config;
 
@@ -360,7 +360,7 @@ impl Envoy {
         self.admin_call("POST", path).await
     }
 
-    /// A counter or gauge; 0 if there is none of that name.
+    /// A counter or gauge; 0 if it does not exist.
     pub async fn stat(&self, name: &str) -> u64 {
         self.stats_matching(&format!("^{}$", escape(name))).await.remove(name).unwrap_or(0)
     }
@@ -450,7 +450,7 @@ impl Envoy {
         .await;
     }
 
-    /// The machine loses power, as far as Envoy can tell.
+    /// Kills Envoy without a drain.
     pub fn kill9(&mut self) {
         let death = self.process.as_mut().and_then(Process::kill);
         self.report(death);
@@ -503,7 +503,7 @@ impl Envoy {
         pushed
     }
 
-    /// Replaces the listeners of the link to Redis by others that do the same. Gives how many.
+    /// Replaces the listeners of the link to Redis by others that do the same. Returns how many.
     pub async fn replace_link(&mut self) -> usize {
         let prefix = json!(format!("push_{}", self.pushes));
         let of_link =
