@@ -560,10 +560,11 @@ async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
             .origin_addr(origin.addr())
             .start()
             .await;
-        let request = Request::post("/").key(unique_key()).body("amount=1");
+        let key = unique_key();
+        let request = Request::post("/").key(&key).body("amount=1");
         for is_replay in [false, true] {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
-            assert_eq!(answer.is_replay(), is_replay);
+            assert_eq!((answer.is_replay(), origin.executions_of(&key)), (is_replay, 1));
             assert!(answer.headers.iter().any(|(found, _)| found == name.as_bytes()), "{name}: {answer:?}");
         }
     }

@@ -116,6 +116,38 @@ async fn a_large_upload_is_known_by_its_digest() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
+    let origin = Origin::start().await;
+    let plugin = recipe("not-processed.md", "json");
+    let envoy = Envoy::builder().plugin(plugin).origin_addr(origin.addr()).start().await;
+    let key = unique_key();
+    let request = Request::post("/purchases").key(&key).body("amount=1");
+    for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
+        origin.on("/purchases", Behaviour::Respond(Reply::status(status)));
+        let answer = ask(&envoy, Protocol::Http1, &request).await;
+        assert_eq!((answer.status, origin.executions_of(&key)), (status, runs));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
+    let origin = Origin::start().await;
+    let mut routes = default_routes();
+    routes.insert(0, json!({"match": {"path": "/raised"}, "route": {"cluster": "origin"}, "request_body_buffer_limit": 2 << 20}));
+    let window = json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}});
+    let envoy = Envoy::builder().routes(routes).hcm_patch(window).origin_addr(origin.addr()).start().await;
+    for (path, runs) in [("/default", 0), ("/raised", 1)] {
+        let key = unique_key();
+        let request = Request::post(path).key(&key).body(vec![b'x'; 500_000]);
+        for _ in 0..2 {
+            let answer = send_once(envoy.addr(), Protocol::Http2, &request).await;
+            let is_served = answer.is_ok_and(|answer| answer.status == 200);
+            assert_eq!((is_served, origin.executions_of(&key)), (runs == 1, runs), "{path}");
+        }
+    }
+}
+
 /// Deliveries of one event, and another event.
 struct Sender {
     path: &'static str,

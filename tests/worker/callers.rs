@@ -146,6 +146,9 @@ fn spellings_of_one_host_are_one_host() {
 fn a_client_can_not_make_envoy_send_a_covered_request_again() {
     let lines = [
         ("x-envoy-retry-on", "5xx"),
+        ("x-envoy-retry-grpc-on", "internal"),
+        ("x-envoy-retriable-status-codes", "200"),
+        ("x-envoy-retriable-header-names", "date"),
         ("x-envoy-max-retries", "2"),
         ("x-envoy-hedge-on-per-try-timeout", "true"),
         ("x-envoy-upstream-rq-per-try-timeout-ms", "1"),

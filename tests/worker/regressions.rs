@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency::store::StoreError;
+use idempotency::metrics::Counter;
 use idempotency::store::redis::script::Script;
 use idempotency::store::redis::{Answer, SCRIPTS};
 use serde_json::json;
@@ -34,32 +34,27 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
         redis.serve(&mut new);
     }
     assert!(new.executions.is_empty(), "it ran twice");
+    assert_eq!((old.count(Counter::OutboxSpilled), old.count(Counter::Tombstones)), (3, 1));
 }
 
-/// A third failure in a row would end the lease if each were tried again after another third of it only.
+/// The lease would end if each were repeated only after another third of it.
 #[test]
 fn a_lease_survives_two_renewals_that_fail() {
-    let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let mut other = proxy.another();
-    proxy.post("k", "b");
-    proxy.answer_from(&mut store);
-    let mut failures = 2;
-    for _ in 0..59 {
-        proxy.pass(SECOND);
-        while let Some(request) = proxy.next_request() {
-            let answer = if failures == 0 {
-                carry_out(&mut store, &request.operation, proxy.memory.now())
-            } else {
-                failures -= 1;
-                Answer::Write(Err(StoreError::Unavailable))
-            };
-            proxy.answer(request.ticket, answer);
-        }
+    let (mut owner, mut redis) = on_redis(json!({}), json!({}));
+    // Redis always answers this worker, so no outage keeps it from taking over.
+    let mut other = owner.another();
+    assert_eq!(redis.retry(&mut owner, "b"), "forwarded");
+    for second in 1..=70 {
+        other.pass(SECOND);
+        redis.serve(&mut other);
+        redis.retry(&mut other, "b");
+        redis.is_read_only = second >= 20 && owner.count(Counter::StoreErrors) < 2;
+        owner.pass(Duration::ZERO);
+        redis.serve(&mut owner);
+        redis.is_read_only = false;
     }
-    proxy.memory.pass(SECOND);
-    other.post("k", "b");
-    other.answer_from(&mut store);
-    assert!(other.executions.is_empty(), "it ran twice");
+    assert_eq!((owner.executions.len(), other.executions.len()), (1, 0), "it ran twice");
+    assert_eq!(owner.count(Counter::StoreErrors), 2);
 }
 
 #[test]
@@ -151,13 +146,23 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
 /// A renewal that is carried out after the release would create the record anew.
 #[test]
 fn an_end_waits_for_the_renewal_of_the_pass_before() {
-    let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
+    let (mut proxy, mut store) =
+        (with_remote_store(json!({"on_failure": "release"})), ReferenceStore::default());
     let first = proxy.post("k", "b");
     proxy.answer_from(&mut store);
     proxy.pass(SECOND * 21);
+    let renewal = proxy.next_request().unwrap();
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
-    proxy.respond(second, 200, "x");
+    proxy.respond(second, 500, "x");
+    // The renewal is slower than everything else that is out.
+    let mut late = Some(renewal);
+    while let Some(request) = proxy.next_request().or_else(|| late.take()) {
+        proxy.answer(request.ticket, carry_out(&mut store, &request.operation, proxy.memory.now()));
+    }
+    let retry = proxy.post("k", "b");
+    proxy.answer_from(&mut store);
+    assert_eq!(proxy.executions, [first, second, retry]);
 }
 
 /// Only a refusal of this request's own key says that it did not run.

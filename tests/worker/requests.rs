@@ -317,7 +317,10 @@ fn a_callback_about_a_stream_that_closed_does_nothing() {
 fn configurations_with_other_rules_on_one_table_are_warned() {
     let memory = Memory::default();
     let named = |name: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"name": name})));
-    for (name, warnings) in [("payments", 0), ("payments", 0), ("orders", 1), ("orders", 0)] {
-        assert_eq!(named(name).host().warnings.len(), warnings, "{name}");
+    for (name, warnings, runs) in [("payments", 0, 1), ("payments", 0, 0), ("orders", 1, 0), ("orders", 0, 0)]
+    {
+        let mut proxy = named(name);
+        proxy.post("k", "b");
+        assert_eq!((proxy.host().warnings.len(), proxy.executions.len()), (warnings, runs), "{name}");
     }
 }
