@@ -6,7 +6,7 @@ use super::problem::Problems;
 use super::table::{Group, refuse_absent};
 use super::text::Text;
 use super::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
-use crate::header_names::{HOP_BY_HOP, REMOVED};
+use crate::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 
 /// Who the caller is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,7 +197,16 @@ fn refuse_unstable(attribute: &str, path: &str, problems: &mut Problems) {
     let is_in = |listed: &&str| {
         attribute.strip_prefix(*listed).is_some_and(|below| below.is_empty() || below.starts_with('.'))
     };
-    if let Some((_, why, instead)) = UNSTABLE.iter().find(|(listed, ..)| listed.iter().any(is_in)) {
+    let header = attribute.strip_prefix("request.headers.").unwrap_or_default();
+    let found = if NEW_EACH_ATTEMPT.iter().any(|name| name.eq_ignore_ascii_case(header)) {
+        Some(("it is new with each request", IDENTITY))
+    } else {
+        UNSTABLE
+            .iter()
+            .find(|(listed, ..)| listed.iter().any(is_in))
+            .map(|(_, why, instead)| (*why, *instead))
+    };
+    if let Some((why, instead)) = found {
         problems
             .refuse(path, format!("got {attribute}, expected {instead}: {why}, and a retry would run again"));
     }
