@@ -75,6 +75,7 @@ pub const TABLE: &[Row] = &[
     row(&["server-timing"], &[NotKept], "W3C Server Timing"),
     row(&["traceparent", "tracestate"], &[NotKept, NewEachAttempt], "W3C Trace Context"),
     row(&["ratelimit"], &[NotKeptPrefix], "draft-ietf-httpapi-ratelimit-headers"),
+    row(&["x-ratelimit-"], &[NotKeptPrefix], "Envoy, `enable_x_ratelimit_headers`"),
     row(&["x-request-id"], &[NotKept, NewEachAttempt], "Envoy, `source/common/http/headers.h`"),
     row(&["x-envoy-"], &[NotKeptPrefix], "Envoy, `source/common/http/headers.h`"),
     row(&["x-envoy-internal"], &[NotExecuted], "Envoy, `source/common/http/conn_manager_utility.cc`"),

@@ -267,6 +267,7 @@ fn a_replay_has_no_line_that_belongs_to_the_first_exchange() {
         ("alt-svc", "h3=\":443\""),
         ("retry-after", "17"),
         ("ratelimit-remaining", "1"),
+        ("x-ratelimit-remaining", "1"),
         ("keep-alive", "timeout=5"),
         ("connection", "x-hop"),
         ("x-hop", "first"),
