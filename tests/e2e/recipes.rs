@@ -9,6 +9,7 @@ use prost_types::{
     ServiceDescriptorProto,
 };
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use testkit::envoy::config::repository;
 use testkit::*;
@@ -145,6 +146,35 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
             let is_served = answer.is_ok_and(|answer| answer.status == 200);
             assert_eq!((is_served, origin.executions_of(&key)), (runs == 1, runs), "{path}");
         }
+    }
+}
+
+/// The service closes each connection at the moment its second request arrives.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    let (executed, executions) = std::sync::mpsc::channel();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            executed.send(()).unwrap();
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            tokio::spawn(async move { stream.read_u8().await });
+        }
+    });
+    for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)] {
+        let options = recipe("../limits.md", "yaml").to_string().replace("4s", timeout);
+        let builder = Envoy::builder().workers(1).cluster_patch(options.parse().unwrap());
+        let envoy = builder.origin_addr(addr).start().await;
+        let send = async |key| ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key)).await.status;
+        assert_eq!(send("first").await, 204);
+        envoy.wait_stat("cluster.origin.upstream_cx_idle_timeout", closed, PATIENCE).await;
+        let answers = [send("second").await, send("second").await];
+        assert_eq!((answers, executions.try_iter().count()), (statuses, runs), "{timeout}");
     }
 }
 
