@@ -26,6 +26,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
     check_buffers(chain, largest, report);
+    check_upgrades(chain, filter, report);
     // A list of filters by itself says nothing of its connection manager.
     let is_manager = chain.manager.get("stat_prefix").is_some() || chain.manager.get("@type").is_some();
     let matches_path = active(config).any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
@@ -48,6 +49,23 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
                 (&chain.path, chain.manager.line_at(&[setting])),
                 format!("{setting} is not set: one path has several spellings, and a request can reach another route than the one meant"),
                 format!("set {setting}: {value}"),
+            );
+        }
+    }
+}
+
+/// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
+fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
+    let own = filter.chain.and_then(|(_, position)| chain.manager.list("http_filters").get(position));
+    let name = own.and_then(|own| own.text_of("name"));
+    for upgrade in chain.manager.list("upgrade_configs") {
+        let filters = upgrade.list("filters");
+        if !filters.is_empty() && filters.iter().all(|other| other.text_of("name") != name) {
+            report.warn(
+                "upgrade-filters",
+                (&chain.path, upgrade.line_at(&["filters"])),
+                "the filters of this upgrade lack this filter: a POST with an Upgrade header reaches the service without a claim",
+                "remove filters, or add this filter to them",
             );
         }
     }

@@ -40,6 +40,13 @@ const MISTAKES: &[Mistake] = &[
         "buffer-limit",
     ),
     ("embedded", "normalize_path: true", "normalize_path: false", "warning", "path-normalization"),
+    (
+        "embedded",
+        "normalize_path: true",
+        "normalize_path: true\n          upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: router }] }]",
+        "warning",
+        "upgrade-filters",
+    ),
     ("embedded", "{ idle_timeout: 4s }", "{}", "warning", "idle-connections"),
     ("embedded", "UNESCAPE_AND_REDIRECT", "KEEP_UNCHANGED", "warning", "path-normalization"),
     ("embedded", "\"lock_ttl\": \"60s\"", "\"lock_tll\": \"60s\"", "error", "config"),
