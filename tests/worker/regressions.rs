@@ -45,8 +45,7 @@ fn a_lease_survives_two_renewals_that_fail() {
     let mut other = owner.another();
     assert_eq!(redis.retry(&mut owner, "b"), "forwarded");
     for second in 1..=70 {
-        other.pass(SECOND);
-        redis.serve(&mut other);
+        redis.pass(&mut other, SECOND);
         redis.retry(&mut other, "b");
         redis.is_read_only = second >= 20 && owner.count(Counter::StoreErrors) < 2;
         owner.pass(Duration::ZERO);
@@ -237,7 +236,8 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
 #[test]
 fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
     let times = |step| (0..10).map(move |nth| Duration::from_millis(step) * nth);
-    for (late, before) in times(25).flat_map(|late| times(50).map(move |before| (late, before))) {
+    let delays = times(25).chain([SECOND * 2]);
+    for (late, before) in delays.flat_map(|late| times(50).map(move |before| (late, before))) {
         let (mut old, mut redis) = on_redis(json!({}), json!({}));
         let mut new = old.another();
         for worker in [&mut old, &mut new] {
