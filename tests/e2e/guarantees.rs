@@ -554,7 +554,8 @@ async fn push_without_requests(is_renamed: bool) {
     let mut envoy = linked(builder, redis.addr(), Pace::BRISK).start().await;
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
-        for rule in ["/takeover", "/retain"] {
+        // The first retry wakes a worker. Under `takeover` it would get 409 until a late result is written.
+        for rule in ["/retain", "/takeover"] {
             running.push(Running::start(&envoy, &origin, proto, rule).await);
         }
     }
