@@ -94,7 +94,7 @@ const CASES: [(char, &[u8]); 11] = [
     ('H', &[1, 2, 4, 5, 6, 8, 9, 11, 12, 14, 15]),
     ('I', &[1, 3, 4, 6]),
     ('J', &[1, 3, 4, 5, 7, 8, 10]),
-    ('K', &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17]),
+    ('K', &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20]),
 ];
 
 #[test]
@@ -109,7 +109,7 @@ fn every_public_case_is_there_once_with_a_test() {
         .iter()
         .flat_map(|(letter, numbers)| numbers.iter().map(move |number| format!("{letter}{number:02}")))
         .collect();
-    assert_eq!(expected.len(), 138);
+    assert_eq!(expected.len(), 141);
     assert_eq!(rows.iter().map(|row| row[0]).collect::<Vec<_>>(), expected);
     for row in rows {
         let [id, holds, source, tests] = row.as_slice() else { panic!("{row:?}: four columns") };
