@@ -9,6 +9,7 @@ use prost_types::{
     ServiceDescriptorProto,
 };
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use testkit::envoy::config::repository;
 use testkit::*;
@@ -114,6 +115,67 @@ async fn a_large_upload_is_known_by_its_digest() {
         let other = ask(&envoy, proto, &upload("sha-256=:Yg==:")).await;
         assert_eq!(other.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
+    let origin = Origin::start().await;
+    let plugin = recipe("not-processed.md", "json");
+    let envoy = Envoy::builder().plugin(plugin).origin_addr(origin.addr()).start().await;
+    let key = unique_key();
+    let request = Request::post("/purchases").key(&key).body("amount=1");
+    for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
+        origin.on("/purchases", Behaviour::Respond(Reply::status(status)));
+        let answer = ask(&envoy, Protocol::Http1, &request).await;
+        assert_eq!((answer.status, origin.executions_of(&key)), (status, runs));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
+    let origin = Origin::start().await;
+    let mut routes = default_routes();
+    routes.insert(0, json!({"match": {"path": "/raised"}, "route": {"cluster": "origin"}, "request_body_buffer_limit": 2 << 20}));
+    let window = json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}});
+    let envoy = Envoy::builder().routes(routes).hcm_patch(window).origin_addr(origin.addr()).start().await;
+    for (path, runs) in [("/default", 0), ("/raised", usize::from(envoy.version().await >= [1, 37, 0]))] {
+        let key = unique_key();
+        let request = Request::post(path).key(&key).body(vec![b'x'; 500_000]);
+        for _ in 0..2 {
+            let answer = send_once(envoy.addr(), Protocol::Http2, &request).await;
+            let is_served = answer.is_ok_and(|answer| answer.status == 200);
+            assert_eq!((is_served, origin.executions_of(&key)), (runs == 1, runs), "{path}");
+        }
+    }
+}
+
+/// The service closes each connection at the moment its second request arrives.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    let (executed, executions) = std::sync::mpsc::channel();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            executed.send(()).unwrap();
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            tokio::spawn(async move { stream.read_u8().await });
+        }
+    });
+    for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)] {
+        let options = recipe("../limits.md", "yaml").to_string().replace("4s", timeout);
+        let builder = Envoy::builder().workers(1).cluster_patch(options.parse().unwrap());
+        let envoy = builder.origin_addr(addr).start().await;
+        let send = async |key| ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key)).await.status;
+        assert_eq!(send("first").await, 204);
+        envoy.wait_stat("cluster.origin.upstream_cx_idle_timeout", closed, PATIENCE).await;
+        let answers = [send("second").await, send("second").await];
+        assert_eq!((answers, executions.try_iter().count()), (statuses, runs), "{timeout}");
     }
 }
 
