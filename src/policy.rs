@@ -9,7 +9,7 @@ use crate::authority::{Authority, split_port};
 use crate::config::{
     HostPattern, MissingKey, Mode, PathMatcher, Rule, SAFE_METHODS, Unprotectable, unescape,
 };
-use crate::headers::{HeaderBlock, trim_ows};
+use crate::headers::{HeaderBlock, RequestHead, trim_ows};
 
 /// Whether a request is covered.
 #[derive(Debug, Clone)]
@@ -102,16 +102,16 @@ pub fn decide_coverage<'c>(
             }
         }
         RouteOverride::None => {
-            let path = path_of(path_and_query);
-            let mut found: Option<&Rc<Rule>> = None;
-            // A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the one for
-            // the path as sent applies.
-            for way in (if is_plain(path) { AS_SENT } else { 0 }..=AS_SENT).rev() {
-                let path =
-                    if way == AS_SENT { Cow::Borrowed(path) } else { Cow::Owned(read_path(path, way)) };
-                for rule in rules.iter().filter(|rule| covers(rule, method, authority, &path)) {
-                    if found.is_none_or(|found| leniency(rule) < leniency(found)) {
-                        found = Some(rule);
+            let mut found = None;
+            // A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
+            // one applies.
+            for path in readings(path_of(path_and_query)) {
+                for (at, rule) in
+                    rules.iter().enumerate().filter(|(_, rule)| covers(rule, method, authority, &path))
+                {
+                    let rank = (leniency(rule), at);
+                    if found.is_none_or(|(best, _)| rank < best) {
+                        found = Some((rank, rule));
                     }
                     // An ambiguous host may be that of any rule.
                     if !authority.is_ambiguous {
@@ -120,7 +120,7 @@ pub fn decide_coverage<'c>(
                 }
             }
             match found {
-                Some(rule) => rule,
+                Some((_, rule)) => rule,
                 None => return Coverage::Bypass(Bypass::NotCovered),
             }
         }
@@ -129,6 +129,26 @@ pub fn decide_coverage<'c>(
         Mode::Enforce | Mode::Shadow => Coverage::Covered(rule),
         Mode::Off => Coverage::Bypass(Bypass::RuleOff),
     }
+}
+
+/// Whether `..` in the path leads from one enforced rule to another. Either rule is then the wrong one for some services.
+#[must_use]
+pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
+    let path = path_of(head.path_and_query());
+    if is_plain(path) || !unescape(path, false).windows(2).any(|pair| pair == b"..") {
+        return false;
+    }
+    let (method, authority) = (head.method(), head.authority());
+    let mut enforced = readings(path)
+        .filter_map(|path| rules.iter().find(|rule| covers(rule, method, &authority, &path)))
+        .filter(|rule| rule.mode == Mode::Enforce);
+    enforced.next().is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
+}
+
+/// The ways in which services read a path.
+fn readings(path: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    let ways = if is_plain(path) { AS_SENT } else { 0 }..AS_SENT + 1;
+    ways.map(move |way| if way == AS_SENT { Cow::Borrowed(path) } else { Cow::Owned(read_path(path, way)) })
 }
 
 /// Orders rules by how many requests they let pass without a claim.

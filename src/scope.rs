@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::config::json::Json;
 use crate::config::{CertificateField, Rule, Scope, ScopePart, metadata_value};
-use crate::framing::frame_length;
+use crate::framing::{frame_length, update_framed};
 use crate::headers::{RequestHead, trim_ows};
 
 /// Longest Authorization value, in bytes; `max_scope_length` is meant for identifiers, and tokens are longer.
@@ -146,8 +146,13 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
         let start = values.framed.len();
         push_part(&mut values, part, rule.max_scope_length, head)
             .map_err(|fault| ScopeError { part: label(part), fault })?;
-        // A client chooses the path, the host and the like. It must not get a new share with each of them.
-        if !matches!(part, ScopePart::Property(path) if matches!(&**path, [of, _] if of == "request")) {
+        // A client chooses the path, the host, and the case, spaces and padding of its token. None of them may give it a new share.
+        if let ScopePart::Authorization = part {
+            let mut token = authorization_value(head).unwrap_or_default().to_ascii_lowercase();
+            token.retain(u8::is_ascii_alphanumeric);
+            update_framed(&mut caller, &token);
+        } else if !matches!(part, ScopePart::Property(path) if matches!(&**path, [of, _] if of == "request"))
+        {
             caller.update(values.framed.get(start..).unwrap_or_default());
         }
     }

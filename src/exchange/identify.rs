@@ -8,7 +8,7 @@ use crate::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
 use crate::key_from::{HeadValues, places, read_head};
 use crate::metrics::Counter;
 use crate::payload::Unfit;
-use crate::policy::{Bypass, misspelt_method, protocol_bypass};
+use crate::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
 use crate::reply::problem::Problem;
 use crate::scope::{ScopeFault, ScopeValues, resolve_scope};
 
@@ -54,7 +54,7 @@ pub(super) fn identify(
     head: &RequestHead<'_>,
     cx: &mut Cx<'_>,
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
-    check_protocol(rule, head)?;
+    check_protocol(rule, head, cx)?;
     let mut values = None;
     let client_key = if rule.key_from.is_empty() {
         require(rule, parse_key(head.headers.lines(&rule.header), &rule.key))?
@@ -106,7 +106,7 @@ fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
 }
 
 /// Nothing that a client writes in the head takes a covered request out of its rule.
-fn check_protocol(rule: &Rule, head: &RequestHead<'_>) -> Result<(), Unclaimed> {
+fn check_protocol(rule: &Rule, head: &RequestHead<'_>, cx: &Cx<'_>) -> Result<(), Unclaimed> {
     if let Some(bypass) = protocol_bypass(head.headers) {
         let (policy, problem, counter) = if bypass == Bypass::Grpc {
             (rule.grpc, Problem::GrpcNotProtected, Counter::RejectedGrpc)
@@ -122,6 +122,8 @@ fn check_protocol(rule: &Rule, head: &RequestHead<'_>) -> Result<(), Unclaimed> 
         format!("Methods are case-sensitive: write {method}")
     } else if head.authority().is_ambiguous {
         "The host must consist of a name and an optional port".to_owned()
+    } else if is_between_rules(&cx.common.config.rules, head) {
+        "The path is ambiguous: remove its dot segments".to_owned()
     } else {
         return Ok(());
     };

@@ -141,24 +141,17 @@ impl<H: Host> Worker<H> {
         let host = &self.shared.host;
         let single = |name| host.header(stream, HeaderMap::Request, name).unwrap_or_default();
         // Envoy gives an empty map in place of one that is too large to serialize; single lines can still be read.
-        let all =
-            || host.headers(stream, HeaderMap::Request).ok().filter(|all| all.first(":method").is_some());
-        // Each value that the proxy returns is expensive. A request with a body most likely needs all headers; others need only the method.
-        let mut headers = if end { None } else { all() };
-        let method = match &headers {
-            Some(headers) => headers.first(":method").unwrap_or_default().to_vec(),
-            None => single(":method"),
-        };
-        if is_safe(&method) {
-            return (Action::Continue, None);
-        }
-        if headers.is_none() {
-            headers = all();
-        }
+        let headers =
+            host.headers(stream, HeaderMap::Request).ok().filter(|all| all.first(":method").is_some());
         let line = |name| match &headers {
             Some(headers) => Cow::Borrowed(headers.first(name).unwrap_or_default()),
             None => Cow::Owned(single(name)),
         };
+        let method = line(":method");
+        if is_safe(&method) {
+            self.bypass(stream, Bypass::SafeMethod, false, headers.as_ref());
+            return (Action::Continue, None);
+        }
         let (authority, scheme, path) = (line(":authority"), line(":scheme"), line(":path"));
         let authority = Authority::parse(&authority, &scheme);
         let rules = &self.common.config.rules;
@@ -233,7 +226,7 @@ impl<H: Host> Worker<H> {
         (action, Some(id))
     }
 
-    /// Lets a request with an unsafe method pass that no rule covers. `has_key`: its client may believe that one does.
+    /// Lets a request pass that no rule covers. `has_key`: its client may believe that one does.
     fn bypass(&mut self, stream: StreamId, bypass: Bypass, has_key: bool, headers: Option<&HeaderBlock>) {
         if let Some(counter) = Counter::bypassed(bypass) {
             self.shared.host.count(counter, 1);
@@ -244,7 +237,7 @@ impl<H: Host> Worker<H> {
             done = self.shared.publish(stream, &bypass.log_line("-"));
         }
         // Lines that can't be read may be there.
-        let marks = headers.map_or(REMOVED.to_vec(), |headers| headers.found(&REMOVED).collect());
+        let marks = headers.map_or_else(|| REMOVED.to_vec(), |headers| headers.found(&REMOVED).collect());
         for name in marks {
             done = done.and(self.shared.host.remove_header(stream, HeaderMap::Request, name));
         }

@@ -298,3 +298,39 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
         assert_eq!(target.send(&Target::victims(0)).1, "forwarded");
     }
 }
+
+#[test]
+fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
+    let rules = json!([
+        {"name": "hook", "match": {"path": {"exact": "/hook"}}, "header": "webhook-id", "scope": "shared"},
+        {"name": "rest", "scope": [{"header": "x-account-id"}]},
+    ]);
+    let mut proxy = Proxy::new(&Memory::default(), &configuration(&json!({"rules": rules}), &json!({})));
+    for (key, path) in [("a", "/hook"), ("b", "/hook"), ("c", "/hook;x"), ("d", "/%68ook")] {
+        proxy.send(&Request::post(key, "b").with("webhook-id", "evt_1").with(":path", path));
+    }
+    // A service that doesn't resolve `..` runs the handler of the other rule.
+    let between =
+        proxy.send(&Request::post("f", "b").with("webhook-id", "evt_2").with(":path", "/x/../hook"));
+    assert_eq!((proxy.outcome(between).as_str(), proxy.executions.len()), ("400 invalid-request", 1));
+}
+
+#[test]
+fn spellings_of_one_token_have_one_share() {
+    let store = json!({"shared_data": {"max_records": 256}});
+    let mut target =
+        Target::with_store(SETTINGS[0], store, json!({}), json!({"scope": [{"authorization": true}]}));
+    for number in 0..3_000 {
+        let token = format!("Bearer{}alice", " ".repeat(1 + number % 100));
+        let (id, _) = target.send(&Request::post(&format!("a{number}"), "b").with("authorization", token));
+        target.respond(id, 500, "");
+    }
+    assert_eq!(target.send(&Target::victims(0).with("authorization", "Bearer victim")).1, "forwarded");
+}
+
+#[test]
+fn a_get_loses_forged_marks() {
+    let mut proxy = crate::proxy();
+    let id = proxy.send(&Request::post("k", "").with(":method", "GET").with("x-idempotency-attempt", "7"));
+    assert_eq!(proxy.forwarded[&id].line("x-idempotency-attempt"), None);
+}
