@@ -201,7 +201,7 @@ fn no_spelling_of_a_path_leads_to_a_more_lenient_rule() {
         let id = proxy.send(&Request::post("", "b").without("idempotency-key").with(":path", path));
         proxy.outcome(id)
     });
-    assert_eq!(outcomes, ["400 missing-key", "400 missing-key", "400 missing-key", "forwarded"]);
+    assert_eq!(outcomes, ["400 missing-key", "400 invalid-request", "400 missing-key", "forwarded"]);
 }
 
 #[test]
