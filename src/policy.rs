@@ -286,7 +286,9 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
 fn path_matches(matcher: &PathMatcher, path: &[u8], is_wide: bool) -> bool {
     let beginning = matcher.beginning().as_bytes();
     let Some((begin, rest)) = path.split_at_checked(beginning.len()) else { return false };
-    (begin == beginning || is_wide && begin.eq_ignore_ascii_case(beginning))
+    // The paths of one API begin alike, so the comparison starts at the end.
+    let is_same = |(one, other): (&u8, &u8)| one == other || is_wide && one.eq_ignore_ascii_case(other);
+    begin.iter().zip(beginning).rev().all(is_same)
         && match matcher {
             PathMatcher::Any => true,
             PathMatcher::Exact(exact) => {
