@@ -310,7 +310,10 @@ impl Table {
     /// The shard of a key, without some of what has expired. Within the shard, the hash's first and last bits count.
     fn shard(&self, hash: u64, now: Timestamp) -> MutexGuard<'_, Shard> {
         let mut shard = lock(self.shard_at((hash >> 24) as usize));
-        self.sweep(&mut shard, SWEPT, now);
+        // Each record that a sweep reads costs a cache miss.
+        if shard.first_end <= now.as_millis().div_ceil(1_000) {
+            self.sweep(&mut shard, SWEPT, now);
+        }
         shard
     }
 
