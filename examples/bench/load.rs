@@ -280,7 +280,7 @@ impl Subject {
     /// Runs for whole seconds, and checks what came of it.
     pub fn run(&self, setting: Setting, time: Duration) -> Fallible<Sample> {
         let spent = || -> Duration { self.processes.iter().map(|id| cpu_time(*id)).sum() };
-        let (cpu_before, executed_before) = (spent(), self.counter.settled()?);
+        let (executed_before, cpu_before) = (self.counter.settled()?, spent());
         let seen = match setting.protocol {
             Protocol::Http1 => self.run_wrk(setting, time)?,
             Protocol::Http2 => self.run_http2(setting, time)?,

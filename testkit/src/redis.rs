@@ -67,6 +67,10 @@ impl RedisServer {
         self.process.kill();
     }
 
+    pub fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
     /// SIGSTOP: it accepts connections, and answers nothing.
     pub fn pause(&self) {
         self.process.pause();

@@ -1,16 +1,15 @@
 //! Envoy's processor time for each kind of request, as a multiple of the same work without the filter: in Wasm and natively. `OLD=FILE`
-//! measures another build of the Wasm module beside this one.
-
-use std::path::PathBuf;
+//! measures the module of version 0.1.0 beside them.
 
 use serde_json::{Value, json};
 
-use testkit::RedisServer;
+use testkit::{RedisServer, Webdis};
 
-use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
+use super::peers::WEBDIS;
+use crate::envoy::{Around, Filter, Proxy, Variant, embedded, on_redis, plugin};
 use crate::load::{Keys, Setting};
 use crate::turns::take_turns;
-use crate::{Bench, Fallible, text};
+use crate::{Bench, Fallible, wait};
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let short = || json!({"record_ttl": "20s"});
@@ -24,10 +23,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let mut sealed = plugin(embedded(), short());
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
-    let old = text("OLD").map(PathBuf::from);
-    let old = |variant: &Variant, name| old.as_ref().map(|old| variant.built(name, old));
+    let lua = Variant { name: "lua_webdis", filter: Filter::Lua(WEBDIS.to_owned()), ..Variant::plain() };
     // Each stands near what it is compared with: the speed of a shared machine changes within seconds.
-    let mut variants = Vec::from_iter(old(&get, "old_get"));
+    let mut variants = Vec::from_iter(get.old("old_get"));
     variants.extend([
         get.clone(),
         Variant { name: "plain_get", against: "plain_get", ..Variant::plain().get() },
@@ -36,7 +34,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::floor("filter_that_holds"),
         Variant::floor("filter_that_does_nothing"),
     ]);
-    variants.extend(old(&uncovered, "old_uncovered"));
+    variants.extend(uncovered.old("old_uncovered"));
     variants.extend([
         uncovered.clone(),
         uncovered.matched("matched_uncovered"),
@@ -44,21 +42,24 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::plain(),
         first.native("native_first"),
     ]);
-    variants.extend(old(&first, "old_first"));
+    variants.extend(first.old("old_first"));
     variants.extend([
         first,
         Variant::first("sealed_first", sealed).against("first"),
         Variant::first("detached_first", detached).against("first"),
         redis_first.native("native_redis_first"),
         redis_first,
+        lua.against("redis_first"),
         Variant::replay("redis_replay", plugin(on_redis("bench-replay:"), json!({}))),
         replay.native("native_replay"),
         Variant::direct(),
         replay.clone(),
     ]);
-    variants.extend(old(&replay, "old_replay"));
+    variants.extend(replay.old("old_replay"));
     let redis = RedisServer::start();
-    let envoy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
+    let webdis = wait(Webdis::start(redis.addr()));
+    let around = Around { upstream: bench.upstream, redis: &redis };
+    let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
     let measured = take_turns(&envoy.subjects(&variants), Setting::USUAL, bench.effort)?;
     Ok(json!({"settings": [measured.json()]}))
 }

@@ -17,10 +17,11 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let short = json!({"record_ttl": "20s"});
     let first = Variant::first("first", plugin(embedded(), short.clone()));
     let redis_first = Variant::first("redis_first", plugin(on_redis("bench:"), short.clone()));
+    let old = Variant::first("", plugin(through("old-link", "old:"), short.clone())).old("old_redis_first");
     let direct = Variant::first("direct_redis_first", plugin(through("redis-direct", "bench:"), short));
     let native = [first.native("native_first"), redis_first.native("native_redis_first")];
     let variants: Vec<Variant> =
-        [Variant::plain(), first, redis_first, direct].into_iter().chain(native).collect();
+        [Variant::plain(), first, redis_first, direct].into_iter().chain(native).chain(old).collect();
     let redis = RedisServer::start();
     let around = Around { upstream: bench.upstream, redis: &redis };
     let usual = Setting::USUAL;

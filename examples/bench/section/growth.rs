@@ -36,7 +36,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let in_flight = with_keys_in_flight(bench, &subject("first")?)?;
     let on_redis =
         with_records_on_redis(bench, &redis, &[subject("redis_first")?, subject("redis_replay")?])?;
-    let embedded = with_records(bench, &[subject("first")?, subject("replay")?])?;
+    let (resident, begun) = (envoy.envoy.rss_bytes(), upstream::executed());
+    let mut embedded = with_records(bench, &[subject("first")?, subject("replay")?])?;
+    let grown = envoy.envoy.rss_bytes().saturating_sub(resident);
+    embedded["resident_bytes_each"] = json!(grown / (upstream::executed() - begun));
     Ok(json!({
         "records_embedded": embedded, "records_redis": on_redis, "keys_in_flight": in_flight, "body": body,
     }))

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use testkit::process::cpu_time;
 use testkit::{RedisServer, Wasm};
 
 use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
@@ -53,9 +54,12 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             let line = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
             Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
         };
-        let before = used()?;
+        let (before, cpu_before, begun) = (used()?, cpu_time(redis.pid()), upstream::executed());
         let (_, grown) = per_record(&envoy, &redis_first)?;
-        json!({"records": grown.records, "bytes_in_redis": used()?.saturating_sub(before) / grown.records,
+        // Redis also has the records of the warm-up.
+        let records = upstream::executed() - begun;
+        let cpu = cpu_time(redis.pid()).saturating_sub(cpu_before).as_micros() / u128::from(records);
+        json!({"records": records, "bytes_in_redis": used()?.saturating_sub(before) / records, "redis_cpu_us": cpu,
             "envoy_resident_bytes": grown.resident / grown.records})
     };
     println!("  a record of 200 B, embedded: {embedded_record}\n  in Redis: {redis_record}");

@@ -19,7 +19,7 @@ use crate::turns::take_turns;
 use crate::{Bench, Fallible, upstream, wait};
 
 /// A minimal implementation: it sets the key if absent, stores the response under it, and replays that to retries.
-const WEBDIS: &str = r#"
+pub const WEBDIS: &str = r#"
 local function redis(handle, command)
   local headers, answer = handle:httpCall("webdis",
     {[":method"] = "POST", [":path"] = "/", [":authority"] = "webdis"}, command, 2000)
