@@ -81,6 +81,7 @@ pub(super) fn check(settings: PluginSettings, problems: &mut Problems) -> Option
         limits: limits.checked()?,
         protect,
         log_fields: settings.log_fields.value()?,
+        route_metadata: settings.route_metadata.value()?,
         warnings: Vec::new(),
     })
 }

@@ -203,6 +203,9 @@ settings! {
         /// Also sets outcome, rule, attempt, record, caller, trace and age of each request as filter states of their own, for
         /// [metrics by rule, traces and an audit trail](observability.md#metrics-by-rule-traces-and-audit-trail).
         log_fields: bool = false;
+        /// Whether the filter reads `filter_metadata.idempotency` of each route. If no route has it, `false` saves a call to Envoy
+        /// for each unsafe request.
+        route_metadata: bool = true;
         /// The Envoy cluster of the execution listener, see [Detached execution](detached.md). It is required if the
         /// `execution` of a rule is `"detached"`.
         execute_cluster: String [Text::Cluster];

@@ -155,7 +155,12 @@ impl<H: Host> Worker<H> {
         let (authority, scheme, path) = (line(":authority"), line(":scheme"), line(":path"));
         let authority = Authority::parse(&authority, &scheme);
         let rules = &self.common.config.rules;
-        let rule = match decide_coverage(rules, &method, &authority, &path, &route_override(host, stream)) {
+        let route = if self.common.config.route_metadata {
+            route_override(host, stream)
+        } else {
+            RouteOverride::None
+        };
+        let rule = match decide_coverage(rules, &method, &authority, &path, &route) {
             Coverage::Covered(rule) => Rc::clone(rule),
             Coverage::Bypass(bypass) => {
                 let is_key = |name| self.common.config.key_headers.iter().any(|key| key.as_bytes() == name);

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::with_rule;
+use super::{configuration, with_rule};
 use crate::proxy::{Proxy, Request};
 use crate::redis::on_redis;
 
@@ -27,6 +27,9 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
         ("a replay", [14, 5]),
     ];
     assert_eq!(costs, known);
+    let lean =
+        configuration(&json!({"route_metadata": false}), &json!({"match": {"path": {"prefix": "/pay"}}}));
+    assert_eq!(self::cost(&mut Proxy::new(&proxy.memory, &lean), &uncovered, Some(200), |_| {}), [1, 1]);
 }
 
 #[test]

@@ -73,6 +73,14 @@ fn check_route<'a>(
 ) {
     let Some(action) = route.get("route") else { return };
     let metadata = route.at(&["metadata", "filter_metadata", "idempotency"]);
+    if metadata.is_some() && !config.route_metadata {
+        report.error(
+            "route-rule",
+            (path, route.line_at(&["metadata", "filter_metadata", "idempotency"])),
+            "the filter ignores this route's metadata, because route_metadata is false",
+            "remove route_metadata from the filter's configuration",
+        );
+    }
     if metadata.is_some_and(|metadata| metadata.flag("off")) {
         return;
     }

@@ -247,3 +247,12 @@ fn a_store_behind_an_alias_of_envoy_gateway_is_an_error() {
     };
     assert!(found.iter().any(is_it), "{found:#?}");
 }
+
+#[test]
+fn metadata_that_the_filter_does_not_read_is_an_error() {
+    let lean = read("envoy/embedded.yaml").replace(r#""rules": ["#, r#""route_metadata": false, "rules": ["#);
+    validate(&lean, &[]).expect(0, "");
+    let chosen = lean.replace("#   metadata:", "metadata:").replace("or { off: true }", "");
+    let found = findings(&validate(&chosen, &[]).expect(1, ""));
+    assert!(found.iter().any(|finding| finding["code"] == "route-rule"), "{found:?}");
+}
