@@ -1,10 +1,23 @@
-# An audit trail of what the filter decided, sent to an OpenTelemetry collector by Envoy: put it under `access_log` of the HTTP
-# connection manager, set `log_fields: true` in the filter's configuration, and add a cluster `otel-collector`.
-# observability/access-log.yaml writes the same to a file.
-#
-# Envoy keeps the entries in memory and drops them if the collector is away: no request waits for it.
-#
-# Left out on purpose: keys, scopes, queries and bodies.
+# An audit trail of what the filter decided, without keys, scopes, queries and bodies. Put one of these loggers under `access_log` of
+# the HTTP connection manager, and set `log_fields: true` in the filter's configuration.
+- name: envoy.access_loggers.file
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.access_loggers.file.v3.FileAccessLog
+    path: /var/log/envoy/idempotency-audit.log
+    log_format:
+      json_format:
+        time: "%START_TIME%"
+        outcome: "%FILTER_STATE(wasm.idempotency.outcome:PLAIN)%"
+        rule: "%FILTER_STATE(wasm.idempotency.rule:PLAIN)%"
+        attempt: "%FILTER_STATE(wasm.idempotency.attempt:PLAIN)%"
+        record: "%FILTER_STATE(wasm.idempotency.record:PLAIN)%"
+        caller: "%FILTER_STATE(wasm.idempotency.caller:PLAIN)%"
+        first_trace: "%FILTER_STATE(wasm.idempotency.trace:PLAIN)%"
+        trace: "%TRACE_ID%"
+        status: "%RESPONSE_CODE%"
+        request_id: "%REQ(X-REQUEST-ID)%"
+# This one needs Envoy 1.37 or newer, and a cluster `otel-collector`. Envoy drops entries while the collector is away: no request
+# waits for it.
 - name: envoy.access_loggers.open_telemetry
   typed_config:
     "@type": type.googleapis.com/envoy.extensions.access_loggers.open_telemetry.v3.OpenTelemetryAccessLogConfig

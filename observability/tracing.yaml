@@ -1,5 +1,5 @@
 # Traces that lead from a replay to the execution whose response it is. Merge it into the HTTP connection manager, set
-# `log_fields: true` in the filter's configuration, and add a cluster `otel-collector`.
+# `log_fields: true` in the filter's configuration, and add a cluster `otel-collector`. It needs Envoy 1.37 or newer.
 tracing:
   provider:
     name: envoy.tracers.opentelemetry

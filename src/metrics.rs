@@ -1,7 +1,8 @@
 //! The names under which the filter counts; Envoy shows them as `wasmcustom.idempotency.<name>`.
 //!
-//! A name never carries a key, a scope or anything else of a request: the set is fixed.
+//! A name never carries a key, a scope or anything else of a request: the configuration fixes the set.
 
+use crate::config::Config;
 use crate::outcome::Released;
 use crate::policy::Bypass;
 use crate::record::Reason;
@@ -194,7 +195,45 @@ metrics! {
     }
 }
 
+/// The counters that `metrics.per_rule` keeps for each rule. A name that ends with a dot is the sum of those that begin with it.
+const BY_RULE: [&str; 14] = [
+    "executed",
+    "replayed",
+    "conflicts",
+    "mismatches",
+    "failed_replies",
+    "not_kept_replies",
+    "rejected.",
+    "store_full",
+    "over_share",
+    "execution_unavailable",
+    "retained.",
+    "released.",
+    "takeovers",
+    "unprotected",
+];
+
+/// The names of the counters by rule below `idempotency.`, in the order of [`Counter::index_by_rule`].
+#[must_use]
+pub fn names_by_rule(config: &Config) -> Vec<String> {
+    let mut names = Vec::new();
+    for rule in config.rules.iter().filter(|_| config.counts_by_rule) {
+        for outcome in BY_RULE {
+            names.push(format!("by_rule.{}.{}", outcome.trim_end_matches('.'), rule.name));
+        }
+    }
+    names
+}
+
 impl Counter {
+    /// Its place in [`names_by_rule`] for the rule at this position, if it is kept by rule.
+    #[must_use]
+    pub fn index_by_rule(self, rule: usize) -> Option<usize> {
+        let family = self.name().split_inclusive('.').next()?;
+        let outcome = BY_RULE.iter().position(|name| *name == family)?;
+        rule.checked_mul(BY_RULE.len())?.checked_add(outcome)
+    }
+
     /// Counts a claim given back.
     #[must_use]
     pub const fn released(released: Released) -> Self {

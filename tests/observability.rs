@@ -33,7 +33,7 @@ fn series() -> BTreeSet<String> {
     // Of the native module only.
     names.insert(in_prometheus("panics"));
     // Made by Envoy as observability/by-rule.yaml says.
-    names.insert("envoy_idempotency_by_rule_requests".to_owned());
+    names.insert("idempotency_by_rule".to_owned());
     for (name, kind) in metrics() {
         if kind == "histogram" {
             names.extend(["bucket", "sum", "count"].map(|end| format!("{}_{end}", in_prometheus(name))));

@@ -581,6 +581,10 @@ impl Host for Envoy {
         self.metrics.count(counter, many);
     }
 
+    fn count_by_rule(&mut self, index: usize) {
+        self.metrics.count_by_rule(index);
+    }
+
     fn shift(&mut self, gauge: Gauge, by: i64) {
         self.metrics.shift(gauge, by);
     }

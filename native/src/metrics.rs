@@ -11,6 +11,7 @@ use crate::abi::{self, Buffer, Change, Config, Define};
 pub struct Metrics {
     config: Config,
     counters: Vec<Metric>,
+    by_rule: Vec<Metric>,
     gauges: Vec<Metric>,
     histograms: Vec<Metric>,
     panics: Metric,
@@ -22,7 +23,7 @@ type Metric = Option<(usize, Change)>;
 
 impl Metrics {
     /// Defines them all; only while Envoy makes the configuration. `None` before Envoy 1.39.
-    pub fn define(config: Config) -> Option<Self> {
+    pub fn define(config: Config, by_rule: &[String]) -> Option<Self> {
         // SAFETY: the four functions that are named below have this signature.
         let look_up = |name| unsafe { abi::look_up::<Change>(&format!("http_filter_config_{name}")) };
         let kind = |define: Define, add: Change| {
@@ -39,6 +40,7 @@ impl Metrics {
         Some(Self {
             config,
             counters: Counter::ALL.iter().map(|each| counter(each.name())).collect(),
+            by_rule: by_rule.iter().map(|name| counter(name)).collect(),
             gauges: Gauge::ALL.iter().map(|each| gauge(each.name())).collect(),
             histograms: Histogram::ALL.iter().map(|each| histogram(each.name())).collect(),
             panics: counter("panics"),
@@ -55,6 +57,10 @@ impl Metrics {
 
     pub fn count(&self, counter: Counter, many: u64) {
         self.change(self.counters.get(counter.index()).copied().flatten(), many);
+    }
+
+    pub fn count_by_rule(&self, index: usize) {
+        self.change(self.by_rule.get(index).copied().flatten(), 1);
     }
 
     pub fn count_panics(&self, many: u64) {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use idempotency::config::{self, Config, StoreConfig};
 use idempotency::headers::HeaderBlock;
+use idempotency::metrics::names_by_rule;
 use idempotency::native::{CLAIMS_STATE, needs_claims, unreadable};
 use idempotency::worker::Worker;
 use idempotency::worker::host::{AnswerSize, CalloutId};
@@ -128,10 +129,11 @@ impl Plugin {
     /// # Errors
     /// What the operator has to change.
     pub fn open(envoy: abi::Config, name: &str, json: &[u8]) -> Result<Self, String> {
-        let metrics = Metrics::define(envoy).ok_or("the native module needs Envoy 1.39 or newer")?;
         // Each worker has a configuration of its own: what they share would need locks.
         let load = || config::load(json).map_err(|errors| format!("configuration refused:\n{errors}"));
         let config = load()?;
+        let metrics = Metrics::define(envoy, &names_by_rule(&config))
+            .ok_or("the native module needs Envoy 1.39 or newer")?;
         check_attributes(&config)?;
         config.log_remarks();
         let redis = match &config.store {

@@ -31,6 +31,9 @@ pub const LEAST_EXECUTION_BYTES: u64 = 1024;
 /// early, and some for its response.
 pub const LEAST_BYTES_PER_RECORD: u64 = 320;
 
+/// Envoy never frees the counters of a rule.
+const MOST_COUNTED_RULES: usize = 64;
+
 /// `None` where a setting was refused.
 pub(super) fn check(settings: PluginSettings, problems: &mut Problems) -> Option<Config> {
     if let Some((defaults, _)) = settings.defaults.known() {
@@ -47,6 +50,12 @@ pub(super) fn check(settings: PluginSettings, problems: &mut Problems) -> Option
         .map(|rule| RuleSettings { own: rule.own.complete(), shared: rule.shared.merge(&defaults), ..rule })
         .collect();
     check_names(&rules, problems);
+    let per_rule = settings.metrics.value().unwrap_or_default().per_rule;
+    if let Some((true, at)) = per_rule.given()
+        && rules.len() > MOST_COUNTED_RULES
+    {
+        problems.refuse(at, format!("got {} rules, expected at most {MOST_COUNTED_RULES}", rules.len()));
+    }
     if let Some((store, _)) = settings.store.known() {
         compare_store(store, &rules, problems);
         warn_about_redis(store, &settings.on_store_error, problems);
@@ -81,6 +90,7 @@ pub(super) fn check(settings: PluginSettings, problems: &mut Problems) -> Option
         limits: limits.checked()?,
         protect,
         log_fields: settings.log_fields.value()?,
+        counts_by_rule: per_rule.value()?,
         warnings: Vec::new(),
     })
 }

@@ -65,6 +65,8 @@ pub struct Config {
     pub protect: Option<ProtectConfig>,
     /// Each part of the access log's line is a filter state of its own, too.
     pub log_fields: bool,
+    /// Each rule has counters of its own.
+    pub counts_by_rule: bool,
     /// The `header` of every rule, each once.
     pub key_headers: Vec<String>,
     /// Warnings to log at load. They don't invalidate the configuration.

@@ -201,11 +201,20 @@ settings! {
         limits: LimitSettings = {};
         protect: ProtectSettings;
         /// Also sets outcome, rule, attempt, record, caller, trace and age of each request as filter states of their own, for
-        /// [metrics by rule, traces and an audit trail](observability.md#metrics-by-rule-traces-and-audit-trail).
+        /// [traces and an audit trail](observability.md#metrics-by-rule-traces-and-audit-trail).
         log_fields: bool = false;
+        metrics: MetricSettings = {};
         /// The Envoy cluster of the execution listener, see [Detached execution](detached.md). It is required if the
         /// `execution` of a rule is `"detached"`.
         execute_cluster: String [Text::Cluster];
+    }
+}
+
+settings! {
+    /// Optional metrics.
+    MetricSettings: Any "an object such as {\"per_rule\": true}" {
+        /// Also counts the outcomes of each rule. It allows at most 64 rules.
+        per_rule: bool = false;
     }
 }
 

@@ -43,6 +43,8 @@ pub enum Effect {
     /// Replace the whole head of the response, `:status` included, by these serialized lines.
     ReplaceResponseHead(Vec<u8>),
     Count(Counter),
+    /// Count at this place of [`crate::metrics::names_by_rule`].
+    CountByRule(usize),
     /// The claim is held from here on.
     ClaimHeld,
     /// The claim is no longer held.

@@ -78,3 +78,16 @@ pub enum StoreAnswer {
     /// To the write that ends the claim.
     End(Result<WriteReply, StoreError>),
 }
+
+impl Event<'_> {
+    /// The rule of the exchange that begins with this event.
+    pub(super) fn rule(&self) -> Option<&Rule> {
+        if let Self::RequestHead { rule, .. } = self {
+            Some(rule)
+        } else if let Self::Adopted(handover) = self {
+            Some(handover.rule())
+        } else {
+            None
+        }
+    }
+}

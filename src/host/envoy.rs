@@ -10,9 +10,9 @@ use super::hostcalls::{self, Buffer, Map};
 use super::metrics::Metrics;
 use super::shared_data::HostCas;
 use crate::clock::Timestamp;
-use crate::config::SharedDataConfig;
+use crate::config::{Config, SharedDataConfig};
 use crate::headers::HeaderBlock;
-use crate::metrics::{Counter, Gauge, Histogram};
+use crate::metrics::{Counter, Gauge, Histogram, names_by_rule};
 use crate::record::Owner;
 use crate::reply::LocalReply;
 use crate::store::shared_data::SharedDataStore;
@@ -42,7 +42,7 @@ impl Envoy {
     ///
     /// # Errors
     /// When the host gives no random bytes or no queue.
-    pub fn new(root: u32) -> Result<Self, String> {
+    pub fn new(root: u32, config: &Config) -> Result<Self, String> {
         let mut random = [0; 16];
         if !hostcalls::fill_random(&mut random) {
             return Err("the host gives no random bytes".to_owned());
@@ -56,7 +56,7 @@ impl Envoy {
         Ok(Self {
             root,
             current: Cell::new(root),
-            metrics: Metrics::define(),
+            metrics: Metrics::define(&names_by_rule(config)),
             handover_state,
             queue,
             is_woken: false,
@@ -268,6 +268,10 @@ impl Host for Envoy {
 
     fn count(&mut self, counter: Counter, many: u64) {
         self.metrics.count(counter, many);
+    }
+
+    fn count_by_rule(&mut self, index: usize) {
+        self.metrics.count_by_rule(index);
     }
 
     fn shift(&mut self, gauge: Gauge, by: i64) {

@@ -9,6 +9,7 @@ use crate::metrics::{Counter, Gauge, Histogram};
 #[derive(Debug)]
 pub struct Metrics {
     counters: Vec<Option<u32>>,
+    by_rule: Vec<Option<u32>>,
     gauges: Vec<Option<u32>>,
     histograms: Vec<Option<u32>>,
 }
@@ -18,6 +19,7 @@ impl Metrics {
         let define = |kind, name: &str| define_metric(kind, &format!("idempotency.{name}")).ok();
         Self {
             counters: Counter::ALL.iter().map(|each| define(MetricType::Counter, each.name())).collect(),
+            by_rule: by_rule.iter().map(|name| define(MetricType::Counter, name)).collect(),
             gauges: Gauge::ALL.iter().map(|each| define(MetricType::Gauge, each.name())).collect(),
             histograms: Histogram::ALL
                 .iter()

@@ -241,6 +241,7 @@ impl<H: Host> Io for Effects<'_, H> {
                 self.on_stream(|host, stream| host.publish(stream, name, &value));
             }
             Effect::Count(counter) => self.shared.host.count(counter, 1),
+            Effect::CountByRule(index) => self.shared.host.count_by_rule(index),
             Effect::ClaimHeld => self.shared.host.shift(Gauge::InFlight, 1),
             Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
             Effect::Warn(warning) => self.shared.warn(warning.as_str(), warning.as_str(), self.now),

@@ -29,8 +29,7 @@ impl History {
     /// `at` is in seconds. Only the filter's metrics are taken, and Envoy's about Wasm.
     pub fn add(&mut self, scrape: &str, instance: &str, at: u64) {
         for line in scrape.lines() {
-            if !["idempotency_", "envoy_wasm_", "envoy_idempotency_"].iter().any(|own| line.starts_with(own))
-            {
+            if !["idempotency_", "envoy_wasm_"].iter().any(|own| line.starts_with(own)) {
                 continue;
             }
             let (series, value) = line.rsplit_once(' ').expect("a sample");

@@ -27,14 +27,8 @@ fn queries() -> Vec<(String, String, String)> {
             found.push((text(&panel["title"]), text(&target["legendFormat"]), text(&target["expr"])));
         }
     }
-    found.retain(|(.., expr)| has_stats_logger() || !expr.contains("by_rule"));
     assert!(found.len() > 60, "{}", found.len());
     found
-}
-
-/// The counters by rule need it.
-fn has_stats_logger() -> bool {
-    testkit::envoy::binary_version() >= [1, 37, 0]
 }
 
 /// What Grafana puts in the place of its variables.
@@ -67,14 +61,12 @@ async fn world() -> (Redis, Origin, Envoy) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::PATIENT);
     plugin["on_store_error"] = json!("allow");
-    plugin["log_fields"] = json!(true);
-    let by_rule =
-        if has_stats_logger() { documents_of("observability/by-rule.yaml").remove(0) } else { json!([]) };
+    plugin["metrics"] = json!({"per_rule": true});
     let builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
         .origin_addr(origin.addr())
-        .hcm_patch(json!({"access_log": by_rule}))
+        .bootstrap_patch(documents_of("observability/by-rule.yaml").remove(0))
         // Histograms show what was recorded before the last flush.
         .bootstrap_patch(json!({"stats_flush_interval": "0.2s"}));
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
@@ -216,6 +208,7 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
         ("Outcomes", "409 in flight", WINDOW, 5),
         ("Outcomes", "422 mismatch", WINDOW, 3),
         ("Outcomes", "424 failed", WINDOW, 4),
+        ("Requests by rule", "{{rule}}", WINDOW, forwarded + 11 + 5 + 3 + 4 + 6),
         ("Refused before any claim", "no key", WINDOW, 6),
         ("Failed records by reason", "status", WINDOW, 4),
         ("Abandoned and lost claims", "taken over", WINDOW, 1),

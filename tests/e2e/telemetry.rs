@@ -1,6 +1,6 @@
-//! Metrics by rule, traces and the audit trail, as `observability/` ships them: made by Envoy out of the filter's values, and sent to a
-//! collector that may be slow, refuse, or be gone.
+//! Metrics by rule, traces and the audit trail, as `observability/` ships them, with a collector that may be slow, refuse, or be gone.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -33,19 +33,23 @@ fn tag<'a>(span: &'a Span, name: &str) -> Option<&'a str> {
 }
 
 /// An Envoy with everything that the recipes add.
-async fn envoy(origin: &Origin, collector: &Origin) -> Result<Envoy, String> {
+async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envoy, String> {
     let mut plugin = plugin_with(json!({}));
     plugin["log_fields"] = json!(true);
     let list = |file: &str| documents_of(&format!("observability/{file}.yaml")).remove(0);
-    let loggers =
-        [list("by-rule"), list("audit-trail")].into_iter().flat_map(|list| list.as_array().unwrap().clone());
+    let mut loggers = list("audit-trail");
     let mut tracing = list("tracing");
+    // A request that waited for an export must take longer than one on a busy machine.
+    for recipe in [&mut loggers, &mut tracing] {
+        replace_text(recipe, "1s", "30s");
+    }
+    replace_text(&mut loggers, "/var/log/envoy/idempotency-audit.log", trail.to_str().unwrap());
     let filters: Vec<Value> = tracing["http_filters"].take().as_array().unwrap().clone();
     Envoy::builder()
         .workers(1)
         .plugin(plugin)
         .origin_addr(origin.addr())
-        .hcm_patch(json!({"access_log": loggers.collect::<Vec<_>>(), "tracing": tracing["tracing"]}))
+        .hcm_patch(json!({"access_log": loggers, "tracing": tracing["tracing"]}))
         .filters_before(filters)
         .extra_cluster(cluster("otel-collector", collector.addr(), false))
         .try_start()
@@ -55,9 +59,10 @@ async fn envoy(origin: &Origin, collector: &Origin) -> Result<Envoy, String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector() {
     let (origin, collector) = (Origin::start().await, Origin::start().await);
-    let started = envoy(&origin, &collector).await;
+    let trail = tempfile::NamedTempFile::new().unwrap();
+    let started = envoy(&origin, &collector, trail.path()).await;
     if binary_version() < [1, 37, 0] {
-        // It has no stats access logger: the recipes say which Envoy they need.
+        // Its access logger has no OTLP over HTTP: the recipes say which Envoy they need.
         assert!(started.is_err());
         return;
     }
@@ -83,31 +88,36 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         async move || texts(collector, "/v1/logs").iter().any(|text| text.contains(outcome)).then_some(())
     };
     poll_until(PATIENCE, "the audit trail", entry("replayed rule=payments")).await;
-    for secret in [key.as_str(), "4111", "alice", "amount=1"] {
-        assert!(!texts(&collector, "/v1/logs").concat().contains(secret), "{secret}");
-    }
-    let counted = envoy.admin_get("/stats/prometheus").await;
-    for (outcome, count) in [("executed", 1), ("replayed", 6)] {
-        let line =
-            counted.lines().find(|line| line.contains("by_rule") && line.contains(&format!("\"{outcome}\"")));
-        let line = line.unwrap_or_else(|| panic!("no counter of {outcome}"));
-        assert!(line.contains("rule=\"payments\"") && line.ends_with(&format!(" {count}")), "{line}");
+    let written = poll_until(PATIENCE, "the audit trail's file", async || {
+        std::fs::read_to_string(trail.path()).ok().filter(|text| text.matches('\n').count() == 7)
+    })
+    .await;
+    let lines: Vec<Value> = written.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let of = |outcome: &str| lines.iter().find(|line| line["outcome"] == outcome).unwrap();
+    assert_eq!([&of("executed")["trace"], &of("replayed")["first_trace"]], [&json!(traced); 2]);
+    assert_eq!(["record", "caller"].map(|name| of("executed")[name].as_str().unwrap().len()), [8; 2]);
+    for secret in [key.as_str(), "card=", "alice", "amount=1"] {
+        assert!(!(texts(&collector, "/v1/logs").concat() + &written).contains(secret), "{secret}");
     }
 
-    // A collector that takes 30 s, one that refuses, and none: the requests take their own time.
-    let hurry = async |what: &str| {
-        let began = Instant::now();
-        for _ in 0..20 {
-            assert_eq!(pay(&unique_key()).await.status, 200, "{what}");
-        }
-        assert!(began.elapsed() < Duration::from_secs(15), "{what}: {:?}", began.elapsed());
+    // Each fault lasts until an export has met it. A request that waited for the collector would take 30 s.
+    let hurry = async |until: &str| {
+        let stat = format!("cluster.otel-collector.{until}");
+        let before = envoy.stat(&stat).await;
+        poll_until(PATIENCE, until, async || {
+            let (is_met, began) = (envoy.stat(&stat).await > before, Instant::now());
+            assert_eq!(pay(&unique_key()).await.status, 200, "{until}");
+            assert!(began.elapsed() < Duration::from_secs(15), "{until}: {:?}", began.elapsed());
+            is_met.then_some(())
+        })
+        .await;
     };
     collector.on("/v1", Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))));
-    hurry("slow").await;
+    hurry("upstream_rq_total").await;
     collector.on("/v1", Behaviour::Respond(Reply::status(503)));
-    hurry("refusing").await;
+    hurry("upstream_rq_503").await;
     collector.stop().await;
-    hurry("gone").await;
+    hurry("upstream_cx_connect_fail").await;
     let back = Origin::start_at(collector.addr()).await;
     poll_until(PATIENCE, "the trail goes on", async || {
         assert_eq!(pay(&unique_key()).await.status, 200);
@@ -115,4 +125,45 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     })
     .await;
     assert_eq!(origin.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_up_to_64_rules_has_counters_of_its_own() {
+    let origin = Origin::start().await;
+    origin.on("/63/fails", Behaviour::Respond(Reply::status(500)));
+    let plugin = |rules: usize, per_rule: bool| {
+        let rule =
+            |nth| json!({"name": format!("v1.r-{nth}"), "match": {"path": {"prefix": format!("/{nth}/")}}});
+        json!({"store": {"shared_data": {}}, "metrics": {"per_rule": per_rule},
+               "defaults": {"scope": [{"header": "x-account-id"}]}, "rules": (0..rules).map(rule).collect::<Vec<_>>()})
+    };
+    let labels = documents_of("observability/by-rule.yaml").remove(0);
+    let builder = Envoy::builder().workers(2).plugin(plugin(65, false)).origin_addr(origin.addr());
+    let mut envoy = builder.bootstrap_patch(labels).start().await;
+    assert!(!envoy.admin_get("/stats").await.contains("by_rule"));
+    let refused = idempotency::config::load(plugin(65, true).to_string().as_bytes()).unwrap_err().to_string();
+    assert!(refused.contains("metrics.per_rule: got 65 rules, expected at most 64"), "{refused}");
+    envoy.reload_listener(plugin(64, true)).await.unwrap();
+
+    let (paid, failed) = (unique_key(), unique_key());
+    for (path, key, statuses) in [("/0/pay", &paid, [200; 3]), ("/63/fails", &failed, [500, 424, 424])] {
+        for status in statuses {
+            assert_eq!(ask(&envoy, Protocol::Http1, &Request::post(path).key(key)).await.status, status);
+        }
+        assert_eq!(origin.executions_of(key), 1);
+    }
+    assert_eq!(ask(&envoy, Protocol::Http1, &Request::post("/7/pay")).await.status, 400);
+    let scrape = envoy.admin_get("/stats/prometheus").await;
+    let by_rule = scrape.lines().filter_map(|line| line.strip_prefix("idempotency_by_rule"));
+    let mut counted: Vec<&str> = by_rule.filter(|line| !line.ends_with(" 0")).collect();
+    counted.sort_unstable();
+    let expected = [
+        r#"{outcome="executed",rule="v1.r-0"} 1"#,
+        r#"{outcome="executed",rule="v1.r-63"} 1"#,
+        r#"{outcome="failed_replies",rule="v1.r-63"} 2"#,
+        r#"{outcome="rejected",rule="v1.r-7"} 1"#,
+        r#"{outcome="replayed",rule="v1.r-0"} 2"#,
+        r#"{outcome="retained",rule="v1.r-63"} 1"#,
+    ];
+    assert_eq!(counted, expected);
 }

@@ -166,6 +166,8 @@ impl Host for Proxy<'_> {
 
     fn count(&mut self, _: Counter, _: u64) {}
 
+    fn count_by_rule(&mut self, _: usize) {}
+
     fn shift(&mut self, _: Gauge, _: i64) {}
 
     fn record(&mut self, _: Histogram, _: u64) {}

@@ -471,6 +471,10 @@ impl Host for FakeHost {
         *self.counters.entry(counter).or_default() += many;
     }
 
+    fn count_by_rule(&mut self, _: usize) {
+        self.note(false);
+    }
+
     fn shift(&mut self, gauge: Gauge, by: i64) {
         self.note(false);
         *self.gauges.entry(gauge).or_default() += by;
