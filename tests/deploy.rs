@@ -133,7 +133,7 @@ fn mesh_resources_match_their_schemas() {
 }
 
 /// What a cluster refuses beside its schemas: the validation rules of Envoy Gateway's `EnvoyExtensionPolicySpec`, `EnvoyPatchPolicySpec`,
-/// `WasmCodeSource` and `DynamicModuleSource` (api/v1alpha1 of envoyproxy/gateway), and that a policy stands where its target does.
+/// `ExtensionBackend`, `WasmCodeSource` and `DynamicModuleSource` (api/v1alpha1 of envoyproxy/gateway), and that a policy stands where its target does.
 fn gateway_refuses(document: &Value) -> Option<&'static str> {
     let spec = &document["spec"];
     let targets: Vec<&Value> =
@@ -159,6 +159,16 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
     if targets.iter().any(|target| !kinds.contains(&target["kind"].as_str().unwrap_or_default())) {
         return Some("the target's kind");
     }
+    let mut aliases = BTreeSet::new();
+    for backend in spec["backends"].as_array().into_iter().flatten() {
+        if !aliases.insert(backend["name"].as_str()) {
+            return Some("the backends' names must be unique");
+        }
+        let target = &backend["backendRef"];
+        if target.get("kind").is_none_or(|kind| kind == "Service") && !has(target, "port") {
+            return Some("a reference to a Service must have a port");
+        }
+    }
     let code = spec["wasm"].as_array().into_iter().flatten().map(|wasm| &wasm["code"]);
     let is_right = |code: &Value| match code["type"].as_str() {
         Some("Image") => has(code, "image") && !has(code, "http"),
@@ -183,13 +193,17 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
                 };
                 assert!(changed("/spec/targetRefs/0/kind", json!("Service")).is_some());
                 assert!(changed("/spec/targetRefs/0/group", json!("apps")).is_some());
+                if let Some(backend) = document.pointer("/spec/backends/0") {
+                    assert!(changed("/spec/backends", json!([backend, backend])).is_some());
+                    assert!(changed("/spec/backends/0/backendRef", json!({"name": "webdis"})).is_some());
+                }
                 if document["spec"].get("wasm").is_some() {
                     assert!(changed("/spec/wasm/0/code/type", json!("HTTP")).is_some());
                 }
             }
         }
     }
-    assert_eq!(policies, 3);
+    assert_eq!(policies, 4);
 }
 
 /// The plugin configurations in a document: the texts that are JSON objects, and what meshes have as YAML.

@@ -359,3 +359,29 @@ async fn envoy_gateways_policies_protect_on_each_store() {
     protects(&Envoy::shipped(shared).start().await, &origin).await;
     assert!(redis.command("KEYS *").await.contains("idem:"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_gateways_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
+    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let webdis = Webdis::start(redis.addr()).await;
+    let documents = documents_of("envoy/envoy-gateway/backends.yaml");
+    let policy = the_only(&documents, "EnvoyExtensionPolicy");
+    let [namespace, name, alias] = ["/metadata/namespace", "/metadata/name", "/spec/backends/0/name"]
+        .map(|pointer| policy.pointer(pointer).unwrap().as_str().unwrap());
+    let proxy_of = |gateway: &str| {
+        let mut bootstrap = envoy_gateway(&origin, &documents);
+        replace_text(&mut bootstrap, "\"timeout\":\"250ms\"", "\"timeout\":\"8s\"");
+        // The name is that of `buildExtensionBackends` in internal/gatewayapi of envoyproxy/gateway.
+        let cluster = format!("envoyextensionpolicy/{namespace}/{name}/backend/{alias}/gateway/{gateway}/0");
+        let clusters = bootstrap["static_resources"]["clusters"].as_array_mut().unwrap();
+        clusters.push(envoy::config::cluster(&cluster, webdis.addr(), false));
+        Envoy::shipped(bootstrap).start()
+    };
+    let (envoy, renamed) = tokio::join!(proxy_of("default/eg"), proxy_of("default/other"));
+    protects(&envoy, &origin).await;
+    assert!(redis.command("KEYS *").await.contains("idem:"));
+
+    let key = unique_key();
+    let refused = ask(&renamed, Protocol::Http1, &Request::post("/payments").key(&key)).await;
+    assert_eq!((refused.kind(), origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+}

@@ -54,9 +54,22 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
 
 /// What Envoy Gateway calls the filter of a policy.
 pub fn filter_name(policy: &Placed, index: usize) -> String {
-    let (name, namespace) = policy.identity();
-    let namespace = if namespace.is_empty() { "default" } else { namespace };
-    format!("envoy.filters.http.wasm/envoyextensionpolicy/{namespace}/{name}/wasm/{index}")
+    format!("envoy.filters.http.wasm/{}/wasm/{index}", policy_name(policy))
+}
+
+/// What Envoy Gateway calls the cluster of a policy's backend, on the Gateway that `patch` is attached to.
+pub fn backend_cluster(policy: &Placed, alias: &str, patch: &Placed) -> Option<String> {
+    let gateway = patch.node.at(&["spec", "targetRef", "name"])?.text()?;
+    Some(format!("{}/backend/{alias}/gateway/{}/{gateway}/0", policy_name(policy), namespace(patch)))
+}
+
+fn policy_name(policy: &Placed) -> String {
+    format!("envoyextensionpolicy/{}/{}", namespace(policy), policy.identity().0)
+}
+
+fn namespace(resource: &Placed) -> &str {
+    let (_, namespace) = resource.identity();
+    if namespace.is_empty() { "default" } else { namespace }
 }
 
 /// Applies the patches of an `EnvoyPatchPolicy` to each filter's settings.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use idempotency::config::{self, Config};
 
 pub use find::{Chain, Filter, Host, Manifest, Placed, Plugin, place_in};
-pub use mesh::{filter_name, operations};
+pub use mesh::{backend_cluster, filter_name, operations};
 pub use node::{Node, camel_case};
 
 use crate::exit::Failure;

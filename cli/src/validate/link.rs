@@ -24,16 +24,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         return;
     }
     let Some(cluster) = manifest.cluster(&redis.cluster) else {
-        let specs = manifest.resources.iter().filter_map(|resource| resource.node.get("spec"));
-        let mut backends = specs.flat_map(|spec| spec.list("backends"));
-        if backends.any(|backend| backend.text_of("name") == Some(&redis.cluster)) {
-            let message = format!(
-                "{} is an alias of spec.backends: only requests of the route know its cluster, and the filter also needs Redis \
-                 between them",
-                redis.cluster
-            );
-            let advice = "add the link with an EnvoyPatchPolicy, as in envoy/envoy-gateway/redis.yaml";
-            report.error("redis-cluster", here, message, advice);
+        if super::mesh::check_backend(manifest, redis, here, report) {
             return;
         }
         let meant = did_you_mean(&redis.cluster, manifest.clusters.iter().map(Placed::name));
@@ -44,6 +35,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         report.missing(manifest, "redis-cluster", here, message, SEE);
         return;
     };
+    if redis.gateway.is_some() {
+        if sends_tcp(&cluster.node) {
+            let message = format!("{} is a link, but store.redis.gateway sends HTTP", redis.cluster);
+            report.error(
+                "redis-cluster",
+                here,
+                message,
+                "name the gateway's cluster, or remove store.redis.gateway",
+            );
+        }
+        return;
+    }
     let Some((target, target_line)) = internal_target(&cluster.node) else {
         if sends_tcp(&cluster.node) {
             // The stream leads to Redis itself.

@@ -1,9 +1,9 @@
 //! Checks that mesh resources agree on names and namespaces, and that they set sufficient limits.
 
-use idempotency::config::Config;
+use idempotency::config::{Config, RedisConfig};
 
 use super::{Report, active};
-use crate::manifest::{Filter, Host, Manifest, Node, Placed, filter_name, operations};
+use crate::manifest::{Filter, Host, Manifest, Node, Placed, backend_cluster, filter_name, operations};
 
 /// Envoy Gateway's default for the listener's buffer.
 const GATEWAYS_BUFFER: u64 = 32 * 1024;
@@ -24,6 +24,52 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
     for filter in of_kind("EnvoyFilter") {
         check_envoy_filter(manifest, filter, report);
     }
+}
+
+/// Checks a store behind `backends` of Envoy Gateway 1.10. `false`: the store doesn't refer to a backend of this file.
+pub fn check_backend(
+    manifest: &Manifest,
+    redis: &RedisConfig,
+    at: (&str, usize),
+    report: &mut Report,
+) -> bool {
+    let (aliases, clusters): (Vec<&str>, Vec<String>) = backends(manifest).into_iter().unzip();
+    let named = redis.cluster.as_str();
+    if aliases.is_empty() || !(aliases.contains(&named) || named.starts_with("envoyextensionpolicy/")) {
+        return false;
+    }
+    if redis.gateway.is_none() {
+        report.error(
+            "redis-cluster",
+            at,
+            "a cluster of spec.backends carries HTTP, and the link to Redis needs TCP",
+            "set store.redis.gateway as in envoy/envoy-gateway/backends.yaml, or add the link as in redis.yaml",
+        );
+    } else if !clusters.contains(&redis.cluster) {
+        report.error(
+            "redis-cluster",
+            at,
+            format!("Envoy Gateway makes no cluster {named} of spec.backends, only {}", clusters.join(", ")),
+            "give the whole name: an alias can't be resolved between requests",
+        );
+    }
+    true
+}
+
+/// The alias and the cluster of each backend, for each Gateway that the file patches.
+fn backends(manifest: &Manifest) -> Vec<(&str, String)> {
+    let of_kind =
+        |kind: &'static str| manifest.resources.iter().filter(move |resource| resource.kind() == kind);
+    let mut found = Vec::new();
+    for policy in of_kind("EnvoyExtensionPolicy") {
+        let backends = policy.node.get("spec").map_or(&[][..], |spec| spec.list("backends"));
+        for alias in backends.iter().filter_map(|backend| backend.text_of("name")) {
+            let clusters =
+                of_kind("EnvoyPatchPolicy").filter_map(|patch| backend_cluster(policy, alias, patch));
+            found.extend(clusters.map(|cluster| (alias, cluster)));
+        }
+    }
+    found
 }
 
 /// The patches name the filter and the listener by the names that Envoy Gateway gives them.

@@ -229,21 +229,29 @@ fn a_routes_own_buffer_limit_is_the_one_that_counts() {
     assert!(findings(&ended).iter().all(|finding| finding["code"] != "buffer-limit"), "{:#}", ended.json());
 }
 
-/// Envoy Gateway 1.10 has clusters of its own for extensions, whose names only requests know.
 #[test]
-fn a_store_behind_an_alias_of_envoy_gateway_is_an_error() {
-    let text = read("envoy/envoy-gateway/redis.yaml")
-        .replace("cluster: idempotency-redis-link,", "cluster: records,")
-        .replace(
-            "  wasm:\n",
-            "  backends:\n  - { name: records, backendRef: { name: redis, port: 6379 } }\n  wasm:\n",
-        );
-    let found = findings(&validate(&text, &[]).expect(1, ""));
-    let line = text.lines().position(|line| line.contains("cluster: records,")).unwrap() + 1;
-    let is_it = |finding: &Value| {
-        finding["code"] == "redis-cluster"
-            && finding["line"] == line
-            && finding["message"].as_str().unwrap().contains("alias")
-    };
-    assert!(found.iter().any(is_it), "{found:#?}");
+fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
+    let cluster = "envoyextensionpolicy/default/idempotency/backend/records/gateway/default/eg/0";
+    let shipped = read("envoy/envoy-gateway/backends.yaml");
+    let line = shipped.lines().position(|line| line.contains(cluster)).unwrap() + 1;
+    for (right, wrong, says) in [
+        (cluster, "records", cluster),
+        ("- name: records", "- name: redis", "/backend/redis/"),
+        ("name: eg }", "name: public }", "/gateway/default/public/0"),
+        ("gateway: { dialect", "# gateway: { dialect", "needs TCP"),
+    ] {
+        let found = findings(&validate(&shipped.replace(right, wrong), &[]).expect(1, ""));
+        let finding = found.iter().find(|finding| finding["code"] == "redis-cluster").expect(wrong);
+        assert!(finding["line"] == line && finding["message"].as_str().unwrap().contains(says), "{finding}");
+    }
+}
+
+#[test]
+fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
+    for (cluster, code, says) in [("payments", 0, ""), ("redis-link", 1, "is a link")] {
+        let store =
+            format!(r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#);
+        let text = read("envoy/redis.yaml").replace(r#""cluster": "redis-link""#, &store);
+        validate(&text, &[]).expect(code, says);
+    }
 }

@@ -26,6 +26,7 @@ metadata:
 spec:
   targetRefs:
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments }
+  {{backends}}
   wasm:
   - name: idempotency
     rootID: idempotency
@@ -105,6 +106,7 @@ rules:
   match: { methods: [ POST, PATCH ], path: { prefix: /payments } }
 --- # internal_listeners
 --- # link_patches
+--- # backends
 --- # deployment
 # Each pod has its own store.
 replicas: 1
