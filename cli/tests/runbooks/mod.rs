@@ -1,11 +1,12 @@
 //! The runbooks, played: a fault is caused, its alert fires in a real Prometheus, the runbook's first command says what is wrong,
-//! the fault is mended, and the alert ends.
+//! the fault is mended, and the alert ends while the requests that raised it go on.
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::envoy::config::FilterSpec;
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
 
@@ -14,6 +15,9 @@ use crate::records::command::BINARY;
 
 /// An alert, its runbook, and the exit code and words of the runbook's first command while the fault is there.
 type Played = (&'static str, &'static str, i32, &'static str);
+
+/// What the alerts look back on in these tests.
+const WINDOW: Duration = Duration::from_secs(6);
 
 const REQUESTS: [Played; 8] = [
     ("IdempotencyAbandonedRecords", "abandoned-records", 0, ""),
@@ -67,7 +71,7 @@ fn each_alert_is_played() {
 fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     let mut rules = read("observability/alerts.yaml");
     for window in ["5m", "10m", "15m"] {
-        rules = rules.replace(&format!("[{window}]"), "[6s]");
+        rules = rules.replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"));
     }
     let lines: Vec<&str> = rules.lines().filter(|line| !line.trim_start().starts_with("for: ")).collect();
     let path = directory.join("alerts.yaml");
@@ -97,22 +101,69 @@ fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, say
     );
 }
 
-async fn wait_for(prometheus: &Prometheus, alerts: &[&str], firing: bool) {
-    let what = if firing { "the alerts fire" } else { "the alerts end" };
-    let mut seen = BTreeSet::new();
-    let mut left = alerts.len();
-    poll_until(PATIENCE, what, async || {
-        let now = prometheus.firing().await;
-        seen.extend(now.iter().cloned());
-        let is_right = |alert: &&&str| if firing { seen.contains(**alert) } else { !now.contains(**alert) };
-        let others: Vec<_> = alerts.iter().filter(|alert| !is_right(alert)).collect();
-        if others.len() != left {
-            left = others.len();
-            println!("{what}: all but {others:?}");
-        }
-        others.is_empty().then_some(())
+/// A Prometheus that has scraped each Envoy before any fault.
+async fn watch(envoys: &[&Envoy]) -> Prometheus {
+    let live: Vec<_> = envoys.iter().map(|envoy| envoy.admin_addr()).collect();
+    let prometheus = Prometheus::with_rules(&History::default(), &live, &hasty_rules(envoys[0].dir())).await;
+    poll_until(PATIENCE, "the first scrapes", async || sees_all(&prometheus).await.then_some(())).await;
+    prometheus
+}
+
+/// Without two samples of an Envoy in the window, no alert on a counter can fire.
+async fn sees_all(prometheus: &Prometheus) -> bool {
+    let targets = prometheus.get("/api/v1/targets").await["activeTargets"].as_array().unwrap().len();
+    let seen = prometheus.query(&format!("sum_over_time(up[{WINDOW:?}]) >= 2"), None).await.len();
+    seen > 0 && seen == targets
+}
+
+async fn all_fire(prometheus: &Prometheus, alerts: &[Played]) {
+    let (began, mut silent) = (Instant::now(), alerts.to_vec());
+    poll_until(PATIENCE * 2, "the alerts fire", async || {
+        let firing = prometheus.firing().await;
+        silent.retain(|alert| !firing.contains(alert.0));
+        assert!(began.elapsed() < PATIENCE, "these don't fire: {silent:?}");
+        silent.is_empty().then_some(())
     })
     .await;
+}
+
+/// Repeats `traffic` until it has filled a whole window and none of the alerts fires: a fault that is still there keeps its alert.
+async fn all_end(prometheus: &Prometheus, alerts: &[Played], traffic: impl AsyncFn()) {
+    let (began, mut pace) = (Instant::now(), tokio::time::interval(Duration::from_millis(100)));
+    loop {
+        pace.tick().await;
+        traffic().await;
+        let mut firing = prometheus.firing().await;
+        firing.retain(|name| alerts.iter().any(|alert| alert.0 == name));
+        if began.elapsed() > WINDOW && firing.is_empty() && sees_all(prometheus).await {
+            return;
+        }
+        assert!(began.elapsed() < PATIENCE, "these don't end: {firing:?}");
+    }
+}
+
+/// Sends a request with a new key, and its retry.
+async fn runs_once(envoy: &Envoy, origin: &Origin, method: &str, path: &str) {
+    let key = unique_key();
+    let request = Request::new(method, path).key(&key).account("alice").body("amount=1");
+    for is_replay in [false, true] {
+        let answer = ask(envoy, Protocol::Http1, &request).await;
+        assert_eq!((answer.status, answer.is_replay()), (200, is_replay), "{method} {path}: {answer:?}");
+    }
+    assert_eq!(origin.executions_of(&key), 1, "{method} {path}");
+}
+
+/// Puts a copy of the first rule in front of it, for this path and with these settings.
+fn add_rule(plugin: &mut Value, path: &str, settings: &Value) {
+    let mut rule = plugin["rules"][0].clone();
+    rule["match"]["path"]["prefix"] = json!(path);
+    deep_merge(&mut rule, settings);
+    plugin["rules"].as_array_mut().unwrap().insert(0, rule);
+}
+
+/// Pushes a change of the filter's configuration.
+async fn reconfigure(envoy: &mut Envoy, change: impl FnOnce(&mut Value)) {
+    envoy.reload(|main| change(&mut main.filter_mut().plugin)).await.unwrap();
 }
 
 fn pay(path: &str, key: &str) -> Request {
@@ -130,23 +181,15 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     };
     let routes: Vec<Value> = [route("/renamed", "orders")].into_iter().chain(default_routes()).collect();
     let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr()).routes(routes);
-    let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
-    let deaf = Envoy::builder()
+    let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
+    let mut deaf = Envoy::builder()
         .workers(1)
         .plugin(plugin_with(json!({"body_timeout": "200ms"})))
         .headers_stop_iteration(false)
         .origin_addr(origin.addr())
         .start()
         .await;
-    let folder = tempfile::tempdir().unwrap();
-    let live = [envoy.admin_addr(), deaf.admin_addr()];
-    let prometheus = Prometheus::with_rules(&History::default(), &live, &hasty_rules(folder.path())).await;
-    // The first scrapes are those before the faults.
-    poll_until(PATIENCE, "scrapes of both", async || {
-        (prometheus.query("count_over_time(idempotency_executed[6s]) >= 2", None).await.len() == 2)
-            .then_some(())
-    })
-    .await;
+    let prometheus = watch(&[&envoy, &deaf]).await;
 
     // A key whose worker seems to have died is taken over while it still executes.
     let (lost, barrier) = (unique_key(), Barrier::new());
@@ -179,8 +222,9 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
     let reused = unique_key();
     assert_eq!(ask(pay("/pay", &reused)).await, 200);
-    for _ in 0..15 {
-        assert_eq!(ask(pay("/fails", &unique_key())).await, 500);
+    let failed: Vec<String> = (0..15).map(|_| unique_key()).collect();
+    for key in &failed {
+        assert_eq!(ask(pay("/fails", key)).await, 500);
         assert_eq!(ask(pay("/pay", &reused).body("amount=2")).await, 422);
         assert_eq!(ask(pay("/pay", &unique_key()).without("x-account-id")).await, 400);
     }
@@ -190,8 +234,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     for task in running {
         assert_eq!(task.await.unwrap().status, 200);
     }
-    let names = REQUESTS.map(|fault| fault.0);
-    wait_for(&prometheus, &names, true).await;
+    all_fire(&prometheus, &REQUESTS).await;
     for (_, runbook, code, says) in REQUESTS {
         let of = if runbook == "body-not-readable" { &deaf } else { &envoy };
         run_first_command(runbook, of, &redis, code, says);
@@ -204,19 +247,43 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let resolved =
         Command::new("sh").args(["-c", resolve]).env("PATH", path).env("IDEMPOTENCY_REDIS_URL", url).output();
     assert!(String::from_utf8_lossy(&resolved.unwrap().stderr).contains("15 of 15 records changed"));
-    wait_for(&prometheus, &names, false).await;
-
-    redis.kill();
-    for _ in 0..6 {
-        assert_eq!(ask(pay("/pay", &unique_key())).await, 200);
+    origin.on("/fails", Behaviour::Respond(Reply::ok("repaired")));
+    for key in &failed {
+        assert_eq!((ask(pay("/fails", key)).await, origin.executions_of(key)), (200, 2));
     }
-    let outage = OUTAGE.map(|fault| fault.0);
-    wait_for(&prometheus, &outage, true).await;
+    reconfigure(&mut envoy, |plugin| {
+        deep_merge(
+            &mut plugin["rules"][0],
+            &json!({"match": {"methods": ["POST", "PUT"]}, "lock_ttl": "120s"}),
+        );
+        add_rule(plugin, "/renamed", &json!({"name": "orders"}));
+    })
+    .await;
+    deaf.reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin())).await.unwrap();
+    // The clients now send their account, and a new key for each operation.
+    all_end(&prometheus, &REQUESTS, async || {
+        for (method, path) in [("POST", "/held"), ("POST", "/fails"), ("POST", "/renamed"), ("PUT", "/pay")] {
+            runs_once(&envoy, &origin, method, path).await;
+        }
+        runs_once(&deaf, &origin, "POST", "/pay").await;
+    })
+    .await;
+
+    let new_payment = async || {
+        assert_eq!(testkit::ask(&envoy, Protocol::Http1, &pay("/pay", &unique_key())).await.status, 200);
+    };
+    redis.kill();
+    // The window still has the requests that succeeded.
+    for _ in 0..60 {
+        new_payment().await;
+    }
+    all_fire(&prometheus, &OUTAGE).await;
     for (_, runbook, code, says) in OUTAGE {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
     redis.restart().await;
-    wait_for(&prometheus, &outage, false).await;
+    all_end(&prometheus, &OUTAGE, new_payment).await;
+    runs_once(&envoy, &origin, "POST", "/pay").await;
     run_first_command("store-unreachable", &envoy, &redis, 0, "RECORDS");
 }
 
@@ -235,12 +302,11 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let mut full = plugin_with(json!({}));
     full["store"]["shared_data"] = small("reject");
     full["execute_cluster"] = json!("idempotency-exceute");
-    let mut detached = full["rules"][0].clone();
-    deep_merge(
-        &mut detached,
-        &json!({"name": "detached", "match": {"path": {"prefix": "/detached"}}, "execution": "detached", "execute_timeout": "5s"}),
+    add_rule(
+        &mut full,
+        "/detached",
+        &json!({"name": "detached", "execution": "detached", "execute_timeout": "20s"}),
     );
-    full["rules"].as_array_mut().unwrap().insert(0, detached);
     let mut evicting = plugin_with(json!({}));
     evicting["store"]["shared_data"] = small("evict_completed");
     let mut shared = on_redis(plugin_with(json!({})), Pace::STEADY);
@@ -251,20 +317,13 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
         "sha256": "00", "retry_policy": {"num_retries": 0}}}});
     let absent = Envoy::builder().workers(1).plugin(plugin_with(json!({}))).origin_addr(origin.addr());
     let absent = absent.main(|main| main.filter_mut().patch = json!({"vm_config": nowhere}));
-    let (full, evicting, shared, mut absent) = tokio::join!(
-        faulty(&origin, full).start(),
+    let (mut full, mut evicting, mut shared, mut absent) = tokio::join!(
+        with_execution(faulty(&origin, full), &default_routes()).start(),
         faulty(&origin, evicting).start(),
         linked(faulty(&origin, shared), redis.addr(), Pace::STEADY).start(),
         absent.start()
     );
-    let folder = tempfile::tempdir().unwrap();
-    let live = [&full, &evicting, &shared, &absent].map(Envoy::admin_addr);
-    let prometheus = Prometheus::with_rules(&History::default(), &live, &hasty_rules(folder.path())).await;
-    poll_until(PATIENCE, "scrapes of all", async || {
-        let scraped = prometheus.query("count_over_time(envoy_wasm_idempotency_vm_reload[6s]) >= 2", None);
-        (scraped.await.len() == live.len()).then_some(())
-    })
-    .await;
+    let prometheus = watch(&[&full, &evicting, &shared, &absent]).await;
 
     let detached = testkit::ask(&full, Protocol::Http1, &pay("/detached", &unique_key())).await;
     assert_eq!(detached.kind(), refusal(503, "execution-unavailable"));
@@ -292,8 +351,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     // The next request asks for the new VM.
     let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
 
-    let names = PROCESS.map(|fault| fault.0);
-    wait_for(&prometheus, &names, true).await;
+    all_fire(&prometheus, &PROCESS).await;
     for (alert, runbook, code, says) in PROCESS {
         let of = match alert {
             "IdempotencyFilterAbsent" => &absent,
@@ -304,15 +362,35 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
         run_first_command(runbook, of, &redis, code, says);
     }
     absent.reload(|main| main.filter_mut().patch = json!({})).await.unwrap();
-    wait_for(&prometheus, &names, false).await;
+    let enlarge = |plugin: &mut Value| plugin["store"]["shared_data"] = json!({"namespace": "larger"});
+    reconfigure(&mut evicting, enlarge).await;
+    reconfigure(&mut full, |plugin| {
+        enlarge(plugin);
+        plugin["execute_cluster"] = json!("idempotency-execute");
+    })
+    .await;
+    reconfigure(&mut shared, |plugin| plugin["store"]["redis"]["max_records"] = json!(100_000)).await;
+    // The trap and the internal error were injected by a header, which no request has any more.
+    all_end(&prometheus, &PROCESS, async || {
+        for envoy in [&full, &evicting, &shared, &absent] {
+            runs_once(envoy, &origin, "POST", "/pay").await;
+        }
+        runs_once(&full, &origin, "POST", "/detached").await;
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_alerts_on_redis_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    // The record of a result that Redis does not take is given up after 12 s.
     let protected = |key: &str| {
-        let mut plugin = on_redis(plugin_with(json!({"lock_ttl": "5s", "record_ttl": "12s"})), Pace::STEADY);
+        let mut plugin = on_redis(default_plugin(), Pace::STEADY);
+        // The record of a result that Redis does not take is given up after 12 s.
+        add_rule(
+            &mut plugin,
+            "/held",
+            &json!({"name": "slow-payments", "lock_ttl": "5s", "record_ttl": "12s"}),
+        );
         plugin["protect"] = json!({"keys": [{"id": key, "env": format!("KEY_{key}")}], "seal_with": key, "hash_key_env": "KEY_0"});
         plugin
     };
@@ -320,14 +398,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         builder.vm_env(&format!("KEY_{id}"), &id.repeat(64))
     });
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let live = [envoy.admin_addr()];
-    let prometheus = Prometheus::with_rules(&History::default(), &live, &hasty_rules(folder.path())).await;
-    poll_until(PATIENCE, "scrapes", async || {
-        let scraped = prometheus.query("count_over_time(idempotency_executed[6s]) >= 2", None).await;
-        (scraped.len() == 1).then_some(())
-    })
-    .await;
+    let prometheus = watch(&[&envoy]).await;
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
 
     redis.ask(&["CONFIG", "SET", "maxmemory", "1gb"]).await;
@@ -362,13 +433,19 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     envoy.reload_listener(protected("2")).await.unwrap();
     let refused = testkit::ask(&envoy, Protocol::Http1, &sealed).await;
     assert_eq!(refused.kind(), refusal(409, "response-not-kept"));
-    let names = REDIS.map(|fault| fault.0);
-    wait_for(&prometheus, &names, true).await;
+    all_fire(&prometheus, &REDIS).await;
     for (_, runbook, code, says) in REDIS.into_iter().filter(|fault| fault.1 != "conflict-storm") {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
+    let old_key = protected("1")["protect"]["keys"][0].take();
+    reconfigure(&mut envoy, |plugin| plugin["protect"]["keys"].as_array_mut().unwrap().push(old_key)).await;
     redis.ask(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]).await;
-    wait_for(&prometheus, &names, false).await;
+    // Redis has no pauses any more, and the service answers at once.
+    let traffic = async || {
+        assert!(testkit::ask(&envoy, Protocol::Http1, &sealed).await.is_replay());
+        runs_once(&envoy, &origin, "POST", "/held").await;
+    };
+    all_end(&prometheus, &REDIS, &traffic).await;
 
     // Results that Redis does not take wait, and are given up in the end.
     let barrier = Barrier::new();
@@ -378,10 +455,14 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     barrier.wait_arrived(60, PATIENCE).await;
     redis.pause();
     barrier.open();
-    wait_for(&prometheus, &WRITES.map(|fault| fault.0), true).await;
+    all_fire(&prometheus, &WRITES).await;
     run_first_command("outbox-filling", &envoy, &redis, 3, WRITES[0].3);
     redis.resume();
     run_first_command("writes-lost", &envoy, &redis, 0, WRITES[1].3);
-    wait_for(&prometheus, &WRITES.map(|fault| fault.0), false).await;
+    poll_until(PATIENCE, "the link is back", async || {
+        testkit::ask(&envoy, Protocol::Http1, &sealed).await.is_replay().then_some(())
+    })
+    .await;
+    all_end(&prometheus, &WRITES, &traffic).await;
     assert!(running.await.unwrap().into_iter().all(|answer| answer.unwrap().status == 200));
 }
