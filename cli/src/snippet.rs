@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use envoy_configuration::{EXECUTION, LINK, NATIVE, Parts, REDIS_CLUSTER, SNIPPET};
+use envoy_configuration::{EXECUTION, GATEWAY, LINK, NATIVE, Parts, REDIS_CLUSTER, SNIPPET};
 use idempotency::config::{Config, Execution, Mode, StoreConfig};
 
 use crate::exit::{Exit, Failure};
@@ -33,7 +33,7 @@ pub struct Args {
     /// The kind of store; by default that of the configuration.
     #[arg(long, value_enum)]
     topology: Option<Topology>,
-    /// An address of Redis; several for a Redis Cluster.
+    /// An address of Redis or of its HTTP gateway; several for a Redis Cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     redis: Vec<String>,
     /// Connect to Redis with TLS.
@@ -109,6 +109,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if topology == Topology::RedisCluster {
         files.push(REDIS_CLUSTER);
     }
+    let has_gateway = matches!(&config.store, StoreConfig::Redis(redis) if redis.gateway.is_some());
+    if has_gateway {
+        files.push(GATEWAY);
+    }
     let longest_execution = longest_execution(&config);
     if longest_execution.is_some() {
         files.push(EXECUTION);
@@ -149,6 +153,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     set_surroundings(&mut parts, args, &config)?;
     let text = parts.text(match (args.whole, needs_listeners) {
         (true, _) => "file",
+        (false, _) if has_gateway && longest_execution.is_none() => "snippet_gateway",
         (false, true) => "snippet",
         (false, false) => "snippet_filter",
     });

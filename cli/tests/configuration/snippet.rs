@@ -12,6 +12,9 @@ use testkit::{Origin, Port, Process, Protocol, Redis, Request, Wasm, send_once, 
 fn plugin(store: &str, detached: bool) -> String {
     let store = match store {
         "redis" => json!({"redis": {"cluster": "the-link", "timeout": "2s"}}),
+        "gateway" => {
+            json!({"redis": {"cluster": "rest", "gateway": {"dialect": "upstash_resp2", "authority": "rest"}}})
+        }
         _ => json!({"shared_data": {}}),
     };
     let mut plugin = json!({
@@ -64,6 +67,7 @@ fn an_envoy_takes_every_topology() {
     for (store, detached, more) in [
         ("embedded", false, &[][..]),
         ("embedded", true, &["--upstream", "payments.internal:80"]),
+        ("gateway", true, &["--redis", "rest.internal:443", "--tls"]),
         ("redis", true, &["--redis", "10.0.0.1:6380"]),
         (
             "redis",
@@ -78,8 +82,11 @@ fn an_envoy_takes_every_topology() {
     ] {
         let scratch = Scratch::new();
         let file = whole(&scratch, &plugin(store, detached), more);
-        let output =
-            Command::new(binary()).args(["--mode", "validate", "-l", "error", "-c", &file]).output().unwrap();
+        let output = Command::new(binary())
+            .env("UPSTASH_REDIS_REST_TOKEN", "token")
+            .args(["--mode", "validate", "-l", "error", "-c", &file])
+            .output()
+            .unwrap();
         let said =
             String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{store} {more:?}\n{said}");
