@@ -37,6 +37,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Validate(validate::Args),
+    #[command(alias = "snippet")]
     EnvoySnippet(snippet::Args),
     Schema(schema::Args),
     Explain(explain::Args),

@@ -325,7 +325,7 @@ fn answers(config: &Config, rule: &Rule, request: &Request, claim: &Claim) -> Re
     ];
     if matches!(config.store, StoreConfig::SharedData(_)) {
         cases.push(("no record, and the table is full", Err(StoreError::Full)));
-        cases.push(("no record, and the caller holds more than its share", Err(StoreError::OverShare)));
+        cases.push(("no record, caller over its share", Err(StoreError::OverShare)));
     }
     cases
         .into_iter()

@@ -116,7 +116,7 @@ fn a_request_that_is_let_through_without_a_claim_is_not_called_protected() {
     let told = run(&[&["--json", "explain", &file, "--path", "/"][..], &KEY].concat()).expect(0, "").json();
     assert!(answer(&told, "the store gives no answer").starts_with("forwarded without protection"));
     assert!(answer(&told, "no record, and the table is full").starts_with("503 store-full"));
-    let over_share = answer(&told, "no record, and the caller holds more than its share");
+    let over_share = answer(&told, "no record, caller over its share");
     assert!(over_share.starts_with("429 over-share"), "{over_share}");
 }
 

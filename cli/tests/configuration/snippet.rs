@@ -97,7 +97,7 @@ fn an_envoy_takes_every_topology() {
 fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin("redis", true));
-    let parts = run(&["envoy-snippet", &file]).expect(0, "").out;
+    let parts = run(&["snippet", &file]).expect(0, "").out;
     let parts_file = scratch.put("parts.yaml", &parts);
     let checked = run(&["--json", "validate", &parts_file]).expect(0, "").json();
     assert_eq!(checked["files"][0]["errors"], 0, "{checked:#}");
