@@ -65,11 +65,13 @@ impl Prometheus {
                 .args([at("history.txt"), at("data")]));
         }
         let targets: Vec<String> = live.iter().map(ToString::to_string).collect();
+        let native = crate::documents_of("observability/native-names.yaml").remove(0);
         let config = json!({
             "global": {"scrape_interval": "250ms", "scrape_timeout": "250ms", "evaluation_interval": "1s"},
             "rule_files": [rules],
             "scrape_configs": [{
                 "job_name": "live", "metrics_path": "/stats/prometheus",
+                "metric_relabel_configs": native["metric_relabel_configs"],
                 "static_configs": [{"targets": targets}],
             }],
         });

@@ -154,8 +154,9 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     }
     assert_eq!(ask(&envoy, Protocol::Http1, &Request::post("/7/pay")).await.status, 400);
     let scrape = envoy.admin_get("/stats/prometheus").await;
-    let by_rule = scrape.lines().filter_map(|line| line.strip_prefix("idempotency_by_rule"));
-    let mut counted: Vec<&str> = by_rule.filter(|line| !line.ends_with(" 0")).collect();
+    let by_rule = scrape.lines().filter_map(|line| Some(line.split_once("idempotency_by_rule")?.1));
+    let mut counted: Vec<&str> =
+        by_rule.filter(|line| line.starts_with('{') && !line.ends_with(" 0")).collect();
     counted.sort_unstable();
     let expected = [
         r#"{outcome="executed",rule="v1.r-0"} 1"#,

@@ -287,6 +287,19 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     run_first_command("store-unreachable", &envoy, &redis, 0, "RECORDS");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_alert_fires_for_the_native_module() {
+    let origin = Origin::start().await;
+    let envoy = Envoy::builder().native(true).workers(1).origin_addr(origin.addr()).start().await;
+    let prometheus = watch(&[&envoy]).await;
+    assert_eq!(
+        ask(&envoy, Protocol::Http1, &Request::new("PUT", "/pay").key(unique_key())).await.status,
+        200
+    );
+    poll_until(PATIENCE, "the alert", async || prometheus.firing().await.take("IdempotencyKeysIgnored"))
+        .await;
+}
+
 /// An Envoy whose filter lets tests cause faults.
 fn faulty(origin: &Origin, plugin: Value) -> testkit::envoy::Builder {
     // Histograms show what was recorded before the last flush.
