@@ -15,7 +15,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub fn define() -> Self {
+    pub fn define(by_rule: &[String]) -> Self {
         let define = |kind, name: &str| define_metric(kind, &format!("idempotency.{name}")).ok();
         Self {
             counters: Counter::ALL.iter().map(|each| define(MetricType::Counter, each.name())).collect(),
@@ -30,6 +30,10 @@ impl Metrics {
 
     pub fn count(&self, counter: Counter, many: u64) {
         add(&self.counters, counter.index(), i64::try_from(many).unwrap_or(i64::MAX));
+    }
+
+    pub fn count_by_rule(&self, index: usize) {
+        add(&self.by_rule, index, 1);
     }
 
     pub fn shift(&self, gauge: Gauge, by: i64) {
