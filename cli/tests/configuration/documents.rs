@@ -10,6 +10,8 @@ use crate::records::command::run_in;
 const EXPECTED: &[(&str, &str, &[&str])] = &[
     // Checked as a part of envoy/detached-rds.yaml.
     ("envoy/rds/routes.yaml", "", &["no-filter"]),
+    // The filter always warns that Webdis must be 0.1.20 or newer.
+    ("envoy/envoy-gateway/backends.yaml", "", &["config"]),
     // The page says next to it which limit of Envoy has to be raised.
     ("docs/howto/recipes.md", "\"max_request_body_bytes\": 16777216", &["config"]),
     // The caller of a webhook is its one provider, and a key in a body is held until the body is complete.
