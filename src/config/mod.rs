@@ -67,6 +67,8 @@ pub struct Config {
     pub log_fields: bool,
     /// Routes can choose their rule.
     pub route_metadata: bool,
+    /// Each rule has counters of its own.
+    pub counts_by_rule: bool,
     /// The `header` of every rule, each once.
     pub key_headers: Vec<String>,
     /// Warnings to log at load. They don't invalidate the configuration.

@@ -9,15 +9,17 @@ use crate::metrics::{Counter, Gauge, Histogram};
 #[derive(Debug)]
 pub struct Metrics {
     counters: Vec<Option<u32>>,
+    by_rule: Vec<Option<u32>>,
     gauges: Vec<Option<u32>>,
     histograms: Vec<Option<u32>>,
 }
 
 impl Metrics {
-    pub fn define() -> Self {
+    pub fn define(by_rule: &[String]) -> Self {
         let define = |kind, name: &str| define_metric(kind, &format!("idempotency.{name}")).ok();
         Self {
             counters: Counter::ALL.iter().map(|each| define(MetricType::Counter, each.name())).collect(),
+            by_rule: by_rule.iter().map(|name| define(MetricType::Counter, name)).collect(),
             gauges: Gauge::ALL.iter().map(|each| define(MetricType::Gauge, each.name())).collect(),
             histograms: Histogram::ALL
                 .iter()
@@ -28,6 +30,10 @@ impl Metrics {
 
     pub fn count(&self, counter: Counter, many: u64) {
         add(&self.counters, counter.index(), i64::try_from(many).unwrap_or(i64::MAX));
+    }
+
+    pub fn count_by_rule(&self, index: usize) {
+        add(&self.by_rule, index, 1);
     }
 
     pub fn shift(&self, gauge: Gauge, by: i64) {

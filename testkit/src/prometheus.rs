@@ -29,8 +29,7 @@ impl History {
     /// `at` is in seconds. Only the filter's metrics are taken, and Envoy's about Wasm.
     pub fn add(&mut self, scrape: &str, instance: &str, at: u64) {
         for line in scrape.lines() {
-            if !["idempotency_", "envoy_wasm_", "envoy_idempotency_"].iter().any(|own| line.starts_with(own))
-            {
+            if !["idempotency_", "envoy_wasm_"].iter().any(|own| line.starts_with(own)) {
                 continue;
             }
             let (series, value) = line.rsplit_once(' ').expect("a sample");
@@ -66,11 +65,13 @@ impl Prometheus {
                 .args([at("history.txt"), at("data")]));
         }
         let targets: Vec<String> = live.iter().map(ToString::to_string).collect();
+        let native = crate::documents_of("observability/native-names.yaml").remove(0);
         let config = json!({
             "global": {"scrape_interval": "250ms", "scrape_timeout": "250ms", "evaluation_interval": "1s"},
             "rule_files": [rules],
             "scrape_configs": [{
                 "job_name": "live", "metrics_path": "/stats/prometheus",
+                "metric_relabel_configs": native["metric_relabel_configs"],
                 "static_configs": [{"targets": targets}],
             }],
         });
