@@ -183,7 +183,7 @@ plant_native detached_request_goes_on detached::a_client_that_leaves_or_is_answe
 plant_native replayed_body_cut callers::spellings_of_one_host_are_one_host
 plant_native names_run_together every_input_of_the_corpus_keeps_its_property
 plant_native owed_is_forgotten model::random
-plant_native spill_has_no_room regressions::a_replaced_worker_forgets_no_execution_however_long_the_responses_are
+plant_native spill_has_no_room model::random
 plant_native closed_stream_stays model::random
 plant_native handover_never_ends model::random
 plant_native renewal_too_short model::random

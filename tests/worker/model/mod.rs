@@ -157,11 +157,12 @@ fn random_interleavings_break_no_guarantee() {
     }
 }
 
-const HAPPENS: [&str; 16] = [
+const HAPPENS: [&str; 17] = [
     "a claim was handed over",
     "a client left",
     "a configuration was pushed",
     "a reply is lost",
+    "a response met a full spill",
     "a takeover ran",
     "a thread died",
     "a worker left an end behind",

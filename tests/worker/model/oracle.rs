@@ -295,6 +295,11 @@ impl Oracle {
         }
     }
 
+    /// Whether an execution ended with a response that has to be kept, and was not written.
+    pub fn is_response_owed(&self, id: u32, at: u64) -> bool {
+        self.is_owed(id, at) && self.runs[&id].due == Some(Due::Keep)
+    }
+
     /// Whether an execution ended in a way that has to be written, and was not.
     pub fn is_owed(&self, id: u32, at: u64) -> bool {
         let run = self.runs.get(&id).filter(|run| matches!(run.due, Some(Due::Keep | Due::Fail)));

@@ -41,6 +41,8 @@ pub enum Action {
     Push(usize),
     // A replaced worker of the thread ends, once its streams have closed.
     End(usize),
+    // A push without time to drain: the thread's streams are cut, and its replaced workers end.
+    Replace(usize),
 }
 
 /// What the upstream does next, or Envoy on the way there.
@@ -109,6 +111,7 @@ impl World {
             | Action::Trap(_)
             | Action::Crash(_)
             | Action::Push(_)
+            | Action::Replace(_)
             | Action::End(_) => None,
         }
     }
@@ -194,6 +197,13 @@ impl World {
         choices.add(usize::from(rng.one_in(2)), Action::Push(envoy));
         for seat in self.seats.values().filter(|seat| seat.is_replaced) {
             choices.add(3, Action::End(seat.thread));
+        }
+        let owes = |id: u32| self.settings.remote && self.oracle.is_response_owed(id, self.store_now());
+        for (_, stream) in self.streams.iter().filter(|(id, _)| owes(**id)) {
+            choices.add(
+                if self.seats.contains_key(&stream.worker) { 4 } else { 0 },
+                Action::Replace(stream.thread),
+            );
         }
         if !self.settings.is_unsteady {
             choices.add(usize::from(rng.one_in(6)), Action::Trap(thread));

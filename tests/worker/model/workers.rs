@@ -146,6 +146,13 @@ impl World {
         }
     }
 
+    pub fn replace(&mut self, thread: usize) -> Verdict {
+        self.push(self.envoy_of(thread));
+        let of_thread = self.streams.iter().filter(|(_, stream)| stream.thread == thread);
+        of_thread.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().try_for_each(|id| self.abort(id))?;
+        (0..self.seats.len()).try_for_each(|_| self.end_worker(thread))
+    }
+
     /// The oldest replaced worker of a thread ends, once its streams have closed. Its callouts are cancelled.
     pub fn end_worker(&mut self, thread: usize) -> Verdict {
         let mut replaced = self.seats.iter().filter(|(_, seat)| seat.thread == thread && seat.is_replaced);
@@ -164,6 +171,8 @@ impl World {
         let at = self.store_now();
         if self.settings.remote && ids.iter().any(|id| self.oracle.is_owed(*id, at)) {
             self.count("a worker left an end behind");
+        }
+        if self.settings.is_spill_full && ids.iter().any(|id| self.oracle.is_response_owed(*id, at)) {
             self.fill_spill(worker);
         }
         self.call(worker, None, Proxy::end)?;
@@ -176,13 +185,13 @@ impl World {
 
     /// Others have left as many bytes as there is room for: an entry that nobody can read.
     fn fill_spill(&mut self, worker: usize) {
-        let is_full = self.settings.is_spill_full;
         let ((name, room), shared_data) = (SPILL, self.proxy(worker).shared_data());
-        if is_full && shared_data.get(name).is_none_or(|spill| spill.is_empty()) {
+        if shared_data.get(name).is_none_or(|spill| spill.is_empty()) {
             let mut spill = vec![0; 5 + room];
             spill[0] = 1;
             spill[1..5].copy_from_slice(&u32::try_from(room).unwrap().to_le_bytes());
             shared_data.overwrite(name, &spill);
+            self.count("a response met a full spill");
         }
     }
 

@@ -217,6 +217,7 @@ impl World {
             Action::GiveUp(id) => return self.give_up(id),
             Action::Pass { millis, busy } => return self.pass(millis, busy),
             Action::End(thread) => return self.end_worker(thread),
+            Action::Replace(thread) => return self.replace(thread),
             Action::FailNext { thread, carried_out } => drop(self.fails_next.insert(thread, carried_out)),
             Action::Away(millis) => self.away_until = self.now() + millis,
             Action::StepStore(millis) => {
@@ -290,7 +291,7 @@ impl World {
         })
     }
 
-    fn abort(&mut self, id: u32) -> Verdict {
+    pub fn abort(&mut self, id: u32) -> Verdict {
         let Some(stream) = self.open(id) else { return Ok(()) };
         if stream.callout.is_none() {
             let ending = stream.cut_off();
