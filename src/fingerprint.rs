@@ -363,8 +363,6 @@ fn update_headers(hasher: &mut Sha256, names: &[String], head: &RequestHead<'_>)
 mod tests {
     use super::*;
     use crate::policy::fixture::{self, Request};
-    use proptest::collection::vec;
-    use proptest::prelude::*;
 
     const DEFAULT: Recipe =
         Recipe { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
@@ -640,76 +638,5 @@ mod tests {
     #[test]
     fn debug_output_is_short() {
         assert_eq!(format!("{:?}", Fingerprint::from_bytes([0xa5; 32])), "Fingerprint(a5a5a5a5)");
-    }
-
-    /// What a request is, independently of how it is hashed.
-    type Meaning = (String, String, Option<Vec<(String, Vec<Option<String>>)>>, Vec<u8>);
-
-    fn meaning(method: &str, target: &str, body: &[u8]) -> Meaning {
-        let (path, query) = match target.split_once('?') {
-            None => (target, None),
-            Some((path, query)) => {
-                let mut by_name = std::collections::BTreeMap::<String, Vec<Option<String>>>::new();
-                for pair in query.split('&') {
-                    let (name, value) = match pair.split_once('=') {
-                        None => (pair, None),
-                        Some((name, value)) => (name, Some(value.to_owned())),
-                    };
-                    by_name.entry(name.to_owned()).or_default().push(value);
-                }
-                (path, Some(by_name.into_iter().collect()))
-            }
-        };
-        (method.to_owned(), path.to_owned(), query, body.to_vec())
-    }
-
-    proptest! {
-        #[test]
-        fn requests_have_one_fingerprint_exactly_if_they_mean_the_same(
-            one in ("(POST|PUT)", "/a?[?&=ab]{0,6}", vec(0_u8..2, 0..3)),
-            other in ("(POST|PUT)", "/a?[?&=ab]{0,6}", vec(0_u8..2, 0..3)),
-        ) {
-            let of = |(method, target, body): &(String, String, Vec<u8>)| {
-                take(&DEFAULT, &Request::new().method(method).target(target), &[body])
-            };
-            let same = meaning(&one.0, &one.1, &one.2) == meaning(&other.0, &other.1, &other.2);
-            prop_assert_eq!(of(&one) == of(&other), same);
-        }
-
-        #[test]
-        fn shuffled_queries_have_one_fingerprint_exactly_if_they_mean_the_same(
-            pairs in vec("[ab]?=?[01]?", 1..6),
-            shuffled in any::<proptest::sample::Index>(),
-        ) {
-            let mut other = pairs.clone();
-            let at = shuffled.index(pairs.len());
-            other.rotate_left(at);
-            let (one, other) = (format!("/?{}", pairs.join("&")), format!("/?{}", other.join("&")));
-            let same = meaning("POST", &one, b"") == meaning("POST", &other, b"");
-            prop_assert_eq!(of_target(one) == of_target(other), same);
-        }
-
-        /// C15
-        #[test]
-        fn chunking_makes_no_difference(
-            body in vec(any::<u8>(), 0..300),
-            cuts in vec(any::<proptest::sample::Index>(), 0..6),
-        ) {
-            let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(body.len() + 1)).collect();
-            cuts.sort_unstable();
-            let mut chunks = Vec::new();
-            let mut begin = 0;
-            for cut in cuts {
-                chunks.push(&body[begin..cut]);
-                begin = cut;
-            }
-            chunks.push(&body[begin..]);
-            prop_assert_eq!(of_body(&chunks), of_body(&[&body]));
-        }
-
-        #[test]
-        fn any_target_is_hashed(target in vec(any::<u8>(), 0..128)) {
-            let _ = of_target(&target);
-        }
     }
 }

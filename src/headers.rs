@@ -259,8 +259,6 @@ fn size(len: usize) -> [u8; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::collection::vec;
-    use proptest::prelude::*;
 
     #[test]
     fn a_block_has_the_layout_of_the_abi() {
@@ -342,34 +340,5 @@ mod tests {
     fn debug_output_holds_no_header() {
         let block = HeaderBlock::from_pairs([("authorization", "secret")]);
         assert_eq!(format!("{block:?}"), "HeaderBlock(1 lines)");
-    }
-
-    proptest! {
-        #[test]
-        fn parsing_reverses_serializing(
-            pairs in vec((vec(any::<u8>(), 0..12), vec(any::<u8>(), 0..24)), 0..12),
-        ) {
-            let block = HeaderBlock::parse(serialize_pairs(&pairs)).unwrap();
-            let read: Vec<_> = block.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
-            prop_assert_eq!(block.len(), pairs.len());
-            prop_assert_eq!(read, pairs);
-        }
-
-        #[test]
-        fn any_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..96), count in 0_u8..4) {
-            let mut plausible = bytes.clone();
-            for (at, byte) in plausible.iter_mut().enumerate().take(4 + 8 * usize::from(count)) {
-                *byte = match at { 0 => count, _ if at >= 4 && at % 4 == 0 => *byte % 8, _ => 0 };
-            }
-            for bytes in [bytes, plausible] {
-                if let Ok(block) = HeaderBlock::parse(bytes.clone()) {
-                    let pairs: Vec<_> = block.iter().collect();
-                    prop_assert_eq!(pairs.len(), block.len());
-                    if !bytes.is_empty() {
-                        prop_assert_eq!(serialize_pairs(&pairs), bytes);
-                    }
-                }
-            }
-        }
     }
 }

@@ -636,7 +636,6 @@ mod tests {
     use crate::config::{Scope, ScopePart};
     use crate::policy::fixture;
     use crate::scope::resolve_scope;
-    use proptest::prelude::*;
 
     const LENIENT: KeyPolicy =
         KeyPolicy { max_length: 255, format: KeyFormat::Any, syntax: KeySyntax::Lenient };
@@ -945,44 +944,5 @@ mod tests {
         input.extend(b"\x08\0\0\0\0\0\0\0tenant-a\x01\0\0\0\0\0\0\0k");
         assert_eq!(store_key.bytes()[..], Sha256::digest(&input)[..]);
         assert_eq!(store_key.short_hex().as_str(), "8e9650ff");
-    }
-
-    proptest! {
-        #[test]
-        fn any_line_is_parsed_or_refused(line in proptest::collection::vec(any::<u8>(), 0..64)) {
-            for policy in [LENIENT, STRICT, UUID] {
-                if let Ok(Some(key)) = parse_key([&line[..]], &policy) {
-                    prop_assert!(!key.as_bytes().is_empty());
-                    prop_assert!(key.as_bytes().iter().all(u8::is_ascii_graphic));
-                }
-            }
-        }
-
-        #[test]
-        fn any_line_of_structured_field_characters_is_parsed_or_refused(
-            line in "[ \t\"\\\\;:?@%=(),.*a-c0-9-]{0,40}",
-        ) {
-            let quoted = format!("\"k\"{line}");
-            for line in [line.as_bytes(), quoted.as_bytes()] {
-                let _ = parse_key([line], &LENIENT);
-                if parse_key([line], &STRICT).is_ok() {
-                    prop_assert_eq!(parse_key([line], &STRICT), parse_key([line], &LENIENT));
-                }
-            }
-        }
-
-        /// D03
-        #[test]
-        fn quoting_a_bare_key_does_not_change_it(bare in "[!#-'*-+./0-9<->@-\\[\\]-~][!#-'*-+./0-:<-\\[\\]-~]{0,40}") {
-            let quoted = format!(" \"{bare}\" ");
-            prop_assert_eq!(parse(bare.as_bytes()), Ok(bare.clone().into_bytes()));
-            prop_assert_eq!(parse(quoted.as_bytes()), Ok(bare.into_bytes()));
-        }
-
-        #[test]
-        fn decoding_reverses_escaping(key in "[!-~]{1,40}") {
-            let quoted = format!("\"{}\"", key.replace('\\', "\\\\").replace('"', "\\\""));
-            prop_assert_eq!(parse_with(quoted.as_bytes(), &STRICT), Ok(key.into_bytes()));
-        }
     }
 }

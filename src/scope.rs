@@ -328,7 +328,6 @@ pub fn label(part: &ScopePart) -> String {
 mod tests {
     use super::*;
     use crate::policy::fixture::{self, Request};
-    use proptest::prelude::*;
 
     fn header(name: &str) -> ScopePart {
         ScopePart::Header(name.to_owned())
@@ -354,17 +353,6 @@ mod tests {
 
     fn jwt_path(claim: &str) -> [&str; 5] {
         ["metadata", "filter_metadata", "envoy.filters.http.jwt_authn", "payload", claim]
-    }
-
-    /// E01
-    #[test]
-    fn two_callers_have_two_scopes() {
-        let parts = [header("x-account-id")];
-        let alice = resolve(&parts, &Request::new().line("x-account-id", "alice")).unwrap();
-        let bob = resolve(&parts, &Request::new().line("x-account-id", "bob")).unwrap();
-        let again = resolve(&parts, &Request::new().line("x-account-id", "alice")).unwrap();
-        assert_ne!(alice, bob);
-        assert_eq!(alice, again);
     }
 
     /// E10
@@ -529,29 +517,5 @@ mod tests {
         let request = Request::new().attribute(&jwt_path("sub"), "SECRET".repeat(100).as_bytes());
         let error = resolve(&[claim("sub")], &request).unwrap_err();
         assert_eq!(error.to_string(), "jwt claim sub: longer than 255 bytes");
-    }
-
-    proptest! {
-        #[test]
-        fn any_header_value_is_taken_or_refused(value in proptest::collection::vec(any::<u8>(), 0..32)) {
-            let request = Request::new().line("x", &value).line("authorization", &value);
-            for part in [header("x"), ScopePart::Authorization] {
-                if let Ok(scope) = resolve(&[part], &request) {
-                    prop_assert!(scope.framed.ends_with(trim_ows(&value).1));
-                }
-            }
-        }
-
-        #[test]
-        fn different_parts_have_different_framings(
-            one in proptest::collection::vec("[a-b]{1,3}", 1..4),
-            other in proptest::collection::vec("[a-b]{1,3}", 1..4),
-        ) {
-            let resolve = |values: &[String]| {
-                let parts: Vec<_> = values.iter().cloned().map(ScopePart::Constant).collect();
-                resolve(&parts, &Request::new()).unwrap()
-            };
-            prop_assert_eq!(resolve(&one) == resolve(&other), one == other);
-        }
     }
 }

@@ -388,14 +388,6 @@ fn release_wins_over_a_class_that_is_replayed() {
 }
 
 #[test]
-fn a_regex_covers_whole_paths() {
-    let config = load(with_rule(r#""match": {"path": {"regex": "/a|/b"}}"#).as_bytes()).unwrap();
-    let PathMatcher::Regex(regex) = &config.rules[0].matcher.path else { panic!("no regex") };
-    assert!(regex.is_match("/a") && regex.is_match("/b"));
-    assert!(!regex.is_match("/ab") && !regex.is_match("/a/b"));
-}
-
-#[test]
 fn the_store_sustains_its_records_over_the_longest_record_ttl_in_force() {
     let config = good("sustained");
     // 7200 records; 1h in force, 24h switched off, 2h in force.

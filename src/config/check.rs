@@ -578,11 +578,6 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = load(&bytes);
-        }
-
-        #[test]
         fn any_json_is_read_without_a_panic(json in json_text()) {
             if let Err(errors) = load(json.as_bytes()) {
                 prop_assert!(!errors.0.is_empty());

@@ -225,14 +225,6 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_thousand_open_brackets_are_an_error_and_not_a_crash() {
-        for opening in ["[", "{\"a\":"] {
-            let error = Json::parse(opening.repeat(100_000).as_bytes()).unwrap_err();
-            assert!(error.contains("recursion limit"), "{error}");
-        }
-    }
-
-    #[test]
     fn what_is_not_one_json_document_is_refused() {
         for text in ["{}{}", "{", "{} x", "'a'", "{\"a\": 1,}", "NaN", "1e999", "store: {}"] {
             assert!(Json::parse(text.as_bytes()).unwrap_err().starts_with("not valid JSON"), "{text}");

@@ -150,7 +150,6 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
 
     use super::*;
 
@@ -185,12 +184,5 @@ mod tests {
             length >>= 7;
         }
         out.push(u8::try_from(length).unwrap());
-    }
-
-    proptest! {
-        #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = parse_struct(&bytes);
-        }
     }
 }

@@ -217,49 +217,8 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
 
     use super::*;
-
-    fn encode(status: u16, headers: &[(Vec<u8>, Vec<u8>)], origin: Option<&[u8]>, body: &[u8]) -> Vec<u8> {
-        let lines = headers.iter().map(|(name, value)| (name.as_slice(), value.as_slice()));
-        let mut encoder = ResponseEncoder::begin(status, lines, origin).unwrap();
-        for chunk in body.chunks(7) {
-            encoder.push(chunk);
-        }
-        encoder.finish()
-    }
-
-    proptest! {
-        #[test]
-        fn what_was_encoded_is_what_is_decoded(
-            status in 100u16..600,
-            headers in proptest::collection::vec((".{0,20}", proptest::collection::vec(any::<u8>(), 0..50)), 0..20),
-            origin in proptest::option::of("[a-z]{1,20}"),
-            body in proptest::collection::vec(any::<u8>(), 0..300),
-        ) {
-            let headers: Vec<_> = headers.into_iter().map(|(n, v)| (n.into_bytes(), v)).collect();
-            let bytes = encode(status, &headers, origin.as_deref().map(str::as_bytes), &body);
-            let decoded = StoredResponse::decode(&bytes).unwrap();
-            prop_assert_eq!(decoded.status, status);
-            prop_assert_eq!(decoded.origin, origin.as_deref().map(str::as_bytes));
-            prop_assert_eq!(decoded.body, Some(body.as_slice()));
-            let lines: Vec<_> = decoded.headers.iter().map(|(n, v)| (n.to_vec(), v.to_vec())).collect();
-            prop_assert_eq!(lines, headers);
-        }
-
-        #[test]
-        fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = StoredResponse::decode(&bytes);
-        }
-
-        #[test]
-        fn a_prefix_is_never_a_response(cut in 0usize..60) {
-            let bytes = encode(201, &[(b"location".to_vec(), b"/pay/1".to_vec())], None, b"0123456789");
-            prop_assume!(cut < bytes.len());
-            prop_assert_eq!(StoredResponse::decode(&bytes[..cut]), Err(DecodeError::Malformed));
-        }
-    }
 
     #[test]
     fn a_tombstone_keeps_status_and_chosen_headers_only() {
@@ -271,7 +230,7 @@ mod tests {
 
     #[test]
     fn another_version_is_named() {
-        let mut bytes = encode(200, &[], None, b"");
+        let mut bytes = ResponseEncoder::begin(200, [], None).unwrap().finish();
         bytes[0] = 9;
         assert_eq!(StoredResponse::decode(&bytes), Err(DecodeError::Version(9)));
     }

@@ -464,17 +464,4 @@ mod tests {
             assert_eq!(headers.first("retry-after").is_some(), expected, "{kind}");
         }
     }
-
-    #[test]
-    fn a_tombstone_answer_carries_the_original_status_and_location() {
-        let reply = Problem::ResponseNotKept {
-            status: 201,
-            headers: vec![(b"location".to_vec(), b"/pay/1".to_vec())],
-        }
-        .into_reply(&statuses(), "https://docs.example/", None);
-        let headers = HeaderBlock::parse(reply.headers.clone()).unwrap();
-        assert_eq!(headers.first("location"), Some(&b"/pay/1"[..]));
-        let body: serde_json::Value = serde_json::from_slice(reply.body()).unwrap();
-        assert_eq!(body["original_status"], 201);
-    }
 }

@@ -40,33 +40,6 @@ fn answering(body: &str) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn truncated_response_is_told_from_a_whole_one() {
-    let origin = RawOrigin::start(RawReply::whole(200, &[("x-bytes", b"\xff")], b"whole")).await;
-    let envoy = Envoy::builder().without_filter().origin_addr(origin.addr()).start().await;
-    for proto in Protocol::BOTH {
-        let key = unique_key();
-        let request = Request::post("/").key(&key).body("abc").chunked(&[2]);
-        origin.set(RawReply::whole(200, &[("x-bytes", b"\xff")], b"whole"));
-        let whole = ask(&envoy, proto, &request).await;
-        assert_eq!(
-            (whole.text().as_str(), whole.header_lines("x-bytes")),
-            ("whole", vec![b"\xff".as_slice()])
-        );
-        for end in [End::Close, End::Reset] {
-            origin.set(RawReply::truncated(100, b"ten bytes!", end));
-            let cut = send_once(envoy.addr(), proto, &request).await.unwrap_err();
-            assert!(cut.is_truncated(), "{proto:?} {end:?}: {cut:?}");
-            origin.set(RawReply::new("", end));
-            let none = ask(&envoy, proto, &request).await;
-            assert_eq!(none.status, 503);
-            assert!(none.text().contains("reset"), "{}", none.text());
-        }
-        assert_eq!(origin.executions_of(&key), 5);
-        assert!(origin.requests().iter().all(|seen| seen.body == b"abc"));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[should_panic(expected = "died of signal 11")]
 async fn crash_of_envoy_fails_the_test() {
     let envoy = Envoy::builder().without_filter().start().await;

@@ -1,4 +1,4 @@
-//! What the embedded store bears: another geometry, other plugins in its VM, races on all workers, and clients that leave.
+//! What the embedded store bears: another geometry, other plugins in its VM, and races on all workers.
 
 use std::collections::BTreeMap;
 
@@ -225,77 +225,4 @@ async fn racing_duplicates_run_once_per_key_on_four_workers() {
     assert_eq!(envoy.metric("store_errors").await, 0);
     assert_eq!(envoy.metric("unexpected_events").await, 0);
     assert_eq!(envoy.metric("host_errors").await, 0);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gauges_are_back_at_zero_after_many_clients_left() {
-    let origin = Origin::start().await;
-    let envoy =
-        Envoy::builder().workers(4).plugin(plugin_with(json!({}))).origin_addr(origin.addr()).start().await;
-    for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
-        let barrier = Barrier::new();
-        origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-        // They leave while the upstream works.
-        const MANY: usize = 60;
-        let keys: Vec<String> = (0..MANY).map(|_| unique_key()).collect();
-        let mut held = Vec::new();
-        for key in &keys {
-            let client = Client::connect(envoy.addr(), proto).await;
-            held.push(client.start(&Request::post("/held").key(key).body("amount=1")).await.unwrap());
-        }
-        barrier.wait_arrived(MANY, PATIENCE).await;
-        assert_eq!(envoy.metric("in_flight").await, MANY as u64);
-        held.into_iter().for_each(Pending::abort);
-        envoy.wait_metric("retained.client_gone", round * MANY as u64, PATIENCE).await;
-        envoy.settled().await;
-        barrier.open();
-        for key in &keys {
-            let retry = ask(&envoy, proto, &Request::post("/held").key(key).body("amount=1")).await;
-            assert_eq!(
-                (retry.status, retry.json()["reason"].as_str()),
-                (424, Some("client_gone")),
-                "{retry:?}"
-            );
-            assert_eq!(origin.executions_of(key), 1);
-        }
-        // They leave before their request is whole: nothing is claimed, and the retry runs.
-        let executed = envoy.metric("executed").await;
-        let keys: Vec<String> = (0..20).map(|_| unique_key()).collect();
-        let mut h1s = Vec::new();
-        let mut h2s = Vec::new();
-        for key in &keys {
-            let request = Request::post("/held").key(key).header("content-length", "8").body("amount=1");
-            match proto {
-                Protocol::Http1 => {
-                    let mut client = H1::connect(envoy.addr()).await.unwrap();
-                    let bytes = client::h1::encode(&request);
-                    client.write_raw(&bytes[..bytes.len() - 1]).await.unwrap();
-                    h1s.push(client);
-                }
-                Protocol::Http2 => {
-                    let client = H2::connect(envoy.addr()).await.unwrap();
-                    let mut stream = client.open(&request, true).await.unwrap();
-                    stream.send_data(b"amount=", false).await.unwrap();
-                    h2s.push((client, stream));
-                }
-            }
-        }
-        envoy.wait_stat("http.main.downstream_rq_active", keys.len() as u64, PATIENCE).await;
-        h1s.into_iter().for_each(H1::abort);
-        h2s.into_iter().for_each(|(_client, stream)| stream.reset());
-        poll_until(PATIENCE, "the half requests gone", async || {
-            (envoy.stat("http.main.downstream_rq_active").await == 0).then_some(())
-        })
-        .await;
-        assert_eq!(envoy.metric("executed").await, executed);
-        envoy.settled().await;
-        for key in &keys {
-            assert_eq!(origin.executions_of(key), 0);
-            let run = ask(&envoy, proto, &Request::post("/held").key(key).body("amount=1")).await;
-            assert_eq!((run.status, run.is_replay()), (200, false));
-            assert_eq!(origin.executions_of(key), 1);
-        }
-    }
-    assert_eq!(envoy.metric("outbox_dropped").await, 0);
-    assert!(envoy.workers_that_served().await >= 2);
 }

@@ -317,7 +317,7 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
 /// Nothing is left over, and nothing happened that can't.
 pub async fn assert_sound(envoy: &Envoy) {
     envoy.settled().await;
-    for name in ["unexpected_events", "host_errors", "stale_writes", "store_errors"] {
+    for name in ["unexpected_events", "host_errors", "stale_writes", "store_errors", "outbox_dropped"] {
         assert_eq!(envoy.metric(name).await, 0, "{name}");
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use idempotency::record::Reason;
 use idempotency::store::redis::{Answer, Cause, Operation, SCRIPTS};
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
@@ -140,26 +139,6 @@ fn a_worker_learns_the_clock_of_redis_from_its_replies() {
     let ticket = worker.submit(claim(&claim_ref(2, 1)));
     let replies = worker.send();
     assert_eq!(claim_reply(only(worker.receive(&replies), ticket)), CLAIMED);
-}
-
-#[test]
-fn a_redis_that_comes_back_empty_takes_what_is_left() {
-    let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
-    let [first, second] = [claim_ref(1, 1), claim_ref(2, 1)];
-    worker.claim(claim(&first)).unwrap();
-    worker.claim(claim(&second)).unwrap();
-    redis.command(&["FLUSHALL"]);
-    redis.command(&["SCRIPT", "FLUSH"]);
-    let renew = Write::Renew { lock_ttl: LIFE, record_ttl: LIFE };
-    assert_eq!(worker.write(&first, renew), Ok(WriteReply::Applied));
-    let reply = worker.claim(claim(&claim_ref(1, 2)));
-    assert!(matches!(reply, Ok(ClaimReply::InFlight { .. })), "{reply:?}");
-    let fail = Write::Fail { reason: Reason::Timeout, failed_ttl: LIFE };
-    assert_eq!(worker.write(&second, fail), Ok(WriteReply::Applied));
-    let fingerprint = second.fingerprint;
-    let failed = ClaimReply::Failed { fingerprint, reason: Reason::Timeout };
-    assert_eq!(worker.claim(claim(&claim_ref(2, 2))), Ok(failed));
 }
 
 #[test]

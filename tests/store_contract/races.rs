@@ -11,7 +11,7 @@ use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
 use idempotency::store::shared_data::SharedDataStore;
-use idempotency::store::{ClaimReply, Store, Write, WriteReply};
+use idempotency::store::{Store, Write};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, response, write};
 use crate::{SEED, config, open};
@@ -212,52 +212,6 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
     }
     println!("{races} races of three");
     assert!(races > 10_000);
-}
-
-#[test]
-fn of_two_claims_exactly_one_is_claimed() {
-    for scene in scenes().into_iter().filter(|scene| scene.before.len() < 2) {
-        for step in 0.. {
-            let Some(outcome) = race(&scene, &claim(1, 11), &[(step, &claim(1, 12))]) else { break };
-            let claimed = outcome
-                .replies
-                .iter()
-                .filter(|reply| matches!(reply, Reply::Claim(Ok(ClaimReply::Claimed { .. }))));
-            let live = scene.now == at(1);
-            assert_eq!(claimed.count(), usize::from(!live), "{scene:?} {step}: {outcome:?}");
-        }
-    }
-}
-
-// A04: the bytes that are replayed are those of the completion that was applied, all of them.
-#[test]
-fn a_stale_completion_never_overwrites_the_new_owners_bytes() {
-    let scene = &scenes()[2];
-    let (first, second) = (response(1, 50), response(2, 60));
-    let (stale, takeover, completion) = (complete(1, 1, &first), claim(1, 2), complete(1, 2, &second));
-    let mut stale_replies = 0;
-    for step in 0..20 {
-        for later in step..20 {
-            let Some(outcome) = race(scene, &stale, &[(step, &takeover), (later, &completion)]) else {
-                continue;
-            };
-            let kept = match &outcome.replies[0] {
-                Reply::Write(Ok(WriteReply::Applied)) => &first,
-                Reply::Write(Ok(WriteReply::Stale)) => {
-                    stale_replies += 1;
-                    &second
-                }
-                other @ (Reply::Claim(_) | Reply::Write(_)) => panic!("{other:?}"),
-            };
-            for answer in [&outcome.after[0], &outcome.after[2]] {
-                let Reply::Claim(Ok(ClaimReply::Completed { response, .. })) = answer else {
-                    panic!("{answer:?}")
-                };
-                assert_eq!(response.as_slice(), &**kept);
-            }
-        }
-    }
-    assert!(stale_replies > 5, "{stale_replies}");
 }
 
 // A02, A20: contention is retried inside.

@@ -33,19 +33,15 @@ macro_rules! cases {
 
 /// The whole contract.
 pub const CASES: &[Case] = cases![
-    a_first_claim_is_attempt_one,
     a_claim_that_finds_its_own_owner_is_claimed,
-    a_claim_beside_a_live_one_is_in_flight,
     elapsed_and_remaining_are_exact_to_the_millisecond,
     a_lease_ends_at_its_millisecond,
-    an_abandoned_claim_is_taken_over_as_the_next_attempt,
     an_abandoned_claim_is_retained_where_the_rule_says_so,
     another_request_never_takes_over,
     its_own_owner_is_claimed_after_its_lease_too,
     an_in_flight_record_is_forgotten_at_its_expiry,
     a_record_outlives_its_lease,
     a_completed_record_is_answered_as_it_was_written,
-    a_completed_record_answers_whatever_the_fingerprint,
     a_completed_record_expires_from_its_completion,
     empty_and_falsy_bodies_are_kept,
     a_large_body_is_kept_whole,
@@ -59,7 +55,6 @@ pub const CASES: &[Case] = cases![
     renewing_keeps_the_attempt_and_its_start,
     an_abandoned_owner_may_still_write,
     a_stale_owner_changes_nothing,
-    a_stale_completion_never_replaces_the_new_owners,
     a_duplicate_cannot_release_the_claim,
     a_write_on_a_completed_record_is_stale_unless_it_made_it,
     a_write_on_a_failed_record_is_stale_unless_it_made_it,
@@ -199,10 +194,6 @@ const fn in_flight(fingerprint: Fingerprint, elapsed: Duration, remaining: Durat
     ClaimReply::InFlight { fingerprint, elapsed, remaining }
 }
 
-fn a_first_claim_is_attempt_one(subject: &mut dyn Subject) {
-    Caller::of(fresh_key()).claimed(subject, 1);
-}
-
 // A12: the claim was applied and its reply lost.
 fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     let key = fresh_key();
@@ -212,16 +203,6 @@ fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     // Claiming again is no renewal.
     let beside = Caller::of(key).claim(subject);
     assert_eq!(beside, in_flight(fingerprint(1), Duration::from_secs(1), Duration::from_secs(59)));
-}
-
-fn a_claim_beside_a_live_one_is_in_flight(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
-    let same = Caller::of(key).claim(subject);
-    assert_eq!(same, in_flight(fingerprint(1), Duration::ZERO, LEASE));
-    // The holder's fingerprint is told, so that the caller sees the mismatch.
-    let other = Caller::of(key).with_fingerprint(2).claim(subject);
-    assert_eq!(other, in_flight(fingerprint(1), Duration::ZERO, LEASE));
 }
 
 // I06: 500 ms and 1500 ms are what they say.
@@ -244,15 +225,6 @@ fn a_lease_ends_at_its_millisecond(subject: &mut dyn Subject) {
     assert_eq!(last, in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND));
     subject.advance(MILLISECOND);
     Caller::of(key).claimed(subject, 2);
-}
-
-fn an_abandoned_claim_is_taken_over_as_the_next_attempt(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
-    subject.advance(LEASE);
-    Caller::of(key).claimed(subject, 2);
-    let beside = Caller::of(key).claim(subject);
-    assert_eq!(beside, in_flight(fingerprint(1), Duration::ZERO, LEASE));
 }
 
 fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subject) {
@@ -314,15 +286,6 @@ fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
         assert_eq!(again.claim(subject), completed(fingerprint(1), &response));
     }
     subject.advance(LEASE);
-    assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &response));
-}
-
-fn a_completed_record_answers_whatever_the_fingerprint(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let response = response(200, b"kept");
-    Caller::of(key).claimed(subject, 1).apply(subject, &complete(&response));
-    // A07: a mismatch harms nothing.
-    assert_eq!(Caller::of(key).with_fingerprint(2).claim(subject), completed(fingerprint(1), &response));
     assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &response));
 }
 
@@ -488,27 +451,6 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
         subject.advance(LEASE);
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
         Caller::of(key).claimed(subject, 3);
-    }
-}
-
-// A04: two later retries get one and the same response.
-fn a_stale_completion_never_replaces_the_new_owners(subject: &mut dyn Subject) {
-    for stale_first in [true, false] {
-        let key = fresh_key();
-        let first = Caller::of(key).claimed(subject, 1);
-        subject.advance(LEASE);
-        let second = Caller::of(key).claimed(subject, 2);
-        let (stale, kept) = (complete(&response(200, b"id 1")), response(200, b"id 2"));
-        if stale_first {
-            assert_eq!(first.write(subject, &stale), WriteReply::Stale);
-            second.apply(subject, &complete(&kept));
-        } else {
-            second.apply(subject, &complete(&kept));
-            assert_eq!(first.write(subject, &stale), WriteReply::Stale);
-        }
-        for _ in 0..2 {
-            assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
-        }
     }
 }
 

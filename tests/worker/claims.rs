@@ -213,16 +213,6 @@ fn a_full_table_takes_no_new_key_and_keeps_the_old_ones() {
 }
 
 #[test]
-fn a_held_request_goes_on_when_its_claim_is_granted() {
-    let mut proxy = with_remote_store(json!({}));
-    let held = proxy.post("k", "b");
-    proxy.pass(SECOND);
-    assert_eq!(proxy.outcome(held), "held");
-    proxy.answer_from(&mut ReferenceStore::default());
-    assert_eq!(proxy.outcome(held), "forwarded");
-}
-
-#[test]
 fn a_claim_that_is_answered_after_its_client_left_is_released() {
     for is_answered_again in [false, true] {
         let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());

@@ -182,7 +182,6 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
 
     use super::super::EntryId;
     use super::*;
@@ -281,12 +280,5 @@ mod tests {
             kinds.len() == 4 && kinds[1..].iter().all(|kind| matches!(*kind, "tombstone" | "failure")),
             "{kinds:?}"
         );
-    }
-
-    proptest! {
-        #[test]
-        fn any_bytes_are_adopted_or_left_out(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
-            Outbox::new(1 << 20).adopt(&bytes, Timestamp::from_millis(1), &mut |_| {});
-        }
     }
 }

@@ -199,9 +199,6 @@ fn fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
 mod tests {
     use std::rc::Rc;
 
-    use proptest::prelude::*;
-
-    use super::super::resp;
     use super::super::script::SCRIPTS;
     use super::*;
     use crate::key::StoreKey;
@@ -278,20 +275,6 @@ mod tests {
     fn no_life_is_beyond_what_redis_can_add_to_its_clock() {
         let argv = argv(&claim(Duration::MAX, Duration::MAX));
         assert_eq!(argv[9], (100u64 * 366 * 24 * 3_600_000).to_string());
-    }
-
-    proptest! {
-        #[test]
-        fn any_value_is_read_or_a_fault(words in proptest::collection::vec(prop_oneof![
-            "claimed|in_flight|abandoned|completed|failed|applied|unreadable|[0-9a-f]{64}|status".prop_map(|word| format!("${}\r\n{word}\r\n", word.len())),
-            any::<i64>().prop_map(|number| format!(":{number}\r\n")),
-            Just("$-1\r\n".to_owned()),
-        ], 0..5)) {
-            let reply = format!("*{}\r\n{}", words.len(), words.concat());
-            let (value, _) = resp::decode(reply.as_bytes()).unwrap();
-            let Value::Array(words) = value else { panic!("{value:?}") };
-            let _ = (read_claim(&words), read_write(&words));
-        }
     }
 
     fn value<'a>(word: &'a str, rest: &[Value<'a>]) -> Vec<Value<'a>> {

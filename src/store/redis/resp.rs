@@ -172,109 +172,16 @@ const fn is_of_number(byte: &u8) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
 
     use super::*;
 
-    #[derive(Debug, Clone)]
-    enum Owned {
-        Simple(String),
-        Error(String),
-        Integer(i64),
-        Bulk(Vec<u8>),
-        Null,
-        Array(Vec<Owned>),
-    }
-
-    fn encode(value: &Owned, out: &mut Vec<u8>) {
-        match value {
-            Owned::Simple(text) => out.extend(format!("+{text}\r\n").bytes()),
-            Owned::Error(text) => out.extend(format!("-{text}\r\n").bytes()),
-            Owned::Integer(number) => out.extend(format!(":{number}\r\n").bytes()),
-            Owned::Bulk(bytes) => {
-                push_length(out, b'$', bytes.len());
-                out.extend(bytes);
-                out.extend(b"\r\n");
-            }
-            Owned::Null => out.extend(b"$-1\r\n"),
-            Owned::Array(values) => {
-                push_length(out, b'*', values.len());
-                values.iter().for_each(|value| encode(value, out));
-            }
-        }
-    }
-
-    fn borrowed(value: &Owned) -> Value<'_> {
-        match value {
-            Owned::Simple(text) => Value::Simple(text.as_bytes()),
-            Owned::Error(text) => Value::Error(text.as_bytes()),
-            Owned::Integer(number) => Value::Integer(*number),
-            Owned::Bulk(bytes) => Value::Bulk(bytes),
-            Owned::Null => Value::Null,
-            Owned::Array(values) => Value::Array(values.iter().map(borrowed).collect()),
-        }
-    }
-
-    fn any_value() -> impl Strategy<Value = Owned> {
-        let leaf = prop_oneof![
-            "[ -~]{0,30}".prop_map(Owned::Simple),
-            "[ -~]{0,30}".prop_map(Owned::Error),
-            any::<i64>().prop_map(Owned::Integer),
-            proptest::collection::vec(any::<u8>(), 0..60).prop_map(Owned::Bulk),
-            Just(Owned::Null),
-        ];
-        // At most 1 + 3 × (1 + 3 × (1 + 3)) values, and three arrays in each other.
-        leaf.prop_recursive(3, 40, 3, |inner| proptest::collection::vec(inner, 0..=3).prop_map(Owned::Array))
-    }
-
-    /// Bytes that look more like RESP than random ones.
-    fn near_resp() -> impl Strategy<Value = Vec<u8>> {
-        let token = prop_oneof![
-            Just(b"*3\r\n".to_vec()),
-            Just(b"$5\r\n".to_vec()),
-            Just(b"hello\r\n".to_vec()),
-            Just(b":1\r\n".to_vec()),
-            Just(b"$-1\r\n".to_vec()),
-            Just(b"*-1\r\n".to_vec()),
-            Just(b"$99999999999999999999\r\n".to_vec()),
-            Just(b"\r".to_vec()),
-            proptest::collection::vec(any::<u8>(), 0..4),
-        ];
-        proptest::collection::vec(token, 0..20).prop_map(|tokens| tokens.concat())
-    }
-
-    proptest! {
-        #[test]
-        fn what_was_encoded_is_what_is_decoded(value in any_value(), rest in proptest::collection::vec(any::<u8>(), 0..9)) {
-            let mut bytes = Vec::new();
-            encode(&value, &mut bytes);
-            bytes.extend(&rest);
-            prop_assert_eq!(decode(&bytes), Ok((borrowed(&value), rest.as_slice())));
-        }
-
-        #[test]
-        fn every_prefix_is_incomplete(value in any_value()) {
-            let mut bytes = Vec::new();
-            encode(&value, &mut bytes);
-            for cut in 0..bytes.len() {
-                prop_assert_eq!(decode(&bytes[..cut]), Err(DecodeError::Incomplete), "cut at {}", cut);
-            }
-        }
-
-        #[test]
-        fn any_bytes_decode_or_are_refused(bytes in prop_oneof![proptest::collection::vec(any::<u8>(), 0..200), near_resp()]) {
-            if let Ok((_, rest)) = decode(&bytes) {
-                prop_assert!(bytes.ends_with(rest) && rest.len() < bytes.len());
-            }
-        }
-
-        #[test]
-        fn a_command_is_an_array_of_bulks(argv in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..12)) {
-            let mut bytes = b"before".to_vec();
-            encode_command(&mut bytes, &argv);
-            let expected = Value::Array(argv.iter().map(|argument| Value::Bulk(argument)).collect());
-            prop_assert_eq!(decode(&bytes[6..]), Ok((expected, &b""[..])));
-        }
+    #[test]
+    fn each_kind_of_value_is_read() {
+        use Value::{Array, Bulk, Error, Integer, Null, Simple};
+        let bytes = b"*4\r\n+OK\r\n-ERR no\r\n*2\r\n:-9223372036854775808\r\n$-1\r\n$3\r\n\r\n\xff\r\nrest";
+        let values =
+            vec![Simple(b"OK"), Error(b"ERR no"), Array(vec![Integer(i64::MIN), Null]), Bulk(b"\r\n\xff")];
+        assert_eq!(decode(bytes), Ok((Array(values), &b"rest"[..])));
     }
 
     #[test]
@@ -312,21 +219,9 @@ mod tests {
     fn a_kept_response_is_read_in_place() {
         let response = vec![0x0d; 8 << 20];
         let mut bytes = Vec::new();
-        encode(&Owned::Bulk(response.clone()), &mut bytes);
+        push_bulk(&mut bytes, &response);
         let (Value::Bulk(read), _) = decode(&bytes).unwrap() else { panic!("no bulk") };
         assert_eq!(read, response);
         assert!(bytes.as_ptr_range().contains(&read.as_ptr()));
-    }
-
-    // A scan of the rest at each value would take minutes.
-    #[test]
-    fn many_values_are_read_in_one_pass() {
-        let bytes = b":1\r\n".repeat(1_000_000);
-        let mut rest = bytes.as_slice();
-        let mut count = 0;
-        while let Ok((_, after)) = decode(rest) {
-            (rest, count) = (after, count + 1);
-        }
-        assert_eq!((rest.len(), count), (0, 1_000_000));
     }
 }

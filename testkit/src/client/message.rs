@@ -251,9 +251,3 @@ pub enum ClientError {
     Malformed(String),
     TimedOut,
 }
-
-impl ClientError {
-    pub fn is_truncated(&self) -> bool {
-        matches!(self, ClientError::Truncated(..))
-    }
-}
