@@ -515,22 +515,11 @@ mod tests {
     fn large_queries_are_hashed() {
         let descending: Vec<String> = (0..5000).rev().map(|n| format!("a{n:05}={n}")).collect();
         let ascending: Vec<String> = descending.iter().rev().cloned().collect();
-        assert_eq!(
-            of_target(format!("/p?{}", descending.join("&"))),
-            of_target(format!("/p?{}", ascending.join("&")))
-        );
-        assert_ne!(
-            of_target(format!("/p?{}", "a=1&".repeat(5000))),
-            of_target(format!("/p?{}", "a=1&".repeat(4999)))
-        );
-        assert_ne!(
-            of_target(format!("/p?{}a", "x".repeat(16384))),
-            of_target(format!("/p?{}b", "x".repeat(16384)))
-        );
-        assert_ne!(
-            of_target(format!("/p?{}", "&".repeat(16384))),
-            of_target(format!("/p?{}", "&".repeat(16383)))
-        );
+        let of_query = |query: String| of_target(format!("/p?{query}"));
+        assert_eq!(of_query(descending.join("&")), of_query(ascending.join("&")));
+        assert_ne!(of_query("a=1&".repeat(5000)), of_query("a=1&".repeat(4999)));
+        assert_ne!(of_query("x".repeat(16384) + "a"), of_query("x".repeat(16384) + "b"));
+        assert_ne!(of_query("&".repeat(16384)), of_query("&".repeat(16383)));
     }
 
     /// C14

@@ -387,77 +387,48 @@ mod tests {
     use super::*;
     use crate::policy::fixture;
 
-    fn source(details: &str, attempts: Option<u64>) -> ResponseSource {
-        source_trusting(details, attempts, false)
-    }
-
-    fn source_trusting(details: &str, attempts: Option<u64>, trust: bool) -> ResponseSource {
-        response_source(&ResponseFacts { code_details: details.as_bytes(), attempts, status: 503 }, trust)
-    }
-
     #[test]
-    fn only_via_upstream_is_the_upstreams_response() {
-        assert_eq!(source("via_upstream", Some(1)), ResponseSource::Upstream);
-        assert_eq!(source("via_upstream_but_not_quite", Some(1)), ResponseSource::Failed(Reason::Replaced));
-        assert_ne!(source("", Some(1)), ResponseSource::Upstream);
-    }
-
-    #[test]
-    fn a_connect_failure_proves_that_nothing_was_sent_only_at_the_first_attempt() {
-        let details =
-            "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error:_111}";
-        assert_eq!(source(details, Some(1)), ResponseSource::NotSent);
-        assert_eq!(source(details, Some(2)), ResponseSource::Failed(Reason::Reset));
-        assert_eq!(source(details, None), ResponseSource::Failed(Reason::Reset));
-        assert_eq!(source_trusting(details, Some(3), true), ResponseSource::NotSent);
-        let refused = "upstream_reset_before_response_started{remote_refused_stream_reset}";
-        assert_eq!(source(refused, Some(1)), ResponseSource::NotSent);
-        assert_eq!(source(refused, Some(2)), ResponseSource::Failed(Reason::Reset));
-        assert_eq!(source_trusting(refused, Some(2), true), ResponseSource::NotSent);
-    }
-
-    #[test]
-    fn a_reset_for_another_reason_proves_nothing() {
-        for reason in [
-            "connection_termination",
-            "remote_reset",
-            "protocol_error",
-            "remote_connection_failure_of_a_kind",
+    fn details_and_attempts_say_who_made_a_response() {
+        use ResponseSource::{Failed, NotSent, Upstream};
+        let [reset, timeout, replaced] = [Reason::Reset, Reason::Timeout, Reason::Replaced].map(Failed);
+        let source = |details: &str, attempts, trust| {
+            let details = details.replace('{', "upstream_reset_before_response_started{");
+            response_source(&ResponseFacts { code_details: details.as_bytes(), attempts, status: 503 }, trust)
+        };
+        let connect = "{remote_connection_failure|delayed_connect_error:_111}";
+        let refused = "{remote_refused_stream_reset}";
+        // The details (of a reset, only its reason), the attempts, and whether retries are trusted.
+        for (details, attempts, trust, expected) in [
+            ("via_upstream", Some(1), false, Upstream),
+            ("via_upstream_but_not_quite", Some(1), false, replaced),
+            (connect, Some(1), false, NotSent),
+            (connect, Some(2), false, reset),
+            (connect, None, false, reset),
+            (connect, Some(3), true, NotSent),
+            (refused, Some(1), false, NotSent),
+            (refused, Some(2), false, reset),
+            (refused, Some(2), true, NotSent),
+            ("{overflow}", Some(1), false, NotSent),
+            ("{overflow", Some(1), false, reset),
+            ("no_healthy_upstream", Some(2), false, reset),
+            ("no_healthy_upstream", Some(2), true, NotSent),
+            ("response_timeout", Some(1), false, timeout),
+            ("response_timeout", None, false, timeout),
+            ("stream_idle_timeout", Some(1), false, timeout),
+            ("stream_idle_timeout", None, false, NotSent),
+            ("lua_response", Some(1), false, replaced),
+            ("never_heard_of", Some(1), false, replaced),
         ] {
-            let details = format!("upstream_reset_before_response_started{{{reason}}}");
-            assert_eq!(source(&details, Some(1)), ResponseSource::Failed(Reason::Reset), "{reason}");
-            assert_eq!(
-                source_trusting(&details, Some(1), true),
-                ResponseSource::Failed(Reason::Reset),
-                "{reason}"
-            );
+            assert_eq!(source(details, attempts, trust), expected, "{details} {attempts:?} {trust}");
         }
-        let unclosed = "upstream_reset_before_response_started{overflow";
-        assert_eq!(source(unclosed, Some(1)), ResponseSource::Failed(Reason::Reset));
-        assert_eq!(
-            source("upstream_reset_before_response_started{overflow}", Some(1)),
-            ResponseSource::NotSent
-        );
-    }
-
-    #[test]
-    fn without_any_attempt_nothing_was_sent() {
+        assert_ne!(source("", Some(1), false), Upstream);
+        let unknown = "{remote_connection_failure_of_a_kind}";
+        for details in ["{connection_termination}", "{remote_reset}", "{protocol_error}", unknown] {
+            assert_eq!([false, true].map(|trust| source(details, Some(1), trust)), [reset; 2], "{details}");
+        }
         for details in ["route_not_found", "no_healthy_upstream", "ext_authz_denied", "direct_response"] {
-            assert_eq!(source(details, None), ResponseSource::NotSent, "{details}");
-            assert_eq!(source(details, Some(0)), ResponseSource::NotSent, "{details}");
+            assert_eq!([None, Some(0)].map(|made| source(details, made, false)), [NotSent; 2], "{details}");
         }
-        assert_eq!(source("no_healthy_upstream", Some(2)), ResponseSource::Failed(Reason::Reset));
-        assert_eq!(source_trusting("no_healthy_upstream", Some(2), true), ResponseSource::NotSent);
-    }
-
-    #[test]
-    fn timeouts_and_replacements_after_an_attempt_are_failures() {
-        assert_eq!(source("response_timeout", Some(1)), ResponseSource::Failed(Reason::Timeout));
-        assert_eq!(source("response_timeout", None), ResponseSource::Failed(Reason::Timeout));
-        assert_eq!(source("stream_idle_timeout", Some(1)), ResponseSource::Failed(Reason::Timeout));
-        assert_eq!(source("stream_idle_timeout", None), ResponseSource::NotSent);
-        assert_eq!(source("lua_response", Some(1)), ResponseSource::Failed(Reason::Replaced));
-        assert_eq!(source("never_heard_of", Some(1)), ResponseSource::Failed(Reason::Replaced));
     }
 
     #[test]
@@ -484,29 +455,17 @@ mod tests {
 
     #[test]
     fn a_proxys_own_text_behind_us_means_it_may_have_run() {
+        let lost = |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
+        let refused = "remote connection failure, transport failure reason: delayed connect error: 111";
         for (body, expected) in [
-            (
-                "upstream connect error or disconnect/reset before headers. reset reason: connection termination",
-                true,
-            ),
-            ("upstream connect error or disconnect/reset before headers. reset reason: remote reset", true),
-            (
-                "upstream connect error or disconnect/reset before headers. retried and the latest reset reason: \
-                 remote connection failure",
-                true,
-            ),
-            (
-                "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure, \
-                 transport failure reason: delayed connect error: 111",
-                false,
-            ),
-            ("upstream connect error or disconnect/reset before headers. reset reason: overflow", false),
-            ("upstream connect error or disconnect/reset before headers. reset reason: overflowing", true),
-            (
-                "upstream connect error or disconnect/reset before headers. reset reason: remote refused stream reset",
-                false,
-            ),
-            ("upstream connect error or disconnect/reset before headers", true),
+            (lost(". reset reason: connection termination").as_str(), true),
+            (&lost(". reset reason: remote reset"), true),
+            (&lost(". retried and the latest reset reason: remote connection failure"), true),
+            (&lost(&format!(". reset reason: {refused}")), false),
+            (&lost(". reset reason: overflow"), false),
+            (&lost(". reset reason: overflowing"), true),
+            (&lost(". reset reason: remote refused stream reset"), false),
+            (&lost(""), true),
             ("upstream request timeout", true),
             ("upstream max stream duration reached", true),
             ("downstream duration timeout", true),

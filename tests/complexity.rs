@@ -12,18 +12,15 @@
 )]
 
 use std::hint::black_box;
-use std::rc::Rc;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{Config, KeyFormat, KeyPolicy, KeySyntax, load};
-use idempotency::fingerprint::Fingerprint;
 use idempotency::fingerprint::FingerprintHasher;
-use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
-use idempotency::key::{StoreKey, parse_key};
+use idempotency::headers::{HeaderBlock, RequestHead};
+use idempotency::key::parse_key;
 use idempotency::outcome::upstream_outcome;
 use idempotency::policy::{RouteOverride, decide_coverage, protocol_bypass};
-use idempotency::record::Owner;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::reply::put_right;
 use idempotency::reply::replay::kept_headers;
@@ -33,6 +30,7 @@ use idempotency::store::redis::resp::{decode, encode_command};
 use idempotency::store::redis::{Context, Errand, Job, Lane, SCRIPTS};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use prost::Message as _;
+use testkit::record::{NoAttributes, claim_ref};
 
 const BOUND: f64 = 10.0;
 const REPEATS: u32 = 4;
@@ -75,14 +73,6 @@ fn thread_time() -> Duration {
     // SAFETY: it writes the one value it is given.
     assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) }, 0);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap())
-}
-
-struct NoAttributes;
-
-impl Attributes for NoAttributes {
-    fn attribute(&self, _path: &[&str]) -> Option<Vec<u8>> {
-        None
-    }
 }
 
 fn plugin(rule: &str) -> Config {
@@ -260,75 +250,31 @@ fn redis_answers() {
 
 #[test]
 fn configurations() {
-    let member = |at: usize| format!("\"unknown{at}\": {at}");
-    let join =
-        |size: usize, piece: &dyn Fn(usize) -> String| (0..size).map(piece).collect::<Vec<_>>().join(",");
-    let rule = r#""name": "r", "scope": "shared""#;
-    let with_list = |name: &str, items: &str| {
-        format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{{rule}, {name}: [{items}]}}]}}"#)
-    };
+    let rules = |rules: &str| format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{rules}]}}"#);
+    let rule = |settings: &str| rules(&format!(r#"{{"name": "r", "scope": "shared", {settings}}}"#));
+    let strange = format!("\"{}#\": 1", "\\u00e9".repeat(10));
+    let twice = r#""drop_response_headers": [ITEMS], "keep_response_headers": [ITEMS]"#;
+    let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
-    assert_linear("unknown members", 1_000, |size| format!("{{{}}}", join(size, &member)), load_text);
-    let strange = |at: usize| format!("\"{}{at}\": 1", "\\u00e9".repeat(10));
-    assert_linear("members of strange names", 100, |size| format!("{{{}}}", join(size, &strange)), load_text);
-    let text = |at: usize| format!("\"x-{at}\"");
-    assert_linear(
-        "header names",
-        1_000,
-        |size| with_list("\"drop_response_headers\"", &join(size, &text)),
-        load_text,
-    );
-    assert_linear(
-        "header names twice",
-        1_000,
-        |size| {
-            let names = join(size, &text);
-            let kept = format!("[{names}], \"keep_response_headers\"");
-            format!(
-                r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{{rule}, "drop_response_headers": {kept}: [{names}]}}]}}"#
-            )
-        },
-        load_text,
-    );
-    let part = |at: usize| format!("{{\"header\": \"x-{at}\"}}");
-    assert_linear(
-        "scope parts",
-        1_000,
-        |size| {
-            format!(
-                r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", "scope": [{}]}}]}}"#,
-                join(size, &part)
-            )
-        },
-        load_text,
-    );
-    let host = |at: usize| format!("\"h{at}.example\"");
-    assert_linear(
-        "hosts",
-        1_000,
-        |size| {
-            with_list("\"match\": {\"methods\": [\"POST\"]}, \"headers\"", &join(size, &host))
-                .replace("\"match\": {\"methods\": [\"POST\"]}, \"headers\": [", "\"match\": {\"hosts\": [")
-                .replacen("]}]}", "]}}]}", 1)
-        },
-        load_text,
-    );
-    let rules = |at: usize| {
-        format!(r#"{{"name": "r{at}", "scope": "shared", "match": {{"path": {{"exact": "/{at}"}}}}}}"#)
-    };
-    assert_linear(
-        "rules",
-        1_500,
-        |size| format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{}]}}"#, join(size, &rules)),
-        load_text,
-    );
-    let wrong = |at: usize| format!(r#"{{"name": "r{at}", "scope": {at}, "nme": 1, "lock_ttl": {at}}}"#);
-    assert_linear(
-        "rules with mistakes",
-        200,
-        |size| format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{}]}}"#, join(size, &wrong)),
-        load_text,
-    );
+    // The items take the place of ITEMS, and the number of each the place of its #.
+    for (what, start, whole, item) in [
+        ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
+        ("members of strange names", 100, "{ITEMS}".to_owned(), &strange),
+        ("header names", 1_000, rule(r#""drop_response_headers": [ITEMS]"#), r#""x-#""#),
+        ("header names twice", 1_000, rule(twice), r#""x-#""#),
+        ("scope parts", 1_000, rules(r#"{"name": "r", "scope": [ITEMS]}"#), r#"{"header": "x-#"}"#),
+        ("hosts", 1_000, rule(r#""match": {"hosts": [ITEMS]}"#), r#""h#.example""#),
+        ("rules", 1_500, rules("ITEMS"), exact),
+        (
+            "rules with mistakes",
+            200,
+            rules("ITEMS"),
+            r#"{"name": "r#", "scope": #, "nme": 1, "lock_ttl": #}"#,
+        ),
+    ] {
+        let items = |size: usize| (0..size).map(|at| item.replace('#', &at.to_string())).collect::<Vec<_>>();
+        assert_linear(what, start, |size| whole.replace("ITEMS", &items(size).join(",")), load_text);
+    }
     assert_linear("brackets", 300, |size| "[".repeat(size), load_text);
     assert_linear(
         "a long text",
@@ -370,16 +316,7 @@ fn outboxes() {
     let spilled = |size: usize| {
         let mut outbox = Outbox::new(1 << 20);
         for at in 0..size {
-            let [low, high, ..] = at.to_le_bytes();
-            let mut key = [0; 32];
-            (key[0], key[1]) = (low, high);
-            let claim_ref = ClaimRef {
-                key: StoreKey::from_bytes(key),
-                owner: Owner::from_bytes([1; 16]),
-                fingerprint: Fingerprint::from_bytes([2; 32]),
-                attempt: 1,
-            };
-            outbox.push(claim_ref, Write::Release, &Rc::clone(&config.rules[0]), now, &mut |_| {});
+            outbox.push(claim_ref(at as u64, 1), Write::Release, &config.rules[0], now, &mut |_| {});
         }
         outbox.spill(u64::MAX, now).bytes
     };

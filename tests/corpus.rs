@@ -62,13 +62,8 @@ fn neighbours_of_the_corpus_keep_its_properties() {
     const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
     let mut broken = Vec::new();
     for (target, property) in TARGETS {
-        let mut random = 0x9e37_79b9_7f4a_7c15_u64;
-        let mut draw = |below: usize| {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            usize::try_from(random % (below as u64).max(1)).unwrap()
-        };
+        let mut random = testkit::Rng::new(1);
+        let mut draw = |below: usize| random.below(below.max(1));
         let inputs = inputs(target);
         let neighbours = (2_000 / inputs.len()).min(60);
         for (path, bytes) in inputs {

@@ -10,6 +10,7 @@ use idempotency::key::{StoreKey, parse_key};
 use idempotency::scope::{ScopeValues, resolve_scope};
 
 use super::headers::text_block;
+use super::key::trim;
 
 /// One attribute, whatever is asked for.
 struct Attribute<'a>(&'a [u8]);
@@ -125,13 +126,6 @@ fn means_request(headers: &HeaderBlock, body: &[u8]) -> Meaning {
         vec![all("content-type"), all("x-part")],
         body.to_vec(),
     )
-}
-
-fn trim(mut value: &[u8]) -> &[u8] {
-    while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = value {
-        value = rest;
-    }
-    value
 }
 
 const LONGEST: usize = 24;

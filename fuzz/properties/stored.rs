@@ -1,7 +1,5 @@
 //! Bytes that an earlier version, another worker or somebody else may have left in a store.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,8 +11,8 @@ use idempotency::record::codec::{DecodeError, ResponseEncoder, StoredResponse, s
 use idempotency::record::{ClaimTerms, Owner};
 use idempotency::store::outbox::Outbox;
 use idempotency::store::shared_data::SharedDataStore;
-use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+use testkit::fake_cas::FakeCas;
 
 /// Bytes that are said to be a kept response.
 pub fn record_codec(data: &[u8]) {
@@ -112,32 +110,6 @@ pub fn outbox_spill(data: &[u8]) {
     assert!(store.keys.iter().all(|key| tried.contains(key)));
 }
 
-/// Values under names, each with its version.
-#[derive(Clone, Default)]
-struct Values(Rc<RefCell<BTreeMap<String, Versioned>>>);
-
-type Versioned = (Vec<u8>, u32);
-
-impl Cas for Values {
-    fn load(&self, name: &str) -> Result<Slot, CasError> {
-        Ok(match self.0.borrow().get(name).cloned() {
-            None => Slot::Absent,
-            Some((bytes, cas)) if bytes.is_empty() => Slot::Emptied { cas },
-            Some((bytes, cas)) => Slot::Present { bytes, cas },
-        })
-    }
-
-    fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError> {
-        if self.load(name)?.seen() != seen {
-            return Err(CasError::Lost);
-        }
-        let mut values = self.0.borrow_mut();
-        let cas = values.len() as u32 + values.get(name).map_or(0, |(_, cas)| *cas) + 1;
-        values.insert(name.to_owned(), (value.to_vec(), cas));
-        Ok(())
-    }
-}
-
 /// The number of a value that is spoilt and where, in the first line; then the bytes that are put there.
 pub fn embedded_record(data: &[u8]) {
     let [head, bytes] = super::lines(data);
@@ -154,23 +126,7 @@ pub fn embedded_record(data: &[u8]) {
     let second = Duration::from_secs(60);
     let (key, owner) = (StoreKey::from_bytes([3; 32]), Owner::from_bytes([4; 16]));
     let fingerprint = Fingerprint::from_bytes([5; 32]);
-    let spoil = |values: &Values| {
-        let mut values = values.0.borrow_mut();
-        let count = values.len().max(1);
-        if let Some((value, _)) = values.values_mut().nth(which % count) {
-            match at {
-                None => *value = bytes.to_vec(),
-                Some(at) => {
-                    let at = at % (value.len() + 1);
-                    for (to, from) in value[at..].iter_mut().zip(bytes) {
-                        *to = *from;
-                    }
-                }
-            }
-        }
-    };
-
-    let values = Values::default();
+    let values = FakeCas::default();
     let config = SharedDataConfig {
         namespace: None,
         max_records: 16,
@@ -181,13 +137,17 @@ pub fn embedded_record(data: &[u8]) {
     let claim_ref = ClaimRef { key, owner, fingerprint, attempt: 1 };
     let write = Write::Complete { response: Rc::from(response.as_slice()), record_ttl: second };
     assert_eq!(store.write(&claim_ref, &write, now), Ok(WriteReply::Applied));
-    let before = values.0.borrow().clone();
-    spoil(&values);
-    let is_index = {
-        let after = values.0.borrow();
-        let changed = before.iter().find(|(name, value)| after.get(*name) != Some(value));
-        changed.is_some_and(|(_, (value, _))| !value.windows(8).any(|window| window == b"the body"))
-    };
+    let mut names = values.names();
+    names.sort();
+    let name = &names[which % names.len()];
+    let before = values.get(name).unwrap();
+    let mut value = before.clone();
+    match at {
+        None => value = bytes.to_vec(),
+        Some(at) => value[at % (before.len() + 1)..].iter_mut().zip(bytes).for_each(|(to, from)| *to = *from),
+    }
+    values.overwrite(name, &value);
+    let is_index = value != before && !before.windows(8).any(|window| window == b"the body");
     let terms = ClaimTerms {
         owner: Owner::from_bytes([8; 16]),
         fingerprint,

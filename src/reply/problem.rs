@@ -403,25 +403,8 @@ mod tests {
     }
 
     fn statuses() -> Statuses {
-        Statuses {
-            missing_key: 400,
-            invalid_key: 400,
-            invalid_scope: 400,
-            invalid_request: 400,
-            grpc_not_protected: 415,
-            upgrade_not_protected: 400,
-            body_timeout: 408,
-            payload_too_large: 413,
-            in_flight: 409,
-            mismatch: 422,
-            failed: 424,
-            abandoned: 424,
-            response_not_kept: 409,
-            store_unavailable: 503,
-            store_full: 503,
-            over_share: 429,
-            execution_unavailable: 503,
-        }
+        let json = br#"{"store": {"shared_data": {}}, "rules": [{"name": "r", "scope": "shared"}]}"#;
+        crate::config::load(json).unwrap().statuses
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use idempotency::config::OnAbandoned;
 use idempotency::fingerprint::Fingerprint;
+use idempotency::headers::Attributes;
 use idempotency::key::StoreKey;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::{ClaimTerms, Owner, Reason};
@@ -20,6 +21,15 @@ use crate::wait::{PATIENCE, wait_until};
 pub const PREFIX: &str = "idem:";
 pub const LEASE: Duration = Duration::from_secs(60);
 pub const LIFE: Duration = Duration::from_secs(3_600);
+
+/// For a request of which the proxy knows only the headers.
+pub struct NoAttributes;
+
+impl Attributes for NoAttributes {
+    fn attribute(&self, _path: &[&str]) -> Option<Vec<u8>> {
+        None
+    }
+}
 
 /// The claim of owner number `owner` on key number `key`.
 pub fn claim_ref(key: u64, owner: u8) -> ClaimRef {

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use idempotency::config::{KeyPolicy, load};
-use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
+use idempotency::headers::{HeaderBlock, RequestHead};
 use idempotency::key::{StoreKey, parse_key};
 use idempotency::scope::{ScopeValues, resolve_scope};
 use serde_json::Value;
 
 use super::port::Port;
+use super::record::NoAttributes;
 use super::wait::{PATIENCE, poll_until};
 use super::{Redis, all_at_once, unique_key};
 
@@ -157,14 +158,6 @@ impl RedisCluster {
         for node in [to, from] {
             ok(&self.nodes[node], &format!("CLUSTER SETSLOT {slot} NODE {}", self.ids[to])).await;
         }
-    }
-}
-
-struct NoAttributes;
-
-impl Attributes for NoAttributes {
-    fn attribute(&self, _path: &[&str]) -> Option<Vec<u8>> {
-        None
     }
 }
 

@@ -83,20 +83,12 @@ fn every_write_sets_the_records_end() {
         }
         worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     }
-    for key in [4, 5] {
-        if key == 4 {
-            worker.claim(claim(&claim_ref(key, 1))).unwrap();
-        }
-        let write = Write::Complete { response: (*b"kept").into(), record_ttl: 90 * second };
-        assert_eq!(worker.write(&claim_ref(key, 1), write), Ok(WriteReply::Applied));
-        lives(key, 90 * second);
-    }
-    for key in [6, 7] {
-        if key == 6 {
-            worker.claim(claim(&claim_ref(key, 1))).unwrap();
-        }
-        let write = Write::Fail { reason: Reason::Reset, failed_ttl: 90 * second };
-        assert_eq!(worker.write(&claim_ref(key, 1), write), Ok(WriteReply::Applied));
+    let complete = Write::Complete { response: (*b"kept").into(), record_ttl: 90 * second };
+    let fail = Write::Fail { reason: Reason::Reset, failed_ttl: 90 * second };
+    redis.in_flight(4);
+    redis.in_flight(6);
+    for (key, write) in [(4, &complete), (5, &complete), (6, &fail), (7, &fail)] {
+        assert_eq!(worker.write(&claim_ref(key, 1), write.clone()), Ok(WriteReply::Applied));
         lives(key, 90 * second);
     }
 }
@@ -147,41 +139,24 @@ fn what_is_unreadable_is_never_absent() {
             Write::Release,
         ]
     };
-    type Damage = fn(&RedisServer, &str);
-    let damages: [(&str, Damage); 9] = [
-        ("a string", |redis, key| drop(redis.command(&["SET", key, "1"]))),
-        ("a list", |redis, key| drop(redis.command(&["RPUSH", key, "1"]))),
-        ("a foreign hash", |redis, key| drop(redis.command(&["HSET", key, "state", "in_flight"]))),
-        ("another format", |redis, key| {
-            claimed(redis, key);
-            redis.command(&["HSET", key, "v", "2"]);
-        }),
-        ("another state", |redis, key| {
-            claimed(redis, key);
-            redis.command(&["HSET", key, "state", "paused"]);
-        }),
-        ("no owner", |redis, key| {
-            claimed(redis, key);
-            redis.command(&["HDEL", key, "owner"]);
-        }),
-        ("no lease", |redis, key| {
-            claimed(redis, key);
-            redis.command(&["HDEL", key, "lease_until"]);
-        }),
-        ("no reason", |redis, key| {
-            claimed(redis, key);
-            redis.command(&["HSET", key, "state", "failed"]);
-        }),
-        ("no number", |redis, key| {
-            claimed(redis, key);
-            redis.command(&["HSET", key, "attempt", "first"]);
-        }),
-    ];
-    for (what, damage) in damages {
-        let holder = claim_ref(1, 1);
-        let key = name(&holder);
+    // Whether there is a claim first, and the command that damages its key.
+    for (is_claimed, what) in [
+        (false, "SET KEY 1"),
+        (false, "RPUSH KEY 1"),
+        (false, "HSET KEY state in_flight"),
+        (true, "HSET KEY v 2"),
+        (true, "HSET KEY state paused"),
+        (true, "HDEL KEY owner"),
+        (true, "HDEL KEY lease_until"),
+        (true, "HSET KEY state failed"),
+        (true, "HSET KEY attempt first"),
+    ] {
+        let key = name(&claim_ref(1, 1));
         redis.command(&["DEL", &key]);
-        damage(&redis, &key);
+        if is_claimed {
+            redis.in_flight(1);
+        }
+        redis.command(&what.replace("KEY", &key).split(' ').collect::<Vec<_>>());
         let before = dump(&redis, &key);
         for owner in [1, 2] {
             assert_eq!(worker.claim(claim(&claim_ref(1, owner))), Err(StoreError::Unreadable), "{what}");
@@ -191,12 +166,6 @@ fn what_is_unreadable_is_never_absent() {
         }
         assert_eq!(dump(&redis, &key), before, "{what}");
     }
-}
-
-fn claimed(redis: &RedisServer, key: &str) {
-    let holder = claim_ref(1, 1);
-    assert_eq!(name(&holder), key);
-    Worker::of(redis).claim(claim(&holder)).unwrap();
 }
 
 /// What a key holds; its end is not in it.
@@ -229,9 +198,7 @@ fn fingerprints_of_another_version_are_not_compared() {
 fn a_time_that_goes_back_makes_no_negative_time() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
-    let holder = claim_ref(1, 1);
-    worker.claim(claim(&holder)).unwrap();
-    redis.command(&["HSET", &name(&holder), "created", "99999999999999"]);
+    redis.command(&["HSET", &redis.in_flight(1), "created", "99999999999999"]);
     let reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
     assert!(matches!(reply, ClaimReply::InFlight { elapsed: Duration::ZERO, .. }), "{reply:?}");
 }
@@ -240,9 +207,7 @@ fn a_time_that_goes_back_makes_no_negative_time() {
 fn an_attempt_does_not_wrap() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
-    let holder = claim_ref(1, 1);
-    worker.claim(claim(&holder)).unwrap();
-    redis.command(&["HSET", &name(&holder), "attempt", &u32::MAX.to_string(), "lease_until", "1"]);
+    redis.command(&["HSET", &redis.in_flight(1), "attempt", &u32::MAX.to_string(), "lease_until", "1"]);
     for owner in [2, 2] {
         let reply = worker.claim(claim(&claim_ref(1, owner)));
         assert_eq!(reply, Ok(ClaimReply::Claimed { attempt: u32::MAX }));

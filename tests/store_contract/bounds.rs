@@ -11,7 +11,7 @@ use idempotency::store::shared_data::{Geometry, StoreEvents};
 use idempotency::store::{ClaimReply, Store as _, StoreError, Write, WriteReply};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write};
-use crate::{SEED, config, open};
+use crate::{config, open, worker_on};
 use testkit::Rng;
 use testkit::fake_cas::FakeCas;
 
@@ -188,18 +188,8 @@ fn bytes_stay_within_max_bytes_under_load() {
             config(max_records, Geometry::for_records(max_records).index_bytes() + 20_000, when_full);
         let cas = FakeCas::default();
         let handles: Vec<FakeCas> = (0..4).map(|_| cas.another_worker()).collect();
-        let workers: Vec<_> = handles
-            .iter()
-            .map(|handle| {
-                let store = idempotency::store::shared_data::SharedDataStore::open(
-                    handle.clone(),
-                    "test",
-                    &config,
-                    SEED,
-                );
-                Rc::new(RefCell::new(store.unwrap()))
-            })
-            .collect();
+        let workers: Vec<_> =
+            handles.iter().map(|handle| Rc::new(RefCell::new(worker_on(handle, &config)))).collect();
         let (mut now, mut applied) = (1_000_000u64, 0);
         for _ in 0..1_500 {
             now += random.next() % 40_000;

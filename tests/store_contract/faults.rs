@@ -3,11 +3,11 @@
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
-use idempotency::store::shared_data::{Geometry, SharedDataStore};
+use idempotency::store::shared_data::Geometry;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write};
-use crate::{SEED, config, open};
+use crate::{config, open, worker_on};
 use testkit::fake_cas::FakeCas;
 
 /// A body's slot: the response and its mark.
@@ -29,7 +29,7 @@ fn dies_in(
     step: usize,
 ) -> bool {
     let handle = cas.another_worker();
-    let mut worker = SharedDataStore::open(handle.clone(), "test", config, SEED).expect("the table opens");
+    let mut worker = worker_on(&handle, config);
     handle.reset();
     handle.die_at(step);
     operation.run(&mut worker, now);
@@ -142,8 +142,7 @@ fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
         let now = at(LEASE.as_secs());
         claim(1, 1).run(&mut other, at(0));
         let handle = cas.another_worker();
-        let mut worker =
-            SharedDataStore::open(handle.clone(), "test", &config, SEED).expect("the table opens");
+        let mut worker = worker_on(&handle, &config);
         let (mut taker, mut left) = (open(&cas, &config), step);
         handle.before_each_step(move |_, _| {
             if left == 0 {

@@ -34,24 +34,27 @@ use crate::suite::Subject;
 /// What the tables place their records by.
 const SEED: [u8; 16] = [7; 16];
 
+/// Workers on one store and one clock. They take the operations in turn.
 struct Clocked<S> {
-    store: S,
+    workers: Vec<S>,
     now: Timestamp,
 }
 
 impl<S: Store> Clocked<S> {
-    fn of(store: S) -> Self {
-        Self { store, now: Timestamp::from_millis(1_000) }
+    fn of(workers: impl Into<Vec<S>>) -> Self {
+        Self { workers: workers.into(), now: Timestamp::from_millis(1_000) }
     }
 }
 
 impl<S: Store> Subject for Clocked<S> {
     fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
-        self.store.claim(claim, self.now)
+        self.workers.rotate_left(1);
+        self.workers[0].claim(claim, self.now)
     }
 
     fn write(&mut self, claim_ref: &ClaimRef, write: &Write) -> Result<WriteReply, StoreError> {
-        self.store.write(claim_ref, write, self.now)
+        self.workers.rotate_left(1);
+        self.workers[0].write(claim_ref, write, self.now)
     }
 
     fn advance(&mut self, by: Duration) {
@@ -64,13 +67,17 @@ fn config(max_records: u32, max_bytes: u64, when_full: WhenFull) -> SharedDataCo
 }
 
 fn open(cas: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<FakeCas> {
-    let store = SharedDataStore::open(cas.another_worker(), "test", config, SEED);
-    store.expect("the table opens")
+    worker_on(&cas.another_worker(), config)
+}
+
+/// A worker that meets the faults of this handle.
+fn worker_on(handle: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<FakeCas> {
+    SharedDataStore::open(handle.clone(), "test", config, SEED).expect("the table opens")
 }
 
 #[test]
 fn the_reference_store_keeps_the_contract() {
-    let mut subject = Clocked::of(ReferenceStore::default());
+    let mut subject = Clocked::of([ReferenceStore::default()]);
     for _ in 0..3 {
         suite::run_all(&mut subject);
     }
@@ -82,7 +89,7 @@ fn the_shared_data_store_keeps_the_contract() {
     for max_records in [64, 10_000] {
         for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
             let store = open(&FakeCas::default(), &config(max_records, 64 << 20, when_full));
-            let mut subject = Clocked::of(store);
+            let mut subject = Clocked::of([store]);
             for _ in 0..3 {
                 suite::run_all(&mut subject);
                 // Time frees the one bucket for the next round.
@@ -94,30 +101,7 @@ fn the_shared_data_store_keeps_the_contract() {
 
 #[test]
 fn two_workers_over_one_map_keep_the_contract() {
-    struct Workers([Clocked<SharedDataStore<FakeCas>>; 2], usize);
-
-    impl Workers {
-        fn next(&mut self) -> &mut Clocked<SharedDataStore<FakeCas>> {
-            self.1 += 1;
-            &mut self.0[self.1 % 2]
-        }
-    }
-
-    impl Subject for Workers {
-        fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
-            self.next().claim(claim)
-        }
-
-        fn write(&mut self, claim_ref: &ClaimRef, write: &Write) -> Result<WriteReply, StoreError> {
-            self.next().write(claim_ref, write)
-        }
-
-        fn advance(&mut self, by: Duration) {
-            self.0.iter_mut().for_each(|worker| worker.advance(by));
-        }
-    }
-
     let cas = FakeCas::default();
     let config = config(1_000, 64 << 20, WhenFull::Reject);
-    suite::run_all(&mut Workers([(); 2].map(|()| Clocked::of(open(&cas, &config))), 0));
+    suite::run_all(&mut Clocked::of([open(&cas, &config), open(&cas, &config)]));
 }

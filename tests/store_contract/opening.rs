@@ -12,11 +12,14 @@ use testkit::fake_cas::FakeCas;
 
 const MEBIBYTE: u64 = 1 << 20;
 
+fn open(cas: &FakeCas, namespace: &str, max_records: u32) -> Result<SharedDataStore<FakeCas>, OpenError> {
+    SharedDataStore::open(cas.clone(), namespace, &config(max_records, 4 * MEBIBYTE, WhenFull::Reject), SEED)
+}
+
 #[test]
 fn the_same_table_is_opened_again_with_all_it_holds() {
     let cas = FakeCas::default();
-    let mut store =
-        SharedDataStore::open(cas.clone(), "n", &config(100, MEBIBYTE, WhenFull::Reject), SEED).unwrap();
+    let mut store = open(&cas, "n", 100).unwrap();
     claim(1, 1).run(&mut store, at(0));
     // Neither the bound nor what happens when full is the table's shape.
     let other = config(100, 2 * MEBIBYTE, WhenFull::EvictCompleted);
@@ -28,9 +31,8 @@ fn the_same_table_is_opened_again_with_all_it_holds() {
 #[test]
 fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
     let cas = FakeCas::default();
-    SharedDataStore::open(cas.clone(), "orders", &config(1_000, MEBIBYTE, WhenFull::Reject), SEED).unwrap();
-    let error =
-        SharedDataStore::open(cas.clone(), "orders", &config(4_000, 4 * MEBIBYTE, WhenFull::Reject), SEED);
+    open(&cas, "orders", 1_000).unwrap();
+    let error = open(&cas, "orders", 4_000);
     let message = error.unwrap_err().to_string();
     let (held, wanted) = (Geometry::for_records(1_000), Geometry::for_records(4_000));
     for part in
@@ -38,7 +40,7 @@ fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
     {
         assert!(message.contains(part), "{part:?} is not in: {message}");
     }
-    SharedDataStore::open(cas, "orders-2", &config(4_000, 4 * MEBIBYTE, WhenFull::Reject), SEED).unwrap();
+    open(&cas, "orders-2", 4_000).unwrap();
 }
 
 #[test]
@@ -48,12 +50,11 @@ fn two_workers_that_open_at_once_agree() {
         let (other, mut number) = (cas.another_worker(), 0);
         cas.before_each_step(move |_, _| {
             if number == step {
-                SharedDataStore::open(other.clone(), "n", &config(10, MEBIBYTE, WhenFull::Reject), SEED)
-                    .unwrap();
+                open(&other, "n", 10).unwrap();
             }
             number += 1;
         });
-        SharedDataStore::open(cas.clone(), "n", &config(10, MEBIBYTE, WhenFull::Reject), SEED).unwrap();
+        open(&cas, "n", 10).unwrap();
         assert_eq!(cas.keys(), 1);
     }
 }
@@ -64,8 +65,7 @@ fn namespaces_do_not_touch() {
     let long = "n".repeat(300);
     let namespaces = ["", "a", "a:b", "a%3Ab", "a:", "é", &long, &long[1..]];
     for (owner, namespace) in (0..).zip(namespaces) {
-        let config = config(10, MEBIBYTE, WhenFull::Reject);
-        let mut store = SharedDataStore::open(cas.clone(), namespace, &config, SEED).unwrap();
+        let mut store = open(&cas, namespace, 10).unwrap();
         let reply = claim(1, owner).run(&mut store, at(0));
         assert_eq!(reply, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })), "{namespace}");
     }
@@ -77,7 +77,7 @@ fn a_geometry_that_cannot_be_read_is_never_started_over() {
     for foreign in [&b""[..], b"x", b"IDMG", &[0; 24], &[0xff; 24]] {
         let cas = FakeCas::default();
         cas.overwrite("idem:n:geometry", foreign);
-        let error = SharedDataStore::open(cas.clone(), "n", &config(10, MEBIBYTE, WhenFull::Reject), SEED);
+        let error = open(&cas, "n", 10);
         assert_eq!(error.unwrap_err(), OpenError::Unreadable { namespace: "n".to_owned() });
         assert_eq!((cas.keys(), cas.get("idem:n:geometry").as_deref()), (1, Some(foreign)));
     }
@@ -135,8 +135,7 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
 #[test]
 fn a_fingerprint_of_another_version_refuses_its_key_only() {
     let cas = FakeCas::default();
-    let mut store =
-        SharedDataStore::open(cas.clone(), "n", &config(4, MEBIBYTE, WhenFull::Reject), SEED).unwrap();
+    let mut store = open(&cas, "n", 4).unwrap();
     claim(1, 1).run(&mut store, at(0));
     let name = cas.names().into_iter().find(|name| name.contains(":b")).unwrap();
     let mut value = cas.get(&name).unwrap();

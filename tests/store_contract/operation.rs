@@ -59,21 +59,17 @@ pub fn at(seconds: u64) -> Timestamp {
 
 /// A key of its own number; numbers are spread over the buckets.
 pub fn key(number: u64) -> StoreKey {
-    let mut bytes = [0; 32];
-    let mut random = Rng::new(number);
-    for chunk in bytes.chunks_mut(8) {
-        chunk.copy_from_slice(&random.next().to_le_bytes());
-    }
-    StoreKey::from_bytes(bytes)
+    StoreKey::from_bytes(spread(number))
 }
 
 pub fn owner(number: u64) -> Owner {
-    let mut bytes = [0; 16];
-    let mut random = Rng::new(!number);
-    for chunk in bytes.chunks_mut(8) {
-        chunk.copy_from_slice(&random.next().to_le_bytes());
-    }
-    Owner::from_bytes(bytes)
+    Owner::from_bytes(spread(!number))
+}
+
+fn spread<const N: usize>(seed: u64) -> [u8; N] {
+    let (mut bytes, mut random) = ([0; N], Rng::new(seed));
+    bytes.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random.next().to_le_bytes()));
+    bytes
 }
 
 pub fn fingerprint() -> Fingerprint {

@@ -14,7 +14,7 @@ use idempotency::store::shared_data::SharedDataStore;
 use idempotency::store::{Store, Write};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, response, write};
-use crate::{SEED, config, open};
+use crate::{config, open, worker_on};
 use testkit::fake_cas::FakeCas;
 use testkit::reference::ReferenceStore;
 
@@ -125,7 +125,7 @@ fn set_up(scene: &Scene) -> Race {
         operation.run(&mut others, *now);
     }
     let handle = cas.another_worker();
-    let worker = SharedDataStore::open(handle.clone(), "test", &table(), SEED).expect("the table opens");
+    let worker = worker_on(&handle, &table());
     handle.reset();
     Race { worker, handle, others: Rc::new(RefCell::new(others)) }
 }

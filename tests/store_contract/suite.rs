@@ -56,8 +56,7 @@ pub const CASES: &[Case] = cases![
     an_abandoned_owner_may_still_write,
     a_stale_owner_changes_nothing,
     a_duplicate_cannot_release_the_claim,
-    a_write_on_a_completed_record_is_stale_unless_it_made_it,
-    a_write_on_a_failed_record_is_stale_unless_it_made_it,
+    a_write_on_an_ended_record_is_stale_unless_it_made_it,
     a_repeated_operation_is_the_same_as_once,
     a_repeated_completion_does_not_extend_the_record,
     completing_writes_when_the_record_is_gone,
@@ -469,29 +468,19 @@ fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
     assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
 }
 
-fn a_write_on_a_completed_record_is_stale_unless_it_made_it(subject: &mut dyn Subject) {
-    let kept = response(200, b"kept");
-    for write in every_write() {
-        let key = fresh_key();
-        let caller = Caller::of(key).claimed(subject, 1);
-        caller.apply(subject, &complete(&kept));
-        let own = matches!(write, Write::Complete { .. });
-        assert_eq!(caller.write(subject, &write), if own { WriteReply::Applied } else { WriteReply::Stale });
-        assert_eq!(Caller::of(key).write(subject, &write), WriteReply::Stale);
-        // Nothing was written, not even by the completion that was repeated with other bytes.
-        assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
-    }
-}
-
-fn a_write_on_a_failed_record_is_stale_unless_it_made_it(subject: &mut dyn Subject) {
-    for write in every_write() {
-        let key = fresh_key();
-        let caller = Caller::of(key).claimed(subject, 1);
-        caller.apply(subject, &fail(Reason::Status(500)));
-        let own = matches!(write, Write::Fail { .. });
-        assert_eq!(caller.write(subject, &write), if own { WriteReply::Applied } else { WriteReply::Stale });
-        assert_eq!(Caller::of(key).write(subject, &write), WriteReply::Stale);
-        assert_eq!(Caller::of(key).claim(subject), failed(Reason::Status(500)));
+fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subject) {
+    let (kept, reason) = (response(200, b"kept"), Reason::Status(500));
+    for (end, reply) in [(complete(&kept), completed(fingerprint(1), &kept)), (fail(reason), failed(reason))]
+    {
+        for write in every_write() {
+            let caller = Caller::of(fresh_key()).claimed(subject, 1);
+            caller.apply(subject, &end);
+            let own = if write.kind() == end.kind() { WriteReply::Applied } else { WriteReply::Stale };
+            assert_eq!(caller.write(subject, &write), own);
+            assert_eq!(Caller::of(caller.key).write(subject, &write), WriteReply::Stale);
+            // Nothing was written, not even by the end that was repeated with other bytes.
+            assert_eq!(Caller::of(caller.key).claim(subject), reply);
+        }
     }
 }
 

@@ -236,8 +236,7 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
 #[test]
 fn an_end_waits_for_the_renewal_that_is_out() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let id = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let id = proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     proxy.respond(id, 200, "x");
     for _ in ["renewal", "end"] {
@@ -253,8 +252,7 @@ fn an_end_waits_for_the_renewal_that_is_out() {
 #[test]
 fn a_renewal_asks_for_the_whole_lease() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
     let (lock_ttl, record_ttl) = (SECOND * 60, SECOND * 86_400);

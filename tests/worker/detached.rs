@@ -69,8 +69,7 @@ fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
 fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
     for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)] {
         let (mut proxy, mut store) = with_remote_store(json!({}));
-        let id = proxy.post("k", "amount=1");
-        proxy.answer_from(&mut store);
+        let id = proxy.claim_from(&mut store, "amount=1");
         if is_saving {
             proxy.finish_execution("201", "made");
         }
@@ -83,8 +82,7 @@ fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
             proxy.finish_execution("201", "made");
         }
         proxy.answer_from(&mut store);
-        let retry = proxy.post("k", "amount=1");
-        proxy.answer_from(&mut store);
+        let retry = proxy.claim_from(&mut store, "amount=1");
         assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 1));
         assert_eq!(proxy.count(Counter::FinishedWithoutClient), u64::from(!is_saving));
         assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.count(Counter::UnexpectedEvents)), (0, 0));
@@ -398,13 +396,11 @@ fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
 #[test]
 fn the_client_need_not_wait_for_the_record() {
     let (mut proxy, mut store) = with_remote_store(json!({"commit": "after_response"}));
-    let id = proxy.post("k", "amount=1");
-    proxy.answer_from(&mut store);
+    let id = proxy.claim_from(&mut store, "amount=1");
     proxy.finish_execution("201", "made");
     assert_eq!(proxy.outcome(id), "201 made");
     proxy.answer_from(&mut store);
-    let retry = proxy.post("k", "amount=1");
-    proxy.answer_from(&mut store);
+    let retry = proxy.claim_from(&mut store, "amount=1");
     assert_eq!(
         (proxy.outcome(retry).as_str(), proxy.count(Counter::UnexpectedEvents)),
         ("replayed 201 made", 0)
@@ -440,8 +436,7 @@ fn a_client_that_leaves_before_the_claim_is_answered_runs_nothing() {
 #[test]
 fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
     let (mut old, mut store) = with_remote_store(json!({}));
-    let id = old.post("k", "amount=1");
-    old.answer_from(&mut store);
+    let id = old.claim_from(&mut store, "amount=1");
     old.disconnect(id);
     old.pass(SECOND * 2);
     assert!(old.next_request().is_some(), "a renewal");
@@ -449,7 +444,6 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
     let mut new = old.another();
     new.pass(SECOND * 2);
     new.answer_from(&mut store);
-    let retry = new.post("k", "amount=1");
-    new.answer_from(&mut store);
+    let retry = new.claim_from(&mut store, "amount=1");
     assert_eq!((new.outcome(retry).as_str(), new.runs()), ("424 failed", 0));
 }

@@ -100,8 +100,7 @@ fn a_claim_is_not_handed_over_for_longer_than_its_lease() {
 #[test]
 fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let first = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let first = proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
@@ -110,8 +109,7 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     assert!(proxy.is_open(second), "its end waits for the record");
     proxy.answer_from(&mut store);
     assert!(!proxy.is_open(second));
-    let retry = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let retry = proxy.claim_from(&mut store, "b");
     assert_eq!((proxy.outcome(retry).as_str(), proxy.worker.exchanges()), ("replayed 200 redirected", 0));
 }
 
@@ -119,8 +117,7 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
 fn a_search_for_a_redirect_that_fails_is_no_mismatch() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let [_, other] = ["b", "another"].map(|body| {
-        let id = proxy.post("k", body);
-        proxy.answer_from(&mut store);
+        let id = proxy.claim_from(&mut store, body);
         id
     });
     let search = proxy.next_request().expect("a search");

@@ -101,33 +101,16 @@ impl Redis {
 
     /// What commands call, in their order.
     pub fn scripts(&self, commands: &[u8]) -> Vec<Script> {
-        let all = [SCRIPTS.claim, SCRIPTS.renew, SCRIPTS.complete, SCRIPTS.fail, SCRIPTS.release];
-        let mut scripts = Vec::new();
-        let mut rest = commands;
-        while !rest.is_empty() {
-            let (command, after) = decode(rest).expect("a command");
-            rest = after;
-            let Value::Array(words) = &command else { panic!("{command:?}") };
-            let name = bulk(&words[1]);
-            let called =
-                |script: &&Script| [script.sha1, script.source].iter().any(|text| text.as_bytes() == name);
-            scripts.extend(all.iter().find(called));
-        }
-        scripts
+        words_of_each(commands).iter().filter_map(|words| script_of(words[1])).collect()
     }
 
     /// Carries commands out.
     pub fn answer(&mut self, commands: &[u8], now: Timestamp) -> Vec<u8> {
         let now = now.after(self.ahead);
         let mut replies = Vec::new();
-        let mut rest = commands;
-        while !rest.is_empty() {
-            let (command, after) = decode(rest).expect("a command");
-            rest = after;
-            let Value::Array(words) = &command else { panic!("{command:?}") };
-            let words: Vec<&[u8]> = words.iter().map(bulk).collect();
+        for words in words_of_each(commands) {
             let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice() else {
-                panic!("{command:?}")
+                panic!("{words:?}")
             };
             let not_after: u64 = std::str::from_utf8(not_after).unwrap().parse().unwrap();
             let answer = if key.ends_with(b"eviction-check") {
@@ -155,9 +138,7 @@ impl Redis {
         arguments: &[&[u8]],
         now: Timestamp,
     ) -> Result<Vec<Vec<u8>>, &'static str> {
-        let is = |known: &Script| [known.sha1, known.source].iter().any(|name| name.as_bytes() == script);
-        let scripts = [SCRIPTS.claim, SCRIPTS.renew, SCRIPTS.complete, SCRIPTS.fail, SCRIPTS.release];
-        let script = scripts.iter().find(|script| is(script)).expect("a script of this version");
+        let script = &script_of(script).expect("a script of this version");
         if call == b"EVALSHA" && !self.known.contains(script.sha1) {
             return Err("-NOSCRIPT No matching script.\r\n");
         }
@@ -190,6 +171,22 @@ impl Redis {
             Operation::Claim(claim) => words_of(&self.store.claim(&claim, now).unwrap()),
         })
     }
+}
+
+fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
+    let mut all = Vec::new();
+    while !commands.is_empty() {
+        let Ok((Value::Array(words), rest)) = decode(commands) else { panic!("{}", commands.escape_ascii()) };
+        all.push(words.iter().map(bulk).collect());
+        commands = rest;
+    }
+    all
+}
+
+/// The script of this name or text.
+fn script_of(word: &[u8]) -> Option<Script> {
+    let all = [SCRIPTS.claim, SCRIPTS.renew, SCRIPTS.complete, SCRIPTS.fail, SCRIPTS.release];
+    all.into_iter().find(|script| [script.sha1, script.source].map(str::as_bytes).contains(&word))
 }
 
 fn text(word: impl AsRef<[u8]>) -> Vec<u8> {

@@ -79,8 +79,7 @@ fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
 fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let mut other = slow.another();
-    let first = slow.post("k", "b");
-    slow.answer_from(&mut store);
+    let first = slow.claim_from(&mut store, "b");
     for second in 0..59 {
         slow.pass(SECOND);
         while let Some(request) = slow.next_request() {
@@ -93,8 +92,7 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     }
     let next = slow.redirect(first);
     slow.memory.pass(SECOND * 19 / 10);
-    other.post("k", "b");
-    other.answer_from(&mut store);
+    other.claim_from(&mut store, "b");
     assert_eq!(other.executions.len(), 7, "it was taken over");
     slow.send(&next);
     assert_eq!(slow.executions, [first], "it ran beside the takeover");
@@ -147,8 +145,7 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
 fn an_end_waits_for_the_renewal_of_the_pass_before() {
     let (mut proxy, mut store) =
         (with_remote_store(json!({"on_failure": "release"})), ReferenceStore::default());
-    let first = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let first = proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
     let next = proxy.redirect(first);
@@ -184,8 +181,7 @@ fn a_response_with_the_refusal_of_another_call_is_no_refusal() {
 fn a_new_worker_takes_nothing_over_right_after_an_outage() {
     let (mut owner, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let mut new = owner.another();
-    owner.post("k", "b");
-    owner.answer_from(&mut store);
+    owner.claim_from(&mut store, "b");
     for _ in 0..70 {
         owner.pass(SECOND);
         new.pass(Duration::ZERO);
@@ -195,8 +191,7 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
             }
         }
     }
-    new.post("k", "b");
-    new.answer_from(&mut store);
+    new.claim_from(&mut store, "b");
     assert!(new.executions.is_empty(), "it ran twice");
 }
 

@@ -207,8 +207,7 @@ fn a_body_that_was_held_goes_on_only_whole() {
         let (mut proxy, mut store, id) = begun("a");
         proxy.request_body(id, "b", false);
         assert_eq!(proxy.outcome(id), "held", "a part had come");
-        let duplicate = proxy.post("k", "");
-        proxy.answer_from(&mut store);
+        let duplicate = proxy.claim_from(&mut store, "");
         assert_eq!(proxy.outcome(duplicate), "409 in-flight");
         if has_trailers {
             proxy.request_trailers(id, &[]);

@@ -140,8 +140,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     let body = "x".repeat(length);
                     let rule = json!({"commit": commit, "max_response_body_bytes": 100_000});
                     let (mut proxy, mut store) = (with_remote_store(rule), ReferenceStore::default());
-                    let id = proxy.post("k", "b");
-                    proxy.answer_from(&mut store);
+                    let id = proxy.claim_from(&mut store, "b");
                     let announced = length.to_string();
                     let lines = [("content-length", announced.as_str())];
                     proxy.response_head(id, 201, if has_length { &lines } else { &[] }, false);
@@ -155,8 +154,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     proxy.answer_from(&mut store);
                     let response = &proxy.received[&id];
                     assert!(response.is_whole && response.body == body.as_bytes(), "{case}");
-                    let retry = proxy.post("k", "b");
-                    proxy.answer_from(&mut store);
+                    let retry = proxy.claim_from(&mut store, "b");
                     let is_kept = length <= 100_000;
                     let outcome = if is_kept {
                         format!("replayed 201 {body}")
@@ -175,8 +173,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
 #[test]
 fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let id = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let id = proxy.claim_from(&mut store, "b");
     proxy.respond_locally(id, ("ext_authz_denied", None), 403, "x".repeat(66_000));
     assert_eq!(proxy.received[&id].body.len(), 66_000);
     proxy.answer_from(&mut store);
@@ -221,13 +218,11 @@ fn a_response_with_trailers_is_a_tombstone_unless_they_are_envoys_remarks() {
 #[test]
 fn what_the_client_does_after_the_responses_end_changes_nothing() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let id = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let id = proxy.claim_from(&mut store, "b");
     proxy.respond(id, 200, "whole");
     proxy.disconnect(id);
     proxy.answer_from(&mut store);
-    let retry = proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    let retry = proxy.claim_from(&mut store, "b");
     assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("replayed 200 whole", 1));
 }
 

@@ -43,8 +43,7 @@ fn a_shadow_whose_answer_comes_after_its_response_still_ends() {
     assert_eq!(proxy.outcome(first), "200 x");
     proxy.answer_from(&mut store);
     proxy.answer_from(&mut store);
-    proxy.post("k", "b");
-    proxy.answer_from(&mut store);
+    proxy.claim_from(&mut store, "b");
     assert_eq!((proxy.count(Counter::ShadowExecuted), proxy.count(Counter::ShadowReplayed)), (1, 1));
 }
 

@@ -235,6 +235,8 @@ pub(super) mod tests {
             prop_assert_eq!(is_expired(&bytes, now), now >= entry.record.expires);
             let held = entry.body_mark().map_or(u64::from(entry.room), |mark| u64::from(mark.length) + MARK as u64);
             prop_assert_eq!(held_bytes(&bytes), held);
+            let last = Entry { caller: Caller::from_number(u64::MAX), ..Entry::decode(&bytes).unwrap() }.encode();
+            prop_assert!(last.ends_with(&[0xff; 8]), "the last field ends the entry");
             prop_assert_eq!(Entry::decode(&bytes), Some(entry));
         }
 
@@ -242,30 +244,5 @@ pub(super) mod tests {
         fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), ENTRY)) {
             let _ = Entry::decode(bytes.first_chunk().unwrap());
         }
-    }
-
-    #[test]
-    fn the_last_field_ends_the_entry() {
-        let state = RecordState::Completed {
-            response: Kept::Body { status: 200, generation: 1, length: 2, checksum: 3 },
-        };
-        let record = Record {
-            fingerprint: Fingerprint::from_bytes([0; 32]),
-            owner: Owner::from_bytes([0; 16]),
-            attempt: 1,
-            created: Timestamp::default(),
-            expires: Timestamp::default(),
-            state,
-        };
-        let bytes = Entry {
-            tag: [0; 16],
-            slot: 0,
-            fingerprint_version: 1,
-            caller: Caller::from_number(u64::MAX),
-            room: 0,
-            record,
-        }
-        .encode();
-        assert_eq!(bytes[ENTRY - 8..], [0xff; 8]);
     }
 }

@@ -212,7 +212,7 @@ mod tests {
     /// refusal.
     #[test]
     fn max_records_random_keys_fit_but_for_one_chance_in_a_thousand() {
-        let mut state: u64 = 1;
+        let mut random = fastrand::Rng::with_seed(1);
         for (max_records, trials) in
             [(65, 4_000u32), (200, 4_000), (1_000, 2_000), (20_000, 100), (131_072, 10)]
         {
@@ -222,11 +222,7 @@ mod tests {
                 let mut loads = vec![0; geometry.buckets() as usize];
                 let mut records = 0;
                 loop {
-                    // splitmix64
-                    state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-                    let word = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-                    let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-                    let load = &mut loads[geometry.bucket_of(word ^ (word >> 31)) as usize];
+                    let load = &mut loads[geometry.bucket_of(random.u64(..)) as usize];
                     if *load == geometry.ways() {
                         break;
                     }

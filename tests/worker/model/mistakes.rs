@@ -6,56 +6,21 @@ use super::{STEPS, run};
 
 const MOST_RUNS: u64 = 1_000;
 
-/// Looks for a run with this mistake that breaks this guarantee.
-fn is_caught(mistake: Mistake, expected: Broken) {
-    for seed in 1..=MOST_RUNS {
-        if let Err(failure) = run(seed, STEPS, Some(mistake))
-            && failure.violation.broken == expected
-        {
-            println!("{mistake:?}, run {seed}: {failure}\n");
-            return;
-        }
+#[test]
+fn each_mistake_is_caught() {
+    for (mistake, expected) in [
+        (Mistake::NoFencing, Broken::Overwritten),
+        (Mistake::NoFencing, Broken::RanAgain),
+        (Mistake::NoVersions, Broken::RanAgain),
+        (Mistake::LeaseIsRecordTtl, Broken::Wedged),
+        (Mistake::ReleaseOnClientGone, Broken::RanAgain),
+        (Mistake::FailureForgotten, Broken::RanAgain),
+        (Mistake::AlwaysTakeover, Broken::RanAgain),
+        (Mistake::FingerprintIgnored, Broken::MismatchReplayed),
+        (Mistake::Silence, Broken::LeftWaiting),
+    ] {
+        let mut failures = (1..=MOST_RUNS).filter_map(|seed| run(seed, STEPS, Some(mistake)).err());
+        let is_caught = failures.any(|failure| failure.violation.broken == expected);
+        assert!(is_caught, "{mistake:?} did not show as {expected:?} in {MOST_RUNS} runs");
     }
-    panic!("{mistake:?} did not show as {expected:?} in {MOST_RUNS} runs")
-}
-
-#[test]
-fn a_store_that_does_not_fence_is_caught() {
-    is_caught(Mistake::NoFencing, Broken::Overwritten);
-    is_caught(Mistake::NoFencing, Broken::RanAgain);
-}
-
-#[test]
-fn a_swap_without_a_version_is_caught() {
-    is_caught(Mistake::NoVersions, Broken::RanAgain);
-}
-
-#[test]
-fn a_lease_as_long_as_the_record_is_caught() {
-    is_caught(Mistake::LeaseIsRecordTtl, Broken::Wedged);
-}
-
-#[test]
-fn a_release_when_the_client_leaves_is_caught() {
-    is_caught(Mistake::ReleaseOnClientGone, Broken::RanAgain);
-}
-
-#[test]
-fn a_failure_that_is_not_written_is_caught() {
-    is_caught(Mistake::FailureForgotten, Broken::RanAgain);
-}
-
-#[test]
-fn a_takeover_against_the_rule_is_caught() {
-    is_caught(Mistake::AlwaysTakeover, Broken::RanAgain);
-}
-
-#[test]
-fn a_takeover_by_another_request_is_caught() {
-    is_caught(Mistake::FingerprintIgnored, Broken::MismatchReplayed);
-}
-
-#[test]
-fn a_client_that_waits_for_ever_is_caught() {
-    is_caught(Mistake::Silence, Broken::LeftWaiting);
 }

@@ -577,15 +577,8 @@ impl Model for Search {
 }
 
 fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget) -> Search {
-    let rules = Rules {
-        takeover: on_abandoned == "takeover",
-        release_unknown: false,
-        release_failure: false,
-        allow: false,
-        lock_ttl: LOCK_TTL,
-        record_ttl: DAY,
-        failed_ttl: DAY,
-    };
+    let takeover = on_abandoned == "takeover";
+    let rules = Rules { takeover, lock_ttl: LOCK_TTL, record_ttl: DAY, failed_ttl: DAY, ..Rules::default() };
     Search {
         name,
         rules,

@@ -37,9 +37,8 @@ pub fn carry_out_with(
     operation: &Operation,
     now: Timestamp,
 ) -> Answer {
+    let found = store.0.get(operation.store_key()).map(|found| (found.owner, found.fingerprint));
     let mut operation = operation.clone();
-    let key = operation.store_key();
-    let found = store.0.get(key).map(|found| (found.owner, found.fingerprint));
     match (mistake, &mut operation) {
         (Some(Mistake::NoFencing), Operation::Write(claim_ref, _)) => {
             claim_ref.owner = found.map_or(claim_ref.owner, |(owner, _)| owner);

@@ -83,6 +83,7 @@ impl Half {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Stream {
     pub exchange: Option<ExchangeId>,
     pub origin: Request,
@@ -114,6 +115,7 @@ impl Stream {
 }
 
 /// The proxy's side of one worker.
+#[derive(Default)]
 pub struct FakeHost {
     pub(super) memory: Memory,
     /// This worker's handle on the shared data, with faults of its own.
@@ -151,29 +153,7 @@ pub struct FakeHost {
 
 impl FakeHost {
     pub(super) fn new(memory: &Memory) -> Self {
-        Self {
-            memory: memory.clone(),
-            shared_data: memory.shared_data.another_worker(),
-            streams: BTreeMap::new(),
-            callback: None,
-            tick: None,
-            is_woken: false,
-            has_ended: false,
-            answer: None,
-            callouts: Vec::new(),
-            callouts_sent: 0,
-            pipes: BTreeMap::new(),
-            arrived: Vec::new(),
-            delivers: None,
-            refused: Vec::new(),
-            reads: Cell::default(),
-            counters: BTreeMap::new(),
-            gauges: BTreeMap::new(),
-            warnings: Vec::new(),
-            logs: BTreeMap::new(),
-            log_fields: BTreeMap::new(),
-            calls: Cell::default(),
-        }
+        Self { memory: memory.clone(), shared_data: memory.shared_data.another_worker(), ..Self::default() }
     }
 
     /// Notes a host call, and whether it returns bytes: Envoy then calls the module for memory.

@@ -25,7 +25,7 @@ use idempotency::worker::{self, ExchangeId, Ticket, Worker};
 use testkit::fake_cas::FakeCas;
 
 pub use self::host::{Call, FakeHost};
-use self::host::{Half, LOSES_DATA, Stream};
+use self::host::{LOSES_DATA, Stream};
 
 /// What Envoy holds of a response at the smallest bound that the filter has to bear, in bytes.
 const SMALLEST_BUFFER: usize = 16 * 1024;
@@ -80,7 +80,7 @@ impl Memory {
 }
 
 /// A request that a client sends.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Request {
     lines: Vec<(String, Vec<u8>)>,
     body: Vec<u8>,
@@ -282,16 +282,8 @@ impl Proxy {
     fn begin_with(&mut self, request: &Request, end: bool) -> StreamId {
         self.last_stream += 1;
         let id = StreamId(self.last_stream);
-        let stream = Stream {
-            exchange: None,
-            origin: request.clone(),
-            request: Half::default(),
-            response: Half::default(),
-            is_answered: false,
-            reply: None,
-            attributes: request.attributes.clone(),
-            is_closing: false,
-        };
+        let stream =
+            Stream { origin: request.clone(), attributes: request.attributes.clone(), ..Stream::default() };
         self.host().streams.insert(id, stream);
         let lines = HeaderBlock::from_pairs(request.lines.iter().map(|(name, value)| (name, value)));
         self.receive(id, Direction::Request, Piece::Head(lines), end);
@@ -647,11 +639,7 @@ impl Proxy {
     fn take_requests(&mut self) {
         let Some(requests) = &mut self.requests else { return };
         while let Some(request) = self.worker.next_request() {
-            let claim = match &request.operation {
-                Operation::Claim(claim) => (claim.key, claim.terms.owner),
-                Operation::Write(claim_ref, _) => (claim_ref.key, claim_ref.owner),
-                Operation::Probe(key, owner) => (*key, *owner),
-            };
+            let claim = (*request.operation.store_key(), *request.operation.owner());
             let is_out = self.out.values().any(|other| *other == claim);
             assert!(!is_out, "{:?} while another operation of its claim is out", request.operation);
             self.out.insert(request.ticket, claim);
@@ -663,10 +651,7 @@ impl Proxy {
 /// What `store` answers to an operation.
 pub fn carry_out(store: &mut impl Store, operation: &Operation, now: Timestamp) -> redis::Answer {
     match operation {
-        Operation::Claim(claim) => {
-            let reply = store.claim(claim, now);
-            redis::Answer::Claim(reply)
-        }
+        Operation::Claim(claim) => redis::Answer::Claim(store.claim(claim, now)),
         Operation::Write(claim_ref, write) => redis::Answer::Write(store.write(claim_ref, write, now)),
         // These workers have one name for their store, so they probe with new owners only.
         Operation::Probe(..) => redis::Answer::Write(Ok(idempotency::store::WriteReply::Stale)),
