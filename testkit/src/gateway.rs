@@ -3,16 +3,19 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use idempotency::store::redis::resp::{Value as Resp, decode, encode_command};
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::envoy::Builder;
+use super::envoy::config::cluster;
 use super::port::Port;
 use super::process::{Process, blocking};
 use super::redis::exchange;
@@ -20,12 +23,7 @@ use super::wait::PATIENCE;
 
 /// The cluster `redis-gateway` at this address.
 pub fn with_gateway(builder: Builder, gateway: SocketAddr) -> Builder {
-    builder.extra_cluster(json!({
-        "name": "redis-gateway",
-        "connect_timeout": "1s",
-        "load_assignment": {"cluster_name": "redis-gateway", "endpoints": [{"lb_endpoints": [{"endpoint": {"address":
-            {"socket_address": {"address": gateway.ip().to_string(), "port_value": gateway.port()}}}}]}]},
-    }))
+    builder.extra_cluster(cluster("redis-gateway", gateway, false))
 }
 
 /// A `webdis`, killed when dropped.
@@ -127,7 +125,8 @@ async fn serve(request: hyper::Request<Incoming>, redis: SocketAddr) -> Result<A
         };
         commands.into_iter().map(|words| words.into_iter().map(String::into_bytes).collect()).collect()
     } else {
-        let mut words: Vec<Vec<u8>> = head.uri.path()[1..].split('/').map(percent_decoded).collect();
+        let words = head.uri.path()[1..].split('/');
+        let mut words: Vec<Vec<u8>> = words.map(|word| percent_decode_str(word).collect()).collect();
         if !body.is_empty() {
             words.push(body.to_vec());
         }
@@ -162,20 +161,6 @@ async fn ask_redis(redis: SocketAddr, commands: &[Vec<Vec<u8>>]) -> std::io::Res
     }
 }
 
-fn percent_decoded(word: &str) -> Vec<u8> {
-    let mut bytes = word.bytes();
-    let mut decoded = Vec::new();
-    while let Some(byte) = bytes.next() {
-        decoded.push(if byte == b'%' {
-            let digits = [bytes.next().unwrap(), bytes.next().unwrap()];
-            u8::from_str_radix(std::str::from_utf8(&digits).unwrap(), 16).unwrap()
-        } else {
-            byte
-        });
-    }
-    decoded
-}
-
 fn result_of(result: &Resp<'_>, is_base64: bool) -> Value {
     if let Resp::Error(error) = result {
         return json!({"error": String::from_utf8_lossy(error)});
@@ -187,25 +172,11 @@ fn json_of(value: &Resp<'_>, is_base64: bool) -> Value {
     match value {
         // The status OK stays as it is, says the documentation.
         Resp::Simple(text) if *text == b"OK" || !is_base64 => json!(String::from_utf8_lossy(text)),
-        Resp::Simple(text) | Resp::Bulk(text) if is_base64 => json!(base64(text)),
+        Resp::Simple(text) | Resp::Bulk(text) if is_base64 => json!(BASE64_STANDARD.encode(text)),
         Resp::Simple(text) | Resp::Bulk(text) => json!(String::from_utf8_lossy(text)),
         Resp::Integer(number) => json!(number),
         Resp::Null => Value::Null,
         Resp::Array(values) => values.iter().map(|value| json_of(value, is_base64)).collect(),
         Resp::Error(text) => json!(String::from_utf8_lossy(text)),
     }
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for group in bytes.chunks(3) {
-        let bits = group.iter().fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte))
-            << (8 * (3 - group.len()));
-        for at in 0..4 {
-            let digit = DIGITS[bits >> (18 - 6 * at) & 63];
-            text.push(if at > group.len() { '=' } else { char::from(digit) });
-        }
-    }
-    text
 }

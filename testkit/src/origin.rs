@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -301,6 +302,14 @@ impl Drop for Server {
     }
 }
 
+impl Deref for Origin {
+    type Target = Recorder;
+
+    fn deref(&self) -> &Recorder {
+        &self.recorder
+    }
+}
+
 impl Origin {
     pub async fn start() -> Origin {
         // The usual backlog of 128 drops connections of a burst.
@@ -355,18 +364,6 @@ impl Origin {
             self.server.accept.is_finished().then_some(())
         })
         .await;
-    }
-
-    pub fn requests(&self) -> Vec<Seen> {
-        self.recorder.requests()
-    }
-
-    pub fn executions(&self, which: impl Fn(&Seen) -> bool) -> usize {
-        self.recorder.executions(which)
-    }
-
-    pub fn executions_of(&self, key: &str) -> usize {
-        self.recorder.executions_of(key)
     }
 
     pub async fn wait_executions_of(&self, key: &str, count: usize, deadline: Duration) {
@@ -536,9 +533,6 @@ impl Body for ReplyBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.length {
-            Some(length) => SizeHint::with_exact(length),
-            None => SizeHint::default(),
-        }
+        self.length.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

@@ -53,7 +53,7 @@ impl RedisCluster {
         .await;
         let mut ids = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
-            ids.push(bulk(&node.command("CLUSTER MYID").await));
+            ids.push(node.ask(&["CLUSTER", "MYID"]).await);
             ok(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", at + 1)).await;
             if at < SHARDS {
                 let (first, after) = (at * SLOTS / SHARDS, (at + 1) * SLOTS / SHARDS);
@@ -127,12 +127,7 @@ impl RedisCluster {
 
     /// How many keys each node has.
     pub async fn keys(&self) -> Vec<usize> {
-        let mut keys = Vec::new();
-        for node in &self.nodes {
-            let size = node.command("DBSIZE").await;
-            keys.push(size.lines().next().unwrap_or_default()[1..].trim().parse().unwrap());
-        }
-        keys
+        all_at_once(self.nodes.iter().map(async |node| node.ask(&["DBSIZE"]).await.parse().unwrap())).await
     }
 
     /// Begins to move a slot: what is asked of `from` and not there is answered ASK, and of `to` without ASKING, MOVED.
@@ -198,19 +193,12 @@ impl Slots {
 
 /// The slot of a key without a hash tag.
 pub fn slot_of(key: &[u8]) -> usize {
-    let crc = key.iter().fold(0_u16, |crc, byte| {
-        (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| crc << 1 ^ if crc >> 15 == 1 { 0x1021 } else { 0 })
-    });
-    usize::from(crc) % SLOTS
+    usize::from(crc16::State::<crc16::XMODEM>::calculate(key)) % SLOTS
 }
 
 async fn ok(node: &Redis, command: &str) {
     let reply = node.command(command).await;
     assert!(reply.starts_with("+OK"), "{command}: {reply}");
-}
-
-fn bulk(reply: &str) -> String {
-    reply.lines().nth(1).expect("a bulk string").to_owned()
 }
 
 /// The slots at the end of a line of CLUSTER NODES, but for those that move.

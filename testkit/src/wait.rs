@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+pub use futures_util::future::join_all as all_at_once;
+
 /// Long enough for a loaded two-core machine; a passing test never waits for it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -29,23 +31,4 @@ pub fn wait_until<T>(deadline: Duration, what: &str, mut probe: impl FnMut() -> 
         assert!(Instant::now() < end, "not within {deadline:?}: {what}");
         std::thread::sleep(PAUSE);
     }
-}
-
-/// Awaits all of them at once, in this task; the results come in the order of the futures.
-pub async fn all_at_once<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let mut running: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
-    std::future::poll_fn(|cx| {
-        let mut pending = false;
-        for (future, result) in &mut running {
-            if result.is_none() {
-                match future.as_mut().poll(cx) {
-                    std::task::Poll::Ready(output) => *result = Some(output),
-                    std::task::Poll::Pending => pending = true,
-                }
-            }
-        }
-        if pending { std::task::Poll::Pending } else { std::task::Poll::Ready(()) }
-    })
-    .await;
-    running.into_iter().filter_map(|(_, result)| result).collect()
 }

@@ -42,7 +42,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             (Protocol::Http2, ""),
         ] {
             // Envoy below 1.38.3 crashes by itself when it follows a 303 for a request without a body.
-            if status == 303 && body.is_empty() && envoy.version().await < [1, 38, 3] {
+            if status == 303 && body.is_empty() && envoy::binary_version() < [1, 38, 3] {
                 continue;
             }
             let what = format!("row {number}: {status} {path} {proto:?} {body:?}");

@@ -1,7 +1,6 @@
 //! The store contract, through the compiled filter: the same list of cases as natively, and real races.
 
-use std::io::{Read, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -9,9 +8,9 @@ use idempotency::config::OnAbandoned;
 use idempotency::fingerprint::Fingerprint;
 use idempotency::key::hex;
 use idempotency::record::Reason;
-use idempotency::record::codec::ResponseEncoder;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use serde_json::{Value, json};
+use tokio::runtime::Handle;
 
 use testkit::*;
 
@@ -43,67 +42,36 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// A blocking connection to the driver: the suite's stores answer at once.
-struct Wire(TcpStream);
+struct Wire(Client, Handle);
 
 impl Wire {
     fn connect(addr: SocketAddr) -> Self {
-        let stream = TcpStream::connect(addr).expect("the driver");
-        stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(stream)
+        let runtime = Handle::current();
+        Self(runtime.block_on(Client::connect(addr, Protocol::Http1)), runtime)
     }
 
     fn call(&mut self, operation: &Value) -> Value {
-        let body = operation.to_string();
-        let head = format!("POST / HTTP/1.1\r\nhost: driver\r\ncontent-length: {}\r\n\r\n", body.len());
-        self.0.write_all(&[head.as_bytes(), body.as_bytes()].concat()).expect("the driver listens");
-        let mut answer = Vec::new();
-        let mut chunk = [0; 16 * 1024];
-        loop {
-            let count = match self.0.read(&mut chunk) {
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                count => count.expect("the driver answers"),
-            };
-            assert!(count > 0, "the driver hung up: {}", String::from_utf8_lossy(&answer));
-            answer.extend_from_slice(&chunk[..count]);
-            let Some(end) = answer.windows(4).position(|window| window == b"\r\n\r\n") else { continue };
-            let head = String::from_utf8_lossy(&answer[..end]).to_ascii_lowercase();
-            let length = head.split("content-length: ").nth(1).expect("a length");
-            let length: usize = length.split("\r\n").next().unwrap().parse().unwrap();
-            if answer.len() == end + 4 + length {
-                let body = &answer[end + 4..];
-                assert!(head.starts_with("http/1.1 200"), "{head}: {}", String::from_utf8_lossy(body));
-                return serde_json::from_slice(body).expect("JSON");
-            }
-        }
+        let answer =
+            self.1.block_on(self.0.send(&Request::post("/").json(operation))).expect("the driver answers");
+        assert_eq!(answer.status, 200, "{answer:?}");
+        answer.json()
     }
 }
 
 /// The suite's subject: each operation goes out on the next connection, so to another worker.
 struct Driven {
     wires: Vec<Wire>,
-    next: usize,
     now_ms: u64,
-    namespace: String,
-    max_records: u32,
 }
 
 impl Driven {
-    fn connect(addr: SocketAddr, namespace: &str) -> Self {
-        let wires = (0..12).map(|_| Wire::connect(addr)).collect();
-        Self { wires, next: 0, now_ms: 1_000_000, namespace: namespace.to_owned(), max_records: 1_000 }
-    }
-
     fn call(&mut self, mut operation: Value) -> Value {
-        deep_merge(
-            &mut operation,
-            &json!({
-                "namespace": self.namespace, "max_records": self.max_records, "max_bytes": 64 << 20,
-                "evict": false, "now_ms": self.now_ms,
-            }),
-        );
-        self.next = (self.next + 1) % self.wires.len();
-        self.wires[self.next].call(&operation)
+        let table = json!({
+            "namespace": "contract", "max_records": 1_000, "max_bytes": 64 << 20, "evict": false, "now_ms": self.now_ms,
+        });
+        deep_merge(&mut operation, &table);
+        self.wires.rotate_left(1);
+        self.wires[0].call(&operation)
     }
 }
 
@@ -201,7 +169,7 @@ async fn the_store_contract_holds_through_the_compiled_filter_on_every_worker() 
     let addr = envoy.addr();
     tokio::task::spawn_blocking(move || {
         // Twice on one table: a case relies on nothing that is in the store already.
-        let mut subject = Driven::connect(addr, "contract");
+        let mut subject = Driven { wires: (0..12).map(|_| Wire::connect(addr)).collect(), now_ms: 1_000_000 };
         suite::run_all(&mut subject);
         suite::run_all(&mut subject);
     })
@@ -221,8 +189,8 @@ fn fire(addr: SocketAddr, operation: impl Fn(usize, usize) -> Value + Sync) -> V
     let gate = std::sync::Barrier::new(2 * CALLERS);
     let (gate, operation) = (&gate, &operation);
     let lane = |lane: usize, caller: usize| {
+        let mut wire = Wire::connect(addr);
         move || {
-            let mut wire = Wire::connect(addr);
             let calls = (lane..KEYS).step_by(2).map(|key| {
                 let operation = operation(key, caller);
                 gate.wait();
@@ -284,9 +252,7 @@ async fn of_racing_claims_exactly_one_is_claimed() {
         }
         let second = winners(&fire(addr, |key, caller| operation("claim", key, 2, caller)));
         // The winners of both rounds complete at the same time: the first round's are stale.
-        let mut response = ResponseEncoder::begin(200, [], None).unwrap();
-        response.push(b"done");
-        let response = hex(&response.finish());
+        let response = hex(&record::response(b"done"));
         let completed = fire(addr, |key, caller| {
             let (round, winner) = if caller % 2 == 0 { (1, first[key]) } else { (2, second[key]) };
             let mut complete = operation("complete", key, round, winner);
@@ -311,7 +277,5 @@ async fn of_racing_claims_exactly_one_is_claimed() {
 
 /// A store key, as evenly spread as real ones are.
 fn store_key(number: usize) -> String {
-    let word =
-        |salt: u64| (number as u64 + 1 + salt).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29) ^ salt;
-    (1..=4).map(|salt| format!("{:016x}", word(salt << 40).wrapping_mul(0xbf58_476d_1ce4_e5b9))).collect()
+    hex(&Rng::new(number as u64).bytes(32))
 }

@@ -1,4 +1,4 @@
-//! The raw HTTP/1.1 client: exact bytes out, header lines in order and unaltered in.
+//! Raw HTTP/1.1, for the client and the raw upstream: exact bytes out, header lines in order and unaltered in.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::Result;
-use super::message::{ClientError, Framing, Head, HeaderLine, Request, Response};
+use super::message::{ClientError, Framing, HeaderLine, Request, Response};
+
+/// The peer closed the connection, and did not reset it.
+const END: &str = "end of stream";
 
 /// What is left of the response being read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +32,23 @@ pub struct H1 {
 
 impl H1 {
     pub async fn connect(addr: SocketAddr) -> Result<H1> {
-        let stream = TcpStream::connect(addr).await.map_err(|e| ClientError::Closed(e.to_string()))?;
+        TcpStream::connect(addr).await.map(H1::over).map_err(|e| ClientError::Closed(e.to_string()))
+    }
+
+    pub(crate) fn over(stream: TcpStream) -> H1 {
         stream.set_nodelay(true).expect("TCP_NODELAY");
-        Ok(H1 { stream, unread: vec![], rest: Rest::Head, head_only: false, partial: Response::default() })
+        H1 { stream, unread: vec![], rest: Rest::Head, head_only: false, partial: Response::default() }
+    }
+
+    /// The first line and the header lines of a request. [`Self::read_response`] then reads its body.
+    pub(crate) async fn read_request_head(&mut self) -> Result<(String, Vec<HeaderLine>)> {
+        let (start, headers) = self.read_one_head().await?;
+        let head = Response { status: 0, headers, ..Response::default() };
+        self.rest = match self.body_framing(&head)? {
+            Rest::UntilClose => Rest::Done,
+            framed => framed,
+        };
+        Ok((start, head.headers))
     }
 
     /// Sends the request and reads its response. A connection that stays open can be used again.
@@ -54,14 +71,19 @@ impl H1 {
     }
 
     /// The head of the next response that isn't interim (1xx).
-    pub async fn read_head(&mut self) -> Result<Head> {
+    pub async fn read_head(&mut self) -> Result<Response> {
         assert_eq!(self.rest, Rest::Head, "the head was already read");
         loop {
-            let head = self.read_one_head().await?;
+            let (start, headers) = self.read_one_head().await?;
+            let status = start.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
+            let head = Response {
+                status: status.ok_or(ClientError::Malformed(start))?,
+                headers,
+                ..Response::default()
+            };
             if head.status >= 200 || head.status == 101 {
                 self.rest = self.body_framing(&head)?;
-                self.partial =
-                    Response { status: head.status, headers: head.headers.clone(), ..Response::default() };
+                self.partial = head.clone();
                 return Ok(head);
             }
         }
@@ -98,7 +120,8 @@ impl H1 {
                         .and_then(|digits| usize::from_str_radix(digits.trim(), 16).ok())
                         .ok_or_else(|| ClientError::Malformed(format!("chunk size {line:?}")))?;
                     if size == 0 {
-                        self.read_trailers().await?;
+                        self.partial.trailers =
+                            Some(self.read_lines().await?).filter(|lines| !lines.is_empty());
                         self.rest = Rest::Done;
                     } else {
                         self.rest = Rest::Chunk(size);
@@ -132,7 +155,7 @@ impl H1 {
         self.stream.set_zero_linger().expect("SO_LINGER");
     }
 
-    fn body_framing(&self, head: &Head) -> Result<Rest> {
+    fn body_framing(&self, head: &Response) -> Result<Rest> {
         if self.head_only || head.status == 204 || head.status == 304 {
             return Ok(Rest::Done);
         }
@@ -148,37 +171,34 @@ impl H1 {
         }
     }
 
-    async fn read_one_head(&mut self) -> Result<Head> {
-        let end = loop {
-            if let Some(at) = find(&self.unread, b"\r\n\r\n") {
-                break at + 2;
-            }
-            let had = self.unread.len();
-            match self.fill().await {
-                Ok(true) => {}
-                Ok(false) if had == 0 => return Err(ClientError::Closed("end of stream".into())),
-                Ok(false) => return Err(ClientError::Malformed("the head was cut off".into())),
-                Err(ClientError::Truncated(_, why)) => return Err(ClientError::Closed(why)),
-                Err(other) => return Err(other),
-            }
-        };
-        let bytes: Vec<u8> = self.unread.drain(..end + 2).collect();
-        parse_head(&bytes[..end])
+    async fn read_one_head(&mut self) -> Result<(String, Vec<HeaderLine>)> {
+        if self.unread.is_empty() && !matches!(self.fill().await, Ok(true)) {
+            return Err(ClientError::Closed("no byte came".into()));
+        }
+        let head = async { Ok((self.take_line().await?, self.read_lines().await?)) };
+        match head.await {
+            Ok((start, lines)) => Ok((String::from_utf8_lossy(&start).into_owned(), lines)),
+            Err(ClientError::Truncated(_, why)) if why != END => Err(ClientError::Closed(why)),
+            Err(ClientError::Truncated(..)) => Err(ClientError::Malformed("the head was cut off".into())),
+            Err(other) => Err(other),
+        }
     }
 
-    async fn read_trailers(&mut self) -> Result<()> {
+    /// Header or trailer lines, up to the empty one.
+    async fn read_lines(&mut self) -> Result<Vec<HeaderLine>> {
+        let mut lines = Vec::new();
         loop {
             let line = self.take_line().await?;
             if line.is_empty() {
-                return Ok(());
+                return Ok(lines);
             }
-            self.partial.trailers.get_or_insert_default().push(parse_line(&line)?);
+            lines.push(parse_line(&line)?);
         }
     }
 
     async fn take_line(&mut self) -> Result<Vec<u8>> {
         loop {
-            if let Some(at) = find(&self.unread, b"\r\n") {
+            if let Some(at) = self.unread.windows(2).position(|window| window == b"\r\n") {
                 let mut line: Vec<u8> = self.unread.drain(..at + 2).collect();
                 line.truncate(at);
                 return Ok(line);
@@ -197,11 +217,11 @@ impl H1 {
     }
 
     async fn fill_or_truncated(&mut self) -> Result<()> {
-        if self.fill().await? { Ok(()) } else { Err(self.truncated("end of stream")) }
+        if self.fill().await? { Ok(()) } else { Err(self.truncated(END)) }
     }
 
     /// Reads more bytes; false at the end of the stream.
-    async fn fill(&mut self) -> Result<bool> {
+    pub(crate) async fn fill(&mut self) -> Result<bool> {
         match self.stream.read_buf(&mut self.unread).await {
             Ok(n) => Ok(n > 0),
             Err(e) => Err(self.truncated(&e.to_string())),
@@ -249,29 +269,10 @@ pub fn encode(request: &Request) -> Vec<u8> {
     out
 }
 
-fn push_line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(crate) fn push_line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     for part in [name, b": ", value, b"\r\n"] {
         out.extend_from_slice(part);
     }
-}
-
-fn parse_head(bytes: &[u8]) -> Result<Head> {
-    let mut head = Head::default();
-    let mut rest = bytes;
-    while let Some(at) = find(rest, b"\r\n") {
-        let line = &rest[..at];
-        rest = &rest[at + 2..];
-        if head.status > 0 {
-            head.headers.push(parse_line(line)?);
-            continue;
-        }
-        head.status = std::str::from_utf8(line)
-            .ok()
-            .filter(|line| line.starts_with("HTTP/1."))
-            .and_then(|line| line.split(' ').nth(1)?.parse().ok())
-            .ok_or_else(|| ClientError::Malformed(String::from_utf8_lossy(line).into_owned()))?;
-    }
-    Ok(head)
 }
 
 fn parse_line(line: &[u8]) -> Result<HeaderLine> {
@@ -280,8 +281,4 @@ fn parse_line(line: &[u8]) -> Result<HeaderLine> {
         .position(|&b| b == b':')
         .ok_or_else(|| ClientError::Malformed(String::from_utf8_lossy(line).into_owned()))?;
     Ok((line[..colon].to_vec(), line[colon + 1..].trim_ascii().to_vec()))
-}
-
-fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
-    bytes.windows(what.len()).position(|window| window == what)
 }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
 use super::Result;
-use super::message::{ClientError, Framing, Head, HeaderLine, Request, Response};
+use super::message::{ClientError, Framing, HeaderLine, Request, Response};
 
 const WINDOW: u32 = 16 * 1024 * 1024;
 
@@ -134,11 +134,15 @@ impl H2Stream {
         }
     }
 
-    pub async fn head(&mut self) -> Result<Head> {
+    pub async fn head(&mut self) -> Result<Response> {
         let answer = self.answer.take().expect("the head was already read");
         let (parts, body) = answer.await.map_err(closed)?.into_parts();
-        let head = Head { status: parts.status.as_u16(), headers: header_lines(&parts.headers) };
-        self.partial = Response { status: head.status, headers: head.headers.clone(), ..Response::default() };
+        let head = Response {
+            status: parts.status.as_u16(),
+            headers: header_lines(&parts.headers),
+            ..Response::default()
+        };
+        self.partial = head.clone();
         self.receive = Some(body);
         Ok(head)
     }

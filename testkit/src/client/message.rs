@@ -134,25 +134,13 @@ impl Request {
     }
 }
 
-/// Status and header lines, in the order of the wire. (HTTP/2: the lines of one name stand together.)
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Head {
-    pub status: u16,
-    pub headers: Vec<HeaderLine>,
-}
-
+/// Header lines are in the order of the wire. (HTTP/2: the lines of one name stand together.)
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Response {
     pub status: u16,
     pub headers: Vec<HeaderLine>,
     pub body: Vec<u8>,
     pub trailers: Option<Vec<HeaderLine>>,
-}
-
-impl Head {
-    pub fn header(&self, name: &str) -> Option<&str> {
-        first_value(&self.headers, name)
-    }
 }
 
 impl Response {
@@ -190,9 +178,7 @@ impl Response {
         let kind = problem["type"].as_str()?;
         Some(kind.trim_end_matches('/').rsplit(['/', '#']).next()?.to_owned())
     }
-}
 
-impl Response {
     /// The status and, of a refusal, its type.
     pub fn kind(&self) -> (u16, Option<String>) {
         (self.status, self.problem_type())

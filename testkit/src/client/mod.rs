@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use self::h1::H1;
 pub use self::h2::{H2, H2Stream};
-pub use self::message::{ClientError, Framing, Head, Request, Response, refusal};
+pub use self::message::{ClientError, Framing, Request, Response, refusal};
 
 /// The longest a client waits for anything before it reports `ClientError::TimedOut`.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +85,7 @@ pub enum Pending {
 
 impl Pending {
     /// The response's head, as soon as it is there.
-    pub async fn head(&mut self) -> Result<Head> {
+    pub async fn head(&mut self) -> Result<Response> {
         within(CLIENT_TIMEOUT, async {
             match self {
                 Pending::Http1(client) => client.read_head().await,

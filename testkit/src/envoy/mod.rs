@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -341,15 +342,6 @@ impl Envoy {
 
     pub fn rss_bytes(&self) -> u64 {
         resident_bytes(self.pid())
-    }
-
-    /// The version of this Envoy, such as `[1, 40, 0]`.
-    pub async fn version(&self) -> [u32; 3] {
-        let info: Value = serde_json::from_str(&self.admin_get("/server_info").await).expect("JSON");
-        let text = info["version"].as_str().expect("a version");
-        let number = text.split('/').nth(1).expect("a version between slashes");
-        let parts: Vec<u32> = number.split(['.', '-']).filter_map(|part| part.parse().ok()).collect();
-        parts[..3].try_into().expect("three numbers")
     }
 
     pub async fn admin_get(&self, path: &str) -> String {
@@ -697,7 +689,8 @@ impl Envoy {
     }
 
     async fn try_stats_matching(&self, regex: &str) -> Result<BTreeMap<String, u64>, ClientError> {
-        let (_, text) = self.try_admin_call("GET", &format!("/stats?filter={}", percent(regex))).await?;
+        let path = format!("/stats?filter={}", utf8_percent_encode(regex, NON_ALPHANUMERIC));
+        let (_, text) = self.try_admin_call("GET", &path).await?;
         // Histograms and texts have no single number.
         let number = |line: &str| {
             let (name, value) = line.split_once(": ")?;
@@ -749,9 +742,4 @@ impl ListenerStats {
 
 fn escape(name: &str) -> String {
     name.chars().flat_map(|c| if c.is_alphanumeric() || c == '_' { vec![c] } else { vec!['\\', c] }).collect()
-}
-
-fn percent(text: &str) -> String {
-    let safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-    text.bytes().map(|b| if safe(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }
