@@ -1,6 +1,6 @@
 //! `make run`: one Envoy with the embedded store, and each situation that the filter handles.
 
-use testkit::{Client, PATIENCE, Protocol, ask_until_decided};
+use testkit::{PATIENCE, Protocol, ask_until_decided, begin};
 
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
@@ -75,8 +75,7 @@ async fn clients_that_disconnect(story: &mut Story) {
 /// Sends a request, and disconnects once it is executed.
 async fn disconnect(story: &mut Story, request: &testkit::Request, key: &str) {
     story.show_request(0, request);
-    let client = Client::connect(story.envoys[0].addr(), Protocol::Http1).await;
-    let pending = client.start(request).await.expect("a sent request");
+    let pending = begin(&story.envoys[0], Protocol::Http1, request).await;
     story.service.origin().wait_executions_of(key, 1, PATIENCE).await;
     pending.abort();
     story.page.event("the client disconnected after the service had charged the card");

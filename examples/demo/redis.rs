@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use testkit::{Client, PATIENCE, Protocol, Redis};
+use testkit::{PATIENCE, Protocol, Redis, begin};
 
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
@@ -50,8 +50,7 @@ async fn kill_an_envoy(story: &mut Story, redis: &Redis) {
     let slow = pay("/payments/slow?ms=1500", "order-3", 300);
     let before = redis.ask(&["KEYS", "idem:*"]).await;
     story.show_request(A, &slow);
-    let client = Client::connect(story.envoys[A].addr(), Protocol::Http1).await;
-    let pending = client.start(&slow).await.expect("a sent request");
+    let pending = begin(&story.envoys[A], Protocol::Http1, &slow).await;
     story.service.origin().wait_executions_of("order-3", 1, PATIENCE).await;
     story.envoys[A].kill9();
     drop(pending);

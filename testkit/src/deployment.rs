@@ -11,6 +11,7 @@ use super::{
     Barrier, Behaviour, Client, Origin, PATIENCE, Pending, Protocol, Redis, Request, Response, poll_until,
     send_once, unique_key, with_link,
 };
+use crate::wait::eventually;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {
@@ -80,10 +81,7 @@ impl Deployment {
     }
 
     pub async fn wait_metric(&self, name: &str, at_least: u64) {
-        poll_until(PATIENCE, &format!("{name} >= {at_least}"), async || {
-            (self.metric(name).await >= at_least).then_some(())
-        })
-        .await;
+        eventually(&format!("{name} >= {at_least}"), async || self.metric(name).await >= at_least).await;
     }
 
     /// Waits until no request is in flight and no write is pending, and checks that no internal error occurred.
@@ -101,6 +99,40 @@ impl Deployment {
 pub async fn ask(envoy: &Envoy, proto: Protocol, request: &Request) -> Response {
     let answer = send_once(envoy.addr(), proto, request).await;
     answer.unwrap_or_else(|e| panic!("{proto:?} {} {}: {e:?}", request.method, request.path))
+}
+
+/// One request, sent whole; its answer is still to be read.
+pub async fn begin(envoy: &Envoy, proto: Protocol, request: &Request) -> Pending {
+    Client::connect(envoy.addr(), proto).await.start(request).await.expect("a connection")
+}
+
+/// A new key, and a payment with it.
+pub fn new_payment(path: &str) -> (String, Request) {
+    let key = unique_key();
+    (key.clone(), Request::post(path).key(key).body("amount=1"))
+}
+
+/// Pays with new keys until the store takes one. Gives that key and its answer.
+pub async fn first_payment(envoy: &Envoy) -> (String, Response) {
+    poll_until(PATIENCE, "the store works", async || {
+        let (key, request) = new_payment("/pay");
+        let answer = ask(envoy, Protocol::Http1, &request).await;
+        (answer.status == 200).then_some((key, answer))
+    })
+    .await
+}
+
+/// A retry gets the replay of `first` at once, and the service has run once for its key.
+pub async fn assert_replayed(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    request: &Request,
+    first: &Response,
+) {
+    let (retry, what) = (ask(envoy, proto, request).await, format!("{proto:?} {}", request.path));
+    assert!(!first.is_replay() && retry.replays(first), "{what}: {first:?}, then {retry:?}");
+    assert_eq!(origin.executions_of(request.value("idempotency-key").expect("a key")), 1, "{what}");
 }
 
 /// The first answer that is not "in flight", and how many of those came before it.
@@ -132,7 +164,7 @@ impl Running {
         let path = format!("{path}/{key}");
         origin.on(&path, Behaviour::first_waits(&barrier));
         let request = Request::post(&path).key(&key).body("amount=1");
-        let pending = Client::connect(envoy.addr(), proto).await.start(&request).await.expect("a connection");
+        let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
         Running { key, request, pending, barrier }
     }

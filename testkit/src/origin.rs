@@ -248,14 +248,22 @@ impl Behaviour {
 
     /// The first execution of a key and path waits at the barrier; later ones are answered at once.
     pub fn first_waits(barrier: &Barrier) -> Behaviour {
+        Self::first_waits_and_gets(barrier, || Reply::echo(200))
+    }
+
+    /// The same, with another reply to the first execution.
+    pub fn first_waits_and_gets(
+        barrier: &Barrier,
+        reply: impl Fn() -> Reply + Send + Sync + 'static,
+    ) -> Behaviour {
         let barrier = barrier.clone();
         Behaviour::func(move |_, nth| {
-            let barrier = barrier.clone();
+            let (barrier, reply) = (barrier.clone(), if nth == 1 { reply() } else { Reply::echo(200) });
             async move {
                 if nth == 1 {
                     barrier.pass().await;
                 }
-                Reply::echo(200)
+                reply
             }
         })
     }
@@ -354,6 +362,13 @@ impl Origin {
     pub fn on(&self, path_prefix: &str, behaviour: Behaviour) -> &Origin {
         self.behaviours.lock().unwrap().insert(path_prefix.to_owned(), behaviour);
         self
+    }
+
+    /// Requests with this prefix wait at the barrier, and are echoed then.
+    pub fn hold(&self, path_prefix: &str) -> Barrier {
+        let barrier = Barrier::new();
+        self.on(path_prefix, Behaviour::BarrierEcho(barrier.clone()));
+        barrier
     }
 
     /// Closes the port and cuts every connection; what was recorded stays.

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::port::Port;
 use crate::process::{Process, blocking};
+use crate::wait::eventually;
 
 /// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -100,6 +101,18 @@ impl Redis {
         let (addr, body) = (self.addr(), format!("{line}\r\nQUIT\r\n"));
         let reply = blocking(move || exchange(addr, body.as_bytes(), PATIENCE)).await;
         String::from_utf8_lossy(&reply.expect("a reply of Redis")).into_owned()
+    }
+
+    /// Waits until the reply to an inline command contains this text.
+    pub async fn wait_reply(&self, line: &str, text: &str) {
+        eventually(&format!("{text} in {line}"), async || self.command(line).await.contains(text)).await;
+    }
+
+    /// A replica of the server at this address, once it is in sync.
+    pub async fn replica_of(primary: SocketAddr) -> Redis {
+        let replica = Redis::start_with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]).await;
+        replica.wait_reply("INFO replication", "master_link_status:up").await;
+        replica
     }
 
     /// One command: its reply as text, arrays as lines. Panics if the reply is an error.

@@ -66,12 +66,9 @@ impl RedisCluster {
         }
         let cluster = RedisCluster { nodes, ids, _buses: buses };
         for node in &cluster.nodes {
-            poll_until(PATIENCE, "every node knows every node and slot", async || {
-                let info = node.command("CLUSTER INFO").await;
-                let whole = ["cluster_state:ok", "cluster_slots_assigned:16384", "cluster_known_nodes:6"];
-                whole.iter().all(|line| info.contains(line)).then_some(())
-            })
-            .await;
+            for line in ["cluster_known_nodes:6", "cluster_slots_assigned:16384", "cluster_state:ok"] {
+                node.wait_reply("CLUSTER INFO", line).await;
+            }
         }
         for shard in 0..SHARDS {
             ok(&cluster.nodes[SHARDS + shard], &format!("CLUSTER REPLICATE {}", cluster.ids[shard])).await;
@@ -83,13 +80,9 @@ impl RedisCluster {
     /// Every replica is in sync, and every node knows it.
     pub async fn wait_replicas(&self) {
         for replica in &self.nodes {
-            if replica.command("ROLE").await.contains("master") {
-                continue;
+            if !replica.command("ROLE").await.contains("master") {
+                replica.wait_reply("INFO replication", "master_link_status:up").await;
             }
-            poll_until(PATIENCE, "the replica is in sync", async || {
-                replica.command("INFO replication").await.contains("master_link_status:up").then_some(())
-            })
-            .await;
         }
         for node in &self.nodes {
             poll_until(PATIENCE, "every node knows the replicas", async || {

@@ -61,7 +61,11 @@ impl Drop for Relay {
 
 impl Relay {
     pub async fn to(target: SocketAddr) -> Relay {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        Relay::at(([127, 0, 0, 1], 0).into(), target).await
+    }
+
+    pub async fn at(addr: SocketAddr, target: SocketAddr) -> Relay {
+        let listener = TcpListener::bind(addr).await.expect("a free port");
         let addr = listener.local_addr().unwrap();
         let road = watch::Sender::new(Road::To(target));
         let (connections, counts) = (Connections::default(), Arc::<Counts>::default());

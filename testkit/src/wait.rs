@@ -21,6 +21,11 @@ pub async fn poll_until<T>(deadline: Duration, what: &str, mut probe: impl Async
     }
 }
 
+/// Waits until a condition holds; panics with `what` after [`PATIENCE`].
+pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    poll_until(PATIENCE, what, async || holds().await.then_some(())).await;
+}
+
 /// The same for code without a runtime: it blocks.
 pub fn wait_until<T>(deadline: Duration, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + deadline;

@@ -30,8 +30,7 @@ impl Canary {
     async fn check(&self, envoy: &Envoy, what: &str) {
         for (proto, request, first) in &self.requests {
             let again = ask(envoy, *proto, request).await;
-            assert_eq!((again.status, &again.body), (200, &first.body), "after {what}: {again:?}");
-            assert_eq!(again.header("idempotent-replayed"), Some("true"), "after {what}");
+            assert!(again.replays(first), "after {what}: {again:?}");
             let fresh = request.clone().without("idempotency-key").key(unique_key());
             let ran = ask(envoy, *proto, &fresh).await;
             assert_eq!((ran.status, ran.header("idempotent-replayed")), (200, None), "after {what}: {ran:?}");
@@ -55,15 +54,12 @@ async fn one_worker(origin: &Origin, plugin: Value) -> Envoy {
     Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr()).start().await
 }
 
-/// Sends bytes on a connection of their own; gives what comes back until the peer closes or pauses for good.
-async fn send_raw(envoy: &Envoy, bytes: &[u8]) -> Vec<u8> {
+/// Sends bytes on a connection of their own, and waits until the peer answers or closes.
+async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     // The peer may refuse and close before it has read everything.
     let _ = client.write_raw(bytes).await;
-    match tokio::time::timeout(PATIENCE, client.read_response()).await.expect("an answer or a close") {
-        Ok(response) => format!("{} {}", response.status, response.text()).into_bytes(),
-        Err(_) => vec![],
-    }
+    let _ = tokio::time::timeout(PATIENCE, client.read_response()).await.expect("an answer or a close");
 }
 
 // ---- bytes beyond ASCII
@@ -108,10 +104,8 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                 let what = format!("{proto:?} {name}: {}", value.escape_ascii());
                 let request = Request::post("/pay").key(&key).header(name, value).body("b");
                 let first = ask(&envoy, proto, &request).await;
-                let again = ask(&envoy, proto, &request).await;
-                assert_eq!((first.status, again.status), (200, 200), "{what}: {first:?} {again:?}");
-                assert_eq!(again.header("idempotent-replayed"), Some("true"), "{what}");
-                assert_eq!(origin.executions_of(&key), 1, "{what}");
+                assert!(first.ran(), "{what}: {first:?}");
+                assert_replayed(&envoy, &origin, proto, &request, &first).await;
                 if name == "x-any" {
                     let seen = origin.requests().pop().unwrap();
                     assert_eq!(seen.header_lines(name), [value], "{what}");
@@ -147,17 +141,13 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
             for name in
                 ["connection", "upgrade", "te", "expect", "transfer-encoding", "host", "content-length"]
             {
-                let mut raw = b"POST /pay HTTP/1.1\r\n".to_vec();
-                for (name, value) in [
-                    ("x-account-id", b"alice".as_slice()),
-                    ("idempotency-key", unique_key().as_bytes()),
-                    (name, value),
-                ] {
-                    raw.extend_from_slice(&[name.as_bytes(), b": ", value, b"\r\n"].concat());
-                }
-                raw.extend_from_slice(b"connection: close\r\n\r\n");
                 if proto == Protocol::Http1 {
-                    send_raw(&envoy, &raw).await;
+                    let start = format!(
+                        "POST /pay HTTP/1.1\r\nx-account-id: alice\r\nidempotency-key: {}",
+                        unique_key()
+                    );
+                    let line = [start.as_bytes(), b"\r\n", name.as_bytes(), b": ", value].concat();
+                    send_raw(&envoy, &[&line[..], b"\r\nconnection: close\r\n\r\n"].concat()).await;
                 }
             }
             canary.check(&envoy, &format!("{}", value.escape_ascii())).await;
@@ -214,8 +204,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
             (Request::post("/pay").key(unique_key()).account("a".repeat(60_000)), "invalid-scope"),
         ] {
             let before = origin.requests().len();
-            let answer = send_once(envoy.addr(), proto, &request.body("b")).await;
-            let answer = answer.unwrap_or_else(|e| panic!("{proto:?} {kind}: {e:?}"));
+            let answer = ask(&envoy, proto, &request.body("b")).await;
             assert_eq!(answer.kind(), refusal(400, kind), "{answer:?}");
             assert!(answer.body.len() < 1000, "{answer:?}");
             assert_eq!(origin.requests().len(), before);
@@ -321,7 +310,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                 assert_eq!(again.status, retry, "{proto:?} {name}: {first:?}, then {again:?}");
                 if retry < 300 {
                     let first = first.as_ref().unwrap();
-                    assert_eq!((again.status, &again.body), (first.status, &first.body), "{name}");
+                    assert!(again.replays(first), "{name}: {again:?}");
                     for header in [
                         "x-b",
                         "content-type",
@@ -332,7 +321,6 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                     ] {
                         assert_eq!(again.header_lines(header), first.header_lines(header), "{name} {header}");
                     }
-                    assert_eq!(again.header("idempotent-replayed"), Some("true"), "{name}");
                 }
             }
             if name == "bytes" {

@@ -1,6 +1,6 @@
 //! Requests that meet the filter more than once: internal redirects, a second filter, a second Envoy.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use testkit::*;
 
@@ -24,36 +24,24 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
         origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
     };
     let mut expected_handovers = 0;
-    for (number, (status, path, target)) in [
+    for (status, path, target) in [
         (302, "/from302", "/to302"),
         (303, "/from303", "/to303"),
         (307, "/from307", "/to307"),
         (302, "/fromOff", "/off/302"),
         (303, "/fromOff303", "/off/303"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ] {
         origin.on(path, redirect(status, target));
-        for (proto, body) in [
-            (Protocol::Http1, "amount=1"),
-            (Protocol::Http1, ""),
-            (Protocol::Http2, "amount=1"),
-            (Protocol::Http2, ""),
-        ] {
+        for (proto, body) in Protocol::BOTH.into_iter().flat_map(|proto| [(proto, "amount=1"), (proto, "")]) {
             // Envoy below 1.38.3 crashes by itself when it follows a 303 for a request without a body.
             if status == 303 && body.is_empty() && envoy::binary_version() < [1, 38, 3] {
                 continue;
             }
-            let what = format!("row {number}: {status} {path} {proto:?} {body:?}");
-            let barrier = Barrier::new();
-            origin.on(target, Behaviour::BarrierEcho(barrier.clone()));
+            let what = format!("{status} {path} {proto:?} {body:?}");
+            let barrier = origin.hold(target);
             let key = unique_key();
             let request = Request::post(path).key(&key).body(body);
-            let running = {
-                let (addr, request) = (envoy.addr(), request.clone());
-                tokio::spawn(async move { send_once(addr, proto, &request).await })
-            };
+            let running = begin(&envoy, proto, &request).await;
             // G20: the second pass doesn't meet its own claim, and everybody else does.
             barrier.wait_arrived(1, PATIENCE).await;
             for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
@@ -62,13 +50,9 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             }
             assert_eq!(envoy.metric("in_flight").await, 1, "{what}");
             barrier.open();
-            let answer = running.await.unwrap().unwrap();
-            assert_eq!(answer.status, 200, "{what}: {answer:?}");
-            assert!(!answer.is_replay(), "{what}");
+            let answer = running.finish().await.unwrap();
             let replay = ask(&envoy, proto, &request).await;
-            assert_eq!(replay.status, 200, "{what}: {replay:?}");
-            assert!(replay.is_replay(), "{what}: {replay:?}");
-            assert_eq!(replay.body, answer.body, "{what}");
+            assert!(answer.ran() && replay.replays(&answer), "{what}: {answer:?}, then {replay:?}");
             assert_eq!((ran(&key, path), ran(&key, target)), (1, 1), "{what}");
             let seen = origin.requests().pop().expect("the second pass");
             assert_eq!(seen.path, target, "{what}");
@@ -89,33 +73,21 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     assert!(line.starts_with("302 internal_redirect"), "{line}");
 }
 
-fn shared_scope() -> Value {
-    let mut plugin = default_plugin();
-    plugin["rules"][0]["scope"] = json!("shared");
-    plugin
-}
-
 /// The inner filter's callers are all one, so that a second caller meets there what the first has done.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_ones_answer() {
     let origin = Origin::start().await;
     origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-    let envoy = Envoy::builder()
-        .workers(4)
-        .plugin(plugin_with(json!({})))
-        .filters_after(vec![FilterSpec::new("idempotency_second", shared_scope()).to_json()])
-        .origin_addr(origin.addr())
-        .start()
-        .await;
+    let second = FilterSpec::new("idempotency_second", plugin_with(json!({"scope": "shared"})));
+    let builder = Envoy::builder().workers(4).filters_after(vec![second.to_json()]);
+    let envoy = builder.origin_addr(origin.addr()).start().await;
     for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
-        let barrier = Barrier::new();
-        origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+        let barrier = origin.hold("/held");
         let key = unique_key();
         let request =
             |path: &str, account: &str| Request::post(path).key(&key).account(account).body("amount=1");
         let send = async |path: &str, account: &str| ask(&envoy, proto, &request(path, account)).await;
-        let (addr, alices) = (envoy.addr(), request("/held", "alice"));
-        let running = tokio::spawn(async move { send_once(addr, proto, &alices).await });
+        let running = begin(&envoy, proto, &request("/held", "alice")).await;
         barrier.wait_arrived(1, PATIENCE).await;
         let by_the_outer = send("/held", "alice").await;
         assert_eq!(by_the_outer.problem_type().as_deref(), Some("in-flight"));
@@ -127,30 +99,18 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         }
         assert_eq!(envoy.metric("released.not_sent").await, 5 * round - 3);
         barrier.open();
-        let first = running.await.unwrap().unwrap();
+        let first = running.finish().await.unwrap();
         assert_eq!(first.status, 200);
-        let replay = send("/held", "alice").await;
-        assert_eq!(
-            (replay.header_lines("idempotent-replayed"), &replay.body),
-            (vec![&b"true"[..]], &first.body)
-        );
-        for _ in 0..2 {
-            let replay = send("/held", "bob").await;
-            assert_eq!(replay.header_lines("idempotent-replayed"), [b"true"], "{replay:?}");
-            assert_eq!(replay.body, first.body);
+        for account in ["alice", "bob", "bob"] {
+            assert_replayed(&envoy, &origin, proto, &request("/held", account), &first).await;
         }
-        assert_eq!(origin.executions_of(&key), 1);
 
         let key = unique_key();
         let request = |account: &str| Request::post("/fails").key(&key).account(account).body("amount=1");
         assert_eq!(ask(&envoy, proto, &request("alice")).await.status, 500);
         for account in ["alice", "bob"] {
             let refused = ask(&envoy, proto, &request(account)).await;
-            assert_eq!(
-                (refused.status, refused.problem_type().as_deref()),
-                (424, Some("failed")),
-                "{account}"
-            );
+            assert_eq!(refused.kind(), refusal(424, "failed"), "{account}");
         }
         assert_eq!(origin.executions_of(&key), 1);
         assert_eq!(envoy.metric("released.not_sent").await, 5 * round);
@@ -166,59 +126,39 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
     for http2 in [false, true] {
         let origin = Origin::start().await;
         origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-        let inner = Envoy::builder().plugin(plugin_with(json!({}))).origin_addr(origin.addr()).start().await;
-        let outer = Envoy::builder()
-            .plugin(plugin_with(json!({})))
-            .origin_addr(inner.addr())
-            .origin_http2(http2)
-            .start()
-            .await;
+        let inner = Envoy::builder().origin_addr(origin.addr()).start().await;
+        let outer = Envoy::builder().origin_addr(inner.addr()).origin_http2(http2).start().await;
         for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
             let what = format!("{proto:?}, between the hops HTTP/{}", if http2 { 2 } else { 1 });
             let send = async |envoy: &Envoy, request: &Request| ask(envoy, proto, request).await;
 
-            let key = unique_key();
-            let request = Request::post("/pay").key(&key).body("amount=1");
+            let request = Request::payment(unique_key());
             let first = send(&outer, &request).await;
             assert_eq!((first.status, first.header("idempotent-replayed")), (200, None), "{what}");
-            let replay = send(&outer, &request).await;
-            assert_eq!(replay.header_lines("idempotent-replayed"), [b"true"], "{what}");
-            assert_eq!(replay.body, first.body, "{what}");
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_replayed(&outer, &origin, proto, &request, &first).await;
             assert_eq!(
                 (outer.metric("replayed").await, inner.metric("replayed").await),
                 (2 * round - 1, round - 1)
             );
 
             // In flight at the inner hop: "not processed" for the outer one.
-            let barrier = Barrier::new();
-            origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-            let key = unique_key();
-            let request = Request::post("/held").key(&key).body("amount=1");
-            let (addr, sent) = (inner.addr(), request.clone());
-            let running = tokio::spawn(async move { send_once(addr, proto, &sent).await });
-            barrier.wait_arrived(1, PATIENCE).await;
+            let running = Running::start(&inner, &origin, proto, "/held").await;
             for _ in 0..2 {
-                let refused = send(&outer, &request).await;
+                let refused = send(&outer, &running.request).await;
                 assert_eq!(refused.kind(), refusal(409, "in-flight"), "{what}: {refused:?}");
                 assert!(refused.header("retry-after").is_some(), "{what}: {refused:?}");
             }
             assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
-            barrier.open();
-            let first = running.await.unwrap().unwrap();
+            let (_, request, first) = running.finish().await;
             // F16: the inner hop's mark is not part of the record.
             for replayed_by_outer in [2 * round - 1, 2 * round] {
-                let replay = send(&outer, &request).await;
-                assert_eq!(replay.header_lines("idempotent-replayed"), [b"true"], "{what}: {replay:?}");
-                assert_eq!(replay.body, first.body, "{what}");
+                assert_replayed(&outer, &origin, proto, &request, &first).await;
                 assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
             }
             assert_eq!(inner.metric("replayed").await, round, "{what}");
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // Failed at the inner hop: it may have run, so the outer hop keeps that.
-            let key = unique_key();
-            let request = Request::post("/fails").key(&key).body("amount=1");
+            let (key, request) = new_payment("/fails");
             assert_eq!(send(&inner, &request).await.status, 500, "{what}");
             for _ in 0..2 {
                 let refused = send(&outer, &request).await;

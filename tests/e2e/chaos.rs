@@ -16,10 +16,9 @@ mod upstream;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use testkit::native;
+use testkit::{Store, native};
 
 use self::audit::audit;
-use self::history::Store;
 use self::report::{Summary, table};
 use self::storm::{LOCK_TTL, Plan, Storm};
 
@@ -71,7 +70,7 @@ async fn survive(store: Store) -> Summary {
     let history = Storm::run(plan).await;
     let (summary, verdict) = (Summary::of(&history), audit(&history));
     let title = format!(
-        "Chaos on {store}: {} s, {} Envoy(s) of {} workers, {} clients, CHAOS_SEED={}",
+        "Chaos on {store:?}: {} s, {} Envoy(s) of {} workers, {} clients, CHAOS_SEED={}",
         begin.elapsed().as_secs(),
         history.rests.len(),
         plan.workers,
@@ -80,7 +79,8 @@ async fn survive(store: Store) -> Summary {
     );
     let table = table(&title, &history, &summary, &verdict);
     println!("{table}");
-    let findings: Vec<String> = verdict.findings.iter().take(20).map(ToString::to_string).collect();
+    let findings: Vec<_> =
+        verdict.findings.iter().take(20).map(|it| format!("{:?}: {}", it.kind, it.what)).collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
     assert!(!history.lives.is_empty(), "no process lived long enough to be weighed");
     for name in ["client hung up", "connection lost", "cut off"] {

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use send::Failure;
+use testkit::envoy::config::repository;
 use testkit::*;
 
 /// The last block of this language in the guide's section of this name.
@@ -24,10 +25,6 @@ fn code(section: &str, fence: &str) -> String {
     let section = page.split(&format!("\n### {section}\n")).nth(1).unwrap();
     let block = section.split(&format!("\n```{fence}\n")).nth(1).unwrap();
     format!("{}\n", block.split("\n```").next().unwrap())
-}
-
-fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// One intent that a client sends until it is settled, or its patience ends.
@@ -431,19 +428,11 @@ async fn the_guides_clients_do_what_its_table_says() {
         async move { if nth == 1 { refusal } else { Reply::status(201) } }
     });
     origin.on("/asked/", asked);
-    origin.on(
-        "/unknown/",
-        Behaviour::Respond(Reply::status(400).header("x-idempotency-refusal", "of-tomorrow")),
-    );
-    for status in AGAIN {
-        origin
-            .on(&format!("/{status}/"), Behaviour::Sequence(vec![Reply::status(status), Reply::status(201)]));
-    }
-    for status in FINAL {
-        origin.on(
-            &format!("/{status}/"),
-            Behaviour::Respond(Reply::status(status).header("location", "/200/")),
-        );
+    let unknown = Reply::status(400).header("x-idempotency-refusal", "of-tomorrow");
+    origin.on("/unknown/", Behaviour::Respond(unknown));
+    for status in AGAIN.into_iter().chain(FINAL) {
+        let first = Reply::status(status).header("location", "/200/");
+        origin.on(&format!("/{status}/"), Behaviour::Sequence(vec![first, Reply::status(201)]));
     }
     let at = |path: String| Intent::new(origin.addr(), path);
     let tried = |intent: &Intent| origin.executions_of(&intent.key);

@@ -3,36 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use crate::guarantees::{attempts, leases};
 
 use testkit::*;
 
 const LEASE: Duration = Duration::from_millis(1500);
 const TRAP: (&str, &str) = ("x-test-fault", "trap");
 
-/// A short lease and a long record, once with takeover and once without.
-fn short_lease() -> Value {
-    let rule = |name: &str, prefix: &str, on_abandoned: &str| {
-        json!({
-            "name": name,
-            "match": {"methods": ["POST"], "path": {"prefix": prefix}},
-            "scope": [{"header": "x-account-id"}],
-            "lock_ttl": "1500ms",
-            "record_ttl": "24h",
-            "on_abandoned": on_abandoned,
-        })
-    };
-    json!({
-        "store": {"shared_data": {}},
-        "rules": [rule("takeover", "/takeover", "takeover"), rule("retain", "/retain", "retain")],
-    })
-}
-
 async fn trapping_envoy(origin: &Origin) -> Envoy {
     Envoy::builder()
         .workers(4)
         .wasm(Wasm::TestHooks)
-        .plugin(short_lease())
+        .plugin(leases("1500ms"))
         .origin_addr(origin.addr())
         .start()
         .await
@@ -44,19 +26,19 @@ async fn reloads(envoy: &Envoy) -> u64 {
     stats.iter().filter(|(name, _)| name.ends_with("vm_reload_success")).map(|(_, count)| count).sum()
 }
 
-fn traps(envoy: &Envoy) -> usize {
+pub fn traps(envoy: &Envoy) -> usize {
     envoy.log_text().matches("test fault: trap").count()
 }
 
 /// Waits until every VM that trapped is loaded anew; Envoy does that when a request comes, after a back-off.
 async fn all_alive(envoy: &Envoy) {
-    poll_until(PATIENCE, "every VM loaded anew", async || {
-        let probes = vec![Request::post("/uncovered"); 8];
+    eventually("every VM loaded anew", async || {
+        let probes = vec![Request::get("/uncovered"); 8];
         let answers = burst(envoy.addr(), Protocol::Http1, probes).await;
         assert!(
             answers.iter().all(|answer| matches!(answer, Ok(answer) if [200, 503].contains(&answer.status)))
         );
-        (reloads(envoy).await as usize == traps(envoy)).then_some(())
+        reloads(envoy).await as usize == traps(envoy)
     })
     .await;
 }
@@ -92,7 +74,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     let before = traps(envoy);
     let claimed = Instant::now();
     let crashed = Client::connect(envoy.addr(), proto).await.start(&first).await.unwrap();
-    poll_until(PATIENCE, "the trap", async || (traps(envoy) == before + 1).then_some(())).await;
+    eventually("the trap", async || traps(envoy) == before + 1).await;
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
     // Within the lease nobody runs, whichever worker is asked.
@@ -130,16 +112,9 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     }
     assert_eq!((healed.status, healed.header("idempotent-replayed")), (200, None), "{what}: {healed:?}");
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
-    let attempts: Vec<Option<String>> = origin
-        .requests()
-        .iter()
-        .filter(|seen| seen.key() == Some(key.as_bytes()))
-        .map(|seen| seen.header("x-idempotency-attempt").map(str::to_owned))
-        .collect();
     let expected = vec![None; ran].into_iter().chain([Some("2".to_owned())]);
-    assert_eq!(attempts, expected.collect::<Vec<_>>(), "{what}");
-    assert_eq!((again.status, again.header("idempotent-replayed")), (200, Some("true")), "{what}");
-    assert_eq!(again.body, healed.body, "{what}");
+    assert_eq!(attempts(origin, &key), expected.collect::<Vec<_>>(), "{what}");
+    assert!(again.replays(&healed), "{what}: {again:?}");
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
 }
 
@@ -194,8 +169,7 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         let keys: Vec<String> = (0..HELD).map(|_| unique_key()).collect();
         let mut held = Vec::new();
         for key in &keys {
-            let client = Client::connect(envoy.addr(), proto).await;
-            held.push(client.start(&Request::post(&path).key(key)).await.unwrap());
+            held.push(begin(&envoy, proto, &Request::post(&path).key(key)).await);
         }
         barrier.wait_arrived(HELD, PATIENCE).await;
         let before = connections_by_worker(&envoy).await;
@@ -214,21 +188,15 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         let fault = Request::post("/retain/victim").key(unique_key()).header(TRAP.0, TRAP.1);
         let answer = victim.send_within(&fault, Duration::from_secs(1)).await;
         assert!(!matches!(&answer, Ok(answer) if answer.status != 503), "{answer:?}");
-        poll_until(PATIENCE, "the trap", async || (traps(&envoy) > traps_before).then_some(())).await;
+        eventually("the trap", async || traps(&envoy) > traps_before).await;
 
         barrier.open();
         let survivors = HELD - before[trapped] as usize;
-        let answers: Vec<_> = held
-            .into_iter()
-            .map(|pending| {
-                tokio::spawn(
-                    async move { tokio::time::timeout(Duration::from_secs(2), pending.finish()).await },
-                )
-            })
-            .collect();
+        let answers =
+            held.into_iter().map(|pending| tokio::time::timeout(Duration::from_secs(2), pending.finish()));
         let mut finished = Vec::new();
-        for (key, answer) in keys.iter().zip(answers) {
-            match answer.await.unwrap() {
+        for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
+            match answer {
                 Ok(Ok(answer)) if answer.status == 200 => finished.push((key, answer)),
                 // Its VM is gone: it hangs, or Envoy gives it up.
                 Ok(Ok(answer)) => assert_eq!(answer.status, 503, "{answer:?}"),
@@ -239,21 +207,12 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         // What the others stored is there, and what was stored before.
         for (key, answer) in finished {
             let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
-            assert_eq!(
-                (replay.status, replay.header("idempotent-replayed")),
-                (200, Some("true")),
-                "{replay:?}"
-            );
-            assert_eq!(replay.body, answer.body);
+            assert!(replay.replays(&answer), "{replay:?}");
             assert_eq!(origin.executions_of(key), 1);
         }
         let replay = ask(&envoy, proto, &done).await;
-        assert_eq!((replay.status, replay.header("idempotent-replayed")), (200, Some("true")));
-        assert_eq!(replay.body, first.body);
-        assert_eq!(
-            origin.executions(|seen| seen.path == "/retain/done"),
-            usize::from(proto == Protocol::Http2) + 1
-        );
+        assert!(replay.replays(&first), "{replay:?}");
+        assert_eq!(origin.executions_of(done.value("idempotency-key").unwrap()), 1);
     }
     assert!(envoy.workers_that_served().await >= 2);
 }

@@ -28,13 +28,8 @@ async fn on_each_store(
 ) -> Vec<(&'static str, Envoy, Option<Redis>)> {
     let embedded = change(builder(origin, detached_plugin(rule.clone()))).start().await;
     let redis = Redis::start().await;
-    let shared = change(linked(
-        builder(origin, on_redis(detached_plugin(rule), Pace::PATIENT)),
-        redis.addr(),
-        Pace::PATIENT,
-    ))
-    .start()
-    .await;
+    let shared = builder(origin, on_redis(detached_plugin(rule), Pace::PATIENT));
+    let shared = change(linked(shared, redis.addr(), Pace::PATIENT)).start().await;
     vec![("embedded", embedded, None), ("redis", shared, Some(redis))]
 }
 
@@ -52,21 +47,18 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         }),
     );
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
-        for (proto, commit) in [(Protocol::Http1, "a"), (Protocol::Http2, "b")] {
-            let what = format!("{store} {proto:?} {commit}");
+        for proto in Protocol::BOTH {
+            let what = format!("{store} {proto:?}");
             let key = unique_key();
             let first = ask(&envoy, proto, &Request::payment(&key)).await;
             assert_eq!((first.status, first.header("x-made")), (201, Some("1")), "{what}: {first:?}");
             assert!(first.header_lines("idempotent-replayed").is_empty(), "{what}");
-            assert!(
-                !first.headers.iter().any(|(name, _)| name.starts_with(b"x-idempotency")),
-                "{what}: {first:?}"
-            );
             let again = ask(&envoy, proto, &Request::payment(&key)).await;
             assert_eq!((again.status, &again.body, again.is_replay()), (201, &first.body, true), "{what}");
+            let mut lines = first.headers.iter().chain(&again.headers);
             assert!(
-                !again.headers.iter().any(|(name, _)| name.starts_with(b"x-idempotency")),
-                "{what}: {again:?}"
+                !lines.any(|(name, _)| name.starts_with(b"x-idempotency")),
+                "{what}: {first:?} {again:?}"
             );
             let other = ask(&envoy, proto, &Request::payment(&key).body("amount=2")).await;
             assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
@@ -92,24 +84,15 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
         for proto in Protocol::BOTH {
             let what = format!("{store} {proto:?}");
             // Before: half of the body was sent, nothing is claimed, and the retry is the first execution.
-            let key = unique_key();
-            let request = Request::post("/before").key(&key).body("amount=1");
-            leave_within_the_body(&envoy, proto, &request, &key).await;
+            let (key, request) = new_payment("/before");
+            Client::connect(envoy.addr(), proto).await.leave_within_the_body(&request).await.unwrap();
+            envoy.wait_access_log(|line| line.contains("/before") && line.starts_with("0 "), PATIENCE).await;
             let first = ask_until_decided(&envoy, proto, &request).await.0;
             assert_eq!((first.status, first.is_replay()), (200, false), "{what}: {first:?}");
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // During: the upstream works on, duplicates are in flight, and then there is a replay.
-            let (key, barrier) = (unique_key(), Barrier::new());
-            let path = format!("/during/{key}");
-            origin.on(&path, Behaviour::BarrierEcho(barrier.clone()));
-            let request = Request::post(&path).key(&key).body("amount=1");
-            let pending = Client::connect(envoy.addr(), proto).await.start(&request).await.unwrap();
-            barrier.wait_arrived(1, PATIENCE).await;
-            pending.abort();
-            envoy
-                .wait_access_log(|line| line.contains(&path) && line.contains(" executing "), PATIENCE)
-                .await;
+            let (key, request, barrier) = leave_during_execution(&envoy, &origin, proto).await;
             assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
             barrier.open();
             let replay = ask_until_decided(&envoy, proto, &request).await.0;
@@ -122,7 +105,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
             let key = unique_key();
             origin.on("/after", Behaviour::Respond(Reply::status(200).chunk(vec![b'x'; 200_000])));
             let request = Request::post("/after").key(&key).body("amount=1");
-            let mut pending = Client::connect(envoy.addr(), proto).await.start(&request).await.unwrap();
+            let mut pending = begin(&envoy, proto, &request).await;
             assert_eq!(pending.head().await.unwrap().status, 200, "{what}");
             pending.abort();
             let replay = ask_until_decided(&envoy, proto, &request).await.0;
@@ -139,25 +122,16 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
     }
 }
 
-async fn leave_within_the_body(envoy: &Envoy, proto: Protocol, request: &Request, key: &str) {
-    match proto {
-        Protocol::Http1 => {
-            let mut client = H1::connect(envoy.addr()).await.unwrap();
-            let head = format!(
-                "POST {} HTTP/1.1\r\nhost: api.example.com\r\nidempotency-key: {}\r\nx-account-id: alice\r\ncontent-length: 8\r\n\r\namou",
-                request.path, key
-            );
-            client.write_raw(head.as_bytes()).await.unwrap();
-            client.abort();
-        }
-        Protocol::Http2 => {
-            let client = H2::connect(envoy.addr()).await.unwrap();
-            let mut stream = client.open(request, true).await.unwrap();
-            stream.send_data(b"amou", false).await.unwrap();
-            stream.reset();
-        }
-    }
-    envoy.wait_access_log(|line| line.contains(&request.path) && line.starts_with("0 "), PATIENCE).await;
+/// A client has left, and its execution waits at the barrier.
+async fn leave_during_execution(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+) -> (String, Request, Barrier) {
+    let Running { key, request, pending, barrier } = Running::start(envoy, origin, proto, "/held").await;
+    pending.abort();
+    envoy.wait_access_log(|line| line.contains(&key) && line.contains(" executing "), PATIENCE).await;
+    (key, request, barrier)
 }
 
 /// 2,000 clients leave at once: as many executions as have room, each once; no claim is orphaned, no memory kept.
@@ -165,8 +139,7 @@ async fn leave_within_the_body(envoy: &Envoy, proto: Protocol, request: &Request
 async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing() {
     const CLIENTS: usize = 2000;
     let origin = Origin::start().await;
-    let barrier = Barrier::new();
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    let barrier = origin.hold("/held");
     // Room for 400 executions a worker: 8 bytes of body and 8 KiB for the response each.
     let room = 400 * (8 + 8192);
     let mut plugin = detached_plugin(json!({
@@ -209,9 +182,9 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     for (_client, streams) in pending {
         streams.into_iter().for_each(H2Stream::reset);
     }
-    poll_until(PATIENCE, "every client is gone", async || {
+    eventually("every client is gone", async || {
         let gone = envoy.access_log_lines().iter().filter(|line| line.contains(" executing ")).count();
-        (gone == running).then_some(())
+        gone == running
     })
     .await;
     barrier.open();
@@ -248,14 +221,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
             on_each_store(&origin, json!({}), |builder| builder.drain_time_s(drain_time_s)).await
         {
             let what = format!("{store}, drain {drain_time_s} s");
-            let (key, barrier) = (unique_key(), Barrier::new());
-            let path = format!("/held/{key}");
-            origin.on(&path, Behaviour::BarrierEcho(barrier.clone()));
-            let request = Request::post(&path).key(&key).body("amount=1");
-            let pending = Client::connect(envoy.addr(), Protocol::Http1).await.start(&request).await.unwrap();
-            barrier.wait_arrived(1, PATIENCE).await;
-            pending.abort();
-            envoy.wait_access_log(|line| line.contains(&path), PATIENCE).await;
+            let (key, request, barrier) = leave_during_execution(&envoy, &origin, Protocol::Http1).await;
             let mut changed = detached_plugin(json!({"replay_header": "x-replayed"}));
             if store == "redis" {
                 changed = on_redis(changed, Pace::PATIENT);
@@ -293,16 +259,10 @@ async fn a_drained_envoy_ends_what_it_executes() {
         .start()
         .await;
     let other = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT).start().await;
-    let (key, barrier) = (unique_key(), Barrier::new());
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-    let request = Request::post("/held").key(&key).body("amount=1");
-    let pending = Client::connect(drained.addr(), Protocol::Http1).await.start(&request).await.unwrap();
-    barrier.wait_arrived(1, PATIENCE).await;
-    pending.abort();
-    drained.wait_access_log(|line| line.contains("/held"), PATIENCE).await;
+    let (key, request, barrier) = leave_during_execution(&drained, &origin, Protocol::Http1).await;
     drained.admin_post("/drain_listeners?inboundonly").await;
-    poll_until(PATIENCE, "nothing new is taken", async || {
-        Client::try_connect(drained.addr(), Protocol::Http1).await.is_err().then_some(())
+    eventually("nothing new is taken", async || {
+        Client::try_connect(drained.addr(), Protocol::Http1).await.is_err()
     })
     .await;
     assert_eq!(ask(&other, Protocol::Http1, &request).await.kind(), refusal(409, "in-flight"));
@@ -361,8 +321,7 @@ async fn a_large_answer_is_delivered_and_not_kept() {
         Behaviour::Respond(Reply::status(201).header("location", "/pay/1").chunk(body.clone())),
     );
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
-        let key = unique_key();
-        let request = Request::post("/large").key(&key).body("amount=1");
+        let (key, request) = new_payment("/large");
         let first = ask(&envoy, Protocol::Http1, &request).await;
         assert_eq!((first.status, first.body == body), (201, true), "{store}: {} bytes", first.body.len());
         let retry = ask(&envoy, Protocol::Http1, &request).await;
@@ -392,9 +351,8 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
         for client_stays in [true, false] {
             let key = unique_key();
             let request = Request::payment(&key);
-            let pending = Client::connect(envoy.addr(), Protocol::Http1).await.start(&request).await.unwrap();
-            poll_until(PATIENCE, "the execution", async || (origin.executions_of(&key) == 1).then_some(()))
-                .await;
+            let pending = begin(&envoy, Protocol::Http1, &request).await;
+            eventually("the execution", async || origin.executions_of(&key) == 1).await;
             if client_stays {
                 let told = pending.finish().await.unwrap();
                 assert_eq!(told.status, status, "{what}: {told:?}");
@@ -428,8 +386,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     }})];
     let builder = Envoy::builder().workers(2).plugin(detached_plugin(json!({}))).origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
-    let key = unique_key();
-    let request = Request::post("/first").key(&key).body("amount=1");
+    let (key, request) = new_payment("/first");
     let first = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!((first.status, first.body.as_slice()), (503, &b"busy"[..]), "{first:?}");
     let retry = ask(&envoy, Protocol::Http1, &request).await;

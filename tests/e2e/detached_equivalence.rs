@@ -207,10 +207,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                 let request = case.request.clone().key(&key);
                 let answer = send_once(envoy.addr_of(listener), proto, &request).await.unwrap();
                 assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
-                poll_until(PATIENCE, &what, async || {
-                    (origin.executions_of(&key) == case.executions).then_some(())
-                })
-                .await;
+                eventually(&what, async || origin.executions_of(&key) == case.executions).await;
                 let mut seen: Vec<Seen> =
                     origin.requests().into_iter().filter(|seen| seen.key() == Some(key.as_bytes())).collect();
                 let retry = send_once(envoy.addr_of(listener), proto, &request).await.unwrap();

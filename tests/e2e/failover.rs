@@ -19,22 +19,17 @@ fn plugin(rule: Value) -> Value {
 }
 
 impl Pair {
-    async fn start(primary: &[&str], pace: Pace, plugins: Vec<Value>) -> Pair {
+    async fn start(primary: &[&str], plugins: Vec<Value>) -> Pair {
         let arguments = [&["--repl-diskless-sync-delay", "0"], primary].concat();
         let (primary, origin) = (Redis::start_with(&arguments).await, Origin::start().await);
         let replication = Relay::to(primary.addr()).await;
-        let of = format!("127.0.0.1 {}", replication.addr().port());
-        let replica = Redis::start_with(&["--replicaof", &of]).await;
-        poll_until(PATIENCE, "the replica is in sync", async || {
-            replica.command("INFO replication").await.contains("master_link_status:up").then_some(())
-        })
-        .await;
+        let replica = Redis::replica_of(replication.addr()).await;
         let (mut roads, mut envoys) = (Vec::new(), Vec::new());
         for plugin in plugins {
             let road = Relay::to(primary.addr()).await;
             // One worker, so that one request shows that the road is open.
             let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
-            envoys.push(linked(builder, road.addr(), pace).start().await);
+            envoys.push(linked(builder, road.addr(), Pace::STEADY).start().await);
             roads.push(road);
         }
         Pair { primary, replica, replication, origin, roads, envoys }
@@ -42,8 +37,8 @@ impl Pair {
 
     /// Everything that the primary has is on the replica.
     async fn replicated(&self) {
-        poll_until(PATIENCE, "the replica has it all", async || {
-            (states(&self.primary).await == states(&self.replica).await).then_some(())
+        eventually("the replica has it all", async || {
+            states(&self.primary).await == states(&self.replica).await
         })
         .await;
     }
@@ -51,10 +46,7 @@ impl Pair {
     /// From here on the replica gets nothing.
     async fn stop_replication(&self) {
         self.replication.cut();
-        poll_until(PATIENCE, "no replica", async || {
-            self.primary.command("INFO replication").await.contains("connected_slaves:0").then_some(())
-        })
-        .await;
+        self.primary.wait_reply("INFO replication", "connected_slaves:0").await;
     }
 
     /// The primary dies, the replica takes its place.
@@ -64,7 +56,7 @@ impl Pair {
         for (road, envoy) in self.roads.iter().zip(&mut self.envoys) {
             road.lead_to(self.replica.addr());
             if envoy.is_running() {
-                store_is_back(envoy).await;
+                first_payment(envoy).await;
             }
         }
     }
@@ -78,29 +70,14 @@ async fn states(redis: &Redis) -> String {
     redis.command(&format!("EVAL \"{script}\" 0")).await
 }
 
-async fn store_is_back(envoy: &Envoy) {
-    poll_until(PATIENCE, "the store is back", async || {
-        let warm = Request::post("/warm").account("warm").key(unique_key());
-        (ask(envoy, Protocol::Http1, &warm).await.status == 200).then_some(())
-    })
-    .await;
-}
-
-fn pay() -> (String, Request) {
-    let key = unique_key();
-    let request = Request::post("/pay").key(&key).body("amount=1");
-    (key, request)
-}
-
 /// What the replica has by then is as good after a failover as before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_that_loses_nothing_changes_nothing() {
-    let mut pair = Pair::start(&[], Pace::STEADY, vec![plugin(json!({}))]).await;
+    let mut pair = Pair::start(&[], vec![plugin(json!({}))]).await;
     pair.origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-    let (done_key, done) = pay();
+    let (done_key, done) = new_payment("/pay");
     let first = ask(&pair.envoys[0], Protocol::Http1, &done).await;
-    let key = unique_key();
-    let fails = Request::post("/fails").key(&key).body("amount=1");
+    let (key, fails) = new_payment("/fails");
     assert_eq!(ask(&pair.envoys[0], Protocol::Http2, &fails).await.status, 500);
     let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http2, "/held").await;
     pair.replicated().await;
@@ -122,18 +99,18 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
 /// every key whose last write it lacks is a new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
-    let mut pair = Pair::start(&[], Pace::STEADY, vec![plugin(json!({})); 3]).await;
-    let (kept_key, kept) = pay();
+    let mut pair = Pair::start(&[], vec![plugin(json!({})); 3]).await;
+    let kept = Request::payment(unique_key());
     let kept_answer = ask(&pair.envoys[1], Protocol::Http1, &kept).await;
     for envoy in &pair.envoys {
-        store_is_back(envoy).await;
+        first_payment(envoy).await;
     }
     pair.replicated().await;
     pair.stop_replication().await;
 
     let origin = pair.origin.clone();
     let [one, other, doomed] = pair.envoys.as_mut_slice() else { panic!("three Envoys") };
-    let (done_key, done) = pay();
+    let (done_key, done) = new_payment("/pay");
     let done_answer = ask(one, Protocol::Http1, &done).await;
     for envoy in [&*other, &*one] {
         for (request, answer) in [(&kept, &kept_answer), (&done, &done_answer)] {
@@ -147,25 +124,18 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     assert_eq!(failed.kind(), refusal(424, "failed"));
     // One Envoy dies with an execution, and with a claim of whose answer it never heard.
     let crashed = Running::start(doomed, &origin, Protocol::Http1, "/held").await;
-    let (claimed_key, claimed) = pay();
+    let (claimed_key, claimed) = new_payment("/pay");
     let before = pair.primary.command("DBSIZE").await;
     let client = Client::connect(doomed.addr(), Protocol::Http1).await;
     pair.roads[2].mute(pair.primary.addr());
     let unanswered = client.start(&claimed).await.unwrap();
-    poll_until(PATIENCE, "the claim", async || {
-        (pair.primary.command("DBSIZE").await != before).then_some(())
-    })
-    .await;
+    eventually("the claim", async || pair.primary.command("DBSIZE").await != before).await;
     doomed.kill9();
     unanswered.finish().await.unwrap_err();
 
     pair.fail_over().await;
     let (one, other) = (&pair.envoys[0], &pair.envoys[1]);
-    let replay = ask(other, Protocol::Http2, &kept).await;
-    assert_eq!(
-        (replay.is_replay(), replay.body, origin.executions_of(&kept_key)),
-        (true, kept_answer.body, 1)
-    );
+    assert_replayed(other, &origin, Protocol::Http2, &kept, &kept_answer).await;
     assert!(ask(other, Protocol::Http1, &done).await.ran());
     assert_eq!(origin.executions_of(&done_key), 2);
     // A duplicate beside the execution itself.
@@ -192,17 +162,14 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let rule = json!({"lock_ttl": "4800ms"});
-    let mut pair = Pair::start(&[], Pace::STEADY, vec![plugin(rule)]).await;
+    let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
     pair.stop_replication().await;
     let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
     let name = pair.primary.command("KEYS *").await.lines().nth(2).unwrap().trim().to_owned();
     assert!(name.starts_with("idem:"), "{name}");
     pair.fail_over().await;
     assert_eq!(pair.origin.executions_of(&running.key), 1);
-    poll_until(PATIENCE, "the renewal", async || {
-        pair.replica.command(&format!("EXISTS {name}")).await.starts_with(":1").then_some(())
-    })
-    .await;
+    pair.replica.wait_reply(&format!("EXISTS {name}"), ":1").await;
     for proto in Protocol::BOTH {
         let duplicate = ask(&pair.envoys[0], proto, &running.request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
@@ -217,12 +184,12 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     let primary = ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "10"];
-    let mut pair = Pair::start(&primary, Pace::STEADY, vec![plugin(json!({}))]).await;
-    store_is_back(&pair.envoys[0]).await;
+    let mut pair = Pair::start(&primary, vec![plugin(json!({}))]).await;
+    first_payment(&pair.envoys[0]).await;
     let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
     pair.replicated().await;
     pair.stop_replication().await;
-    let (new_key, new) = pay();
+    let (new_key, new) = new_payment("/pay");
     for proto in Protocol::BOTH {
         let refused = ask(&pair.envoys[0], proto, &new).await;
         assert_eq!(refused.kind(), refusal(503, "store-unavailable"), "{refused:?}");
@@ -234,10 +201,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     assert_eq!(ask(&pair.envoys[0], Protocol::Http1, &held).await.kind(), refusal(409, "in-flight"));
     pair.fail_over().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &held).await;
-    assert_eq!(
-        (replay.is_replay(), replay.body, pair.origin.executions_of(&held_key)),
-        (true, first.body, 1)
-    );
+    assert_eq!((replay.replays(&first), pair.origin.executions_of(&held_key)), (true, 1));
     let run = ask(&pair.envoys[0], Protocol::Http1, &new).await;
     assert_eq!((run.ran(), pair.origin.executions_of(&new_key)), (true, 1), "{run:?}");
 }
@@ -264,7 +228,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
             (Redis::start_with(&["--maxmemory-policy", policy]).await, Origin::start().await);
         let builder = Envoy::builder().plugin(plugin(json!({}))).origin_addr(origin.addr());
         let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
-        store_is_back(&envoy).await;
+        first_payment(&envoy).await;
         redis.command("FLUSHDB").await;
         let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
         let name = redis.command("KEYS *").await.lines().nth(2).unwrap().trim().to_owned();
@@ -280,7 +244,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         if policy != "noeviction" {
             // The flood may have left no room for the duplicate's own claim, and Redis no time for others.
             redis.command("CONFIG SET maxmemory 0").await;
-            store_is_back(&envoy).await;
+            first_payment(&envoy).await;
         }
         let duplicate = ask(&envoy, Protocol::Http2, &running.request).await;
         if policy != "noeviction" {
@@ -292,7 +256,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
         // The flood's own connections take memory too; without them there would be a little room again.
         redis.command(&format!("CONFIG SET maxmemory {}", used + 100_000)).await;
-        let (new_key, new) = pay();
+        let (new_key, new) = new_payment("/pay");
         assert_eq!(ask(&envoy, Protocol::Http1, &new).await.kind(), refusal(503, "store-unavailable"));
         assert_eq!(origin.executions_of(&new_key), 0);
         let (key, request, first) = running.finish().await;

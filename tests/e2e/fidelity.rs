@@ -8,8 +8,6 @@ use serde_json::json;
 use testkit::envoy::config::cluster;
 use testkit::*;
 
-use crate::outcomes::assert_sound;
-
 /// Lines that belong to one exchange, or that the filter itself sets on a replay.
 const NOT_COMPARED: [&str; 9] = [
     "date",
@@ -136,7 +134,7 @@ async fn bodies_are_replayed_byte_for_byte() {
         }
     }
     assert_eq!(envoy.metric("tombstones").await, 0);
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// Asserts the answer to a retry whose response was not kept.
@@ -151,139 +149,57 @@ fn assert_not_kept(response: &Response, original_status: u16, what: &str) {
     assert_eq!(response.header("idempotent-replayed"), None, "{what}");
 }
 
-/// A whole response as it stands on the wire, and what its replay has to look like.
-struct Raw {
-    name: &'static str,
-    bytes: &'static str,
-    end: End,
-    status: u16,
-    body: &'static str,
-    content_type: &'static [&'static str],
-}
-
-const fn raw(
-    name: &'static str,
-    bytes: &'static str,
-    status: u16,
-    body: &'static str,
-    content_type: &'static [&'static str],
-) -> Raw {
-    Raw { name, bytes, end: End::KeepOpen, status, body, content_type }
-}
-
-const RAW: &[Raw] = &[
-    raw("no-type", "200 OK\r\ncontent-length: 2\r\n\r\nhi", 200, "hi", &[]),
-    raw(
-        "csv",
-        "200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi",
-        200,
-        "hi",
-        &["text/csv; charset=latin1"],
-    ),
-    raw(
-        "odd-type",
-        "200 OK\r\ncontent-type: a/B;c=\"d; e\"\r\ncontent-length: 2\r\n\r\nhi",
-        200,
-        "hi",
-        &["a/B;c=\"d; e\""],
-    ),
-    raw("empty-type", "200 OK\r\ncontent-type:\r\ncontent-length: 2\r\n\r\nhi", 200, "hi", &[""]),
-    raw("created", "201 Created\r\ncontent-length: 0\r\n\r\n", 201, "", &[]),
-    raw(
-        "created-type",
-        "201 Created\r\ncontent-type: application/json\r\ncontent-length: 0\r\n\r\n",
-        201,
-        "",
-        &["application/json"],
-    ),
-    raw("ok-chunked-empty", "200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", 200, "", &[]),
-    raw(
-        "chunked-type-empty",
-        "200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
-        200,
-        "",
-        &["a/b"],
-    ),
-    raw(
-        "chunked",
+/// Whole responses as they stand on the wire, after `HTTP/1.1`, and their bodies.
+const RAW: &[(&str, &str)] = &[
+    ("200 OK\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("200 OK\r\ncontent-type: a/B;c=\"d; e\"\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("200 OK\r\ncontent-type:\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("201 Created\r\ncontent-length: 0\r\n\r\n", ""),
+    ("201 Created\r\ncontent-type: application/json\r\ncontent-length: 0\r\n\r\n", ""),
+    ("200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
+    ("200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
+    (
         "200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n1\r\n!\r\n0\r\n\r\n",
-        200,
         "hi!",
-        &["a/b"],
     ),
-    raw("no-content", "204 No Content\r\n\r\n", 204, "", &[]),
-    raw("no-content-type", "204 No Content\r\ncontent-type: a/b\r\n\r\n", 204, "", &["a/b"]),
-    raw("not-modified", "304 Not Modified\r\netag: \"1\"\r\n\r\n", 304, "", &[]),
-    raw(
-        "not-modified-length",
-        "304 Not Modified\r\netag: \"1\"\r\ncontent-type: a/b\r\ncontent-length: 1234\r\n\r\n",
-        304,
-        "",
-        &["a/b"],
-    ),
-    raw("unknown-status", "299 Odd\r\ncontent-length: 2\r\n\r\nhi", 299, "hi", &[]),
-    raw(
-        "hints",
-        "103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi",
-        201,
-        "hi",
-        &[],
-    ),
-    raw(
-        "continue",
-        "100 Continue\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi",
-        201,
-        "hi",
-        &[],
-    ),
-    raw(
-        "lines",
-        "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: a\r\nlink: </b>; rel=b\r\nx-warning: 199 - \"a\"\r\n\
-         location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
-         x-idempotency-note: mine\r\ncontent-language: de\r\nlink: </a>; rel=a\r\ncontent-length: 2\r\n\r\nhi",
-        201,
-        "hi",
-        &[],
-    ),
-    // Neither a length nor chunks: the close is the end.
-    Raw {
-        name: "until-close",
-        bytes: "200 OK\r\nconnection: close\r\n\r\nto the end",
-        end: End::Close,
-        status: 200,
-        body: "to the end",
-        content_type: &[],
-    },
+    ("204 No Content\r\n\r\n", ""),
+    ("204 No Content\r\ncontent-type: a/b\r\n\r\n", ""),
+    ("304 Not Modified\r\netag: \"1\"\r\n\r\n", ""),
+    ("304 Not Modified\r\netag: \"1\"\r\ncontent-type: a/b\r\ncontent-length: 1234\r\n\r\n", ""),
+    ("299 Odd\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    ("100 Continue\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    (MANY_LINES, "hi"),
+    ("200 OK\r\nconnection: close\r\n\r\nto the end", "to the end"),
 ];
+const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: a\r\nlink: </b>; rel=b\r\nx-warning: 199 - \"a\"\r\n\
+    location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
+    x-idempotency-note: mine\r\ncontent-language: de\r\nlink: </a>; rel=a\r\ncontent-length: 2\r\n\r\nhi";
 
 /// F01, F03, F06, F07, F08, F11: lines as they were, none invented, and no body where none may be.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heads_are_replayed_line_by_line() {
     let origin = RawOrigin::start_with(|seen, _| {
-        let case = RAW.iter().find(|case| seen.path.trim_start_matches('/') == case.name);
-        case.map_or(RawReply::whole(200, &[], b""), |case| {
-            RawReply::new(format!("HTTP/1.1 {}", case.bytes), case.end)
-        })
+        let Ok(row) = seen.path[1..].parse::<usize>() else { return RawReply::whole(200, &[], b"") };
+        let end = if RAW[row].0.contains("connection: close") { End::Close } else { End::KeepOpen };
+        RawReply::new(format!("HTTP/1.1 {}", RAW[row].0), end)
     })
     .await;
     let envoy = Envoy::builder().origin_addr(origin.addr()).start().await;
     for proto in Protocol::BOTH {
-        for case in RAW {
-            let what = format!("{} {proto:?}", case.name);
-            let key = unique_key();
-            let (first, replay) =
-                first_and_replay(envoy.addr(), proto, &format!("/{}", case.name), &key).await;
+        for (row, (sent, body)) in RAW.iter().enumerate() {
+            let (what, key) = (format!("{sent:?} {proto:?}"), unique_key());
+            let (first, replay) = first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
+            let status: u16 = sent.rsplit("HTTP/1.1 ").next().unwrap()[..3].parse().unwrap();
+            let types = sent.lines().filter_map(|line| line.strip_prefix("content-type:"));
+            let types: Vec<&[u8]> = types.map(|value| value.trim().as_bytes()).collect();
             for response in [&first, &replay] {
-                assert_eq!(
-                    (response.status, response.text().as_str()),
-                    (case.status, case.body),
-                    "{what}: {response:?}"
-                );
-                let types: Vec<&[u8]> = case.content_type.iter().map(|line| line.as_bytes()).collect();
+                assert_eq!((response.status, response.text().as_str()), (status, *body), "{what}");
                 assert_eq!(response.header_lines("content-type"), types, "{what}: {response:?}");
             }
-            if case.name == "lines" {
+            if *sent == MANY_LINES {
                 assert_eq!(
                     replay.header_lines("link"),
                     [&b"</a>; rel=a"[..], b"</b>; rel=b", b"</a>; rel=a"],
@@ -302,7 +218,7 @@ async fn heads_are_replayed_line_by_line() {
         }
     }
     assert_eq!(envoy.metric("tombstones").await, 0);
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// F13: an end by trailers is an end, and a response with them is not kept.
@@ -319,8 +235,7 @@ async fn trailers_end_a_request_and_make_a_response_a_tombstone() {
         for (path, status, body) in
             [("/2/trailers", 201, "body"), ("/2/only", 202, ""), ("/2/announced", 203, "body")]
         {
-            let key = unique_key();
-            let request = Request::post(path).key(&key).body("amount=1");
+            let (key, request) = new_payment(path);
             let first = ask(&envoy, proto, &request).await;
             assert_eq!((first.status, first.text().as_str()), (status, body), "{path} {proto:?}");
             // HTTP/1 can't carry trailers after a content-length.
@@ -353,7 +268,7 @@ async fn trailers_end_a_request_and_make_a_response_a_tombstone() {
         }
     }
     assert_eq!(envoy.metric("tombstones").await, 6);
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// What routes and virtual hosts add, Envoy adds to a replay too: a line that was kept with it is not doubled, and
@@ -378,8 +293,7 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
     let host = json!({"response_headers_to_add": [add("x-host", "host", "OVERWRITE_IF_EXISTS_OR_ADD")]});
     let envoy = Envoy::builder().origin_addr(origin.addr()).routes(routes).virtual_host(host).start().await;
     for proto in Protocol::BOTH {
-        let key = unique_key();
-        let request = Request::post("/pay").key(&key).body("amount=1");
+        let (key, request) = new_payment("/pay");
         let first = ask(&envoy, proto, &request.clone().header("x-cookie", "1")).await;
         let replay = ask(&envoy, proto, &request.clone().header("x-cookie", "2")).await;
         assert_replay(&replay, "route");
@@ -393,14 +307,10 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
         assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
         assert_eq!(origin.executions_of(&key), 1);
         let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;
-        assert_eq!(
-            (mismatch.status, mismatch.header_lines("x-route")),
-            (422, vec![&b"route"[..]]),
-            "{mismatch:?}"
-        );
-        assert_eq!(mismatch.problem_type().as_deref(), Some("mismatch"));
+        assert_eq!(mismatch.kind(), refusal(422, "mismatch"));
+        assert_eq!(mismatch.header_lines("x-route"), [b"route"], "{mismatch:?}");
     }
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// Chunks go on as they come, whatever is captured of them.
@@ -421,9 +331,8 @@ async fn a_slow_response_is_not_delayed() {
                     .chunk("three");
                 let reply = if with_length { reply } else { reply.no_content_length() };
                 origin.on(&path, Behaviour::Respond(reply));
-                let key = unique_key();
-                let request = Request::post(&path).key(&key).body("amount=1");
-                let mut pending = Client::connect(envoy.addr(), proto).await.start(&request).await.unwrap();
+                let (key, request) = new_payment(&path);
+                let mut pending = begin(&envoy, proto, &request).await;
                 pending.head().await.unwrap();
                 for (chunk, barrier) in ["one", "two"].into_iter().zip(&barriers) {
                     // The origin holds all that follows.
@@ -442,7 +351,7 @@ async fn a_slow_response_is_not_delayed() {
             }
         }
     }
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// `before_response_end`: who has seen the end of a response finds it replayable, on whatever worker.
@@ -463,8 +372,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     for round in 0..ROUNDS {
         let proto = Protocol::BOTH[round % 2];
         let path = format!("{}{}", UPSTREAMS[round / 2 % 2], ["length", "stream", "head"][round % 3]);
-        let key = unique_key();
-        let request = Request::post(&path).key(&key).body("amount=1");
+        let (key, request) = new_payment(&path);
         // Connected before the first answer, so that nothing but the retry itself lies between.
         let mut other = Client::connect(envoy.addr(), proto).await;
         let first = ask(&envoy, proto, &request).await;
@@ -474,7 +382,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }
     assert!(envoy.workers_that_served().await >= 2);
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// F03: a compressor nearer the client compresses the replay for the client that asks, from one and the same record.
@@ -495,8 +403,7 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     origin.on("/", Behaviour::Respond(Reply::ok(text.clone()).header("content-type", "text/plain")));
     let envoy = Envoy::builder().filters_before(vec![compressor]).origin_addr(origin.addr()).start().await;
     for proto in Protocol::BOTH {
-        let key = unique_key();
-        let plain = Request::post("/pay").key(&key).body("amount=1");
+        let (key, plain) = new_payment("/pay");
         let packed = plain.clone().header("accept-encoding", "gzip");
         let mut client = Client::connect(envoy.addr(), proto).await;
         let first = client.send(&packed).await.unwrap();
@@ -515,7 +422,7 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         assert!(replay.text() == text && replay.header("content-encoding").is_none());
         assert_eq!(origin.executions_of(&key), 1);
     }
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// G05: a length that disagrees with the bytes is never kept, however Envoy takes it.
@@ -529,24 +436,15 @@ async fn a_wrong_content_length_over_http2_is_not_kept() {
     let envoy = both_upstreams(Envoy::builder(), origin.addr()).start().await;
     for proto in Protocol::BOTH {
         for path in ["/2/long", "/2/short"] {
-            let key = unique_key();
-            let request = Request::post(path).key(&key).body("amount=1");
+            let (key, request) = new_payment(path);
             let first = send_once(envoy.addr(), proto, &request).await;
-            let retry = poll_until(PATIENCE, "the end of the claim", async || {
-                let retry = ask(&envoy, proto, &request).await;
-                (retry.problem_type().as_deref() != Some("in-flight")).then_some(retry)
-            })
-            .await;
-            assert_eq!(
-                retry.header("idempotent-replayed"),
-                None,
-                "{path} {proto:?}: {first:?}, then {retry:?}"
-            );
+            let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
+            assert!(!retry.is_replay(), "{path} {proto:?}: {first:?}, then {retry:?}");
             assert!([409, 424].contains(&retry.status), "{path} {proto:?}: {first:?}, then {retry:?}");
             assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
         }
     }
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// HTTP/1 clients that compare names by case need the same ones on a replay.

@@ -1,5 +1,7 @@
 //! HTTP gateways in front of Redis, through the compiled filter: how often the upstream ran, and what a failing gateway does.
 
+use std::net::SocketAddr;
+
 use serde_json::{Value, json};
 
 use testkit::*;
@@ -13,35 +15,22 @@ fn plugin(dialect: &str) -> Value {
     plugin
 }
 
-/// Whatever stands in front of the Redis.
-enum Gateway {
-    Webdis(Webdis),
-    Upstash(Upstash),
+/// Starts what stands in front of the Redis. It runs as long as the second value lives.
+async fn gateway(dialect: &str, redis: &Redis) -> (SocketAddr, Box<dyn Send>) {
+    if dialect == "webdis" {
+        let webdis = Webdis::start(redis.addr()).await;
+        return (webdis.addr(), Box::new(webdis));
+    }
+    let upstash = Upstash::start(redis.addr()).await;
+    (upstash.addr(), Box::new(upstash))
 }
 
-impl Gateway {
-    async fn start(dialect: &str, redis: &Redis) -> Gateway {
-        match dialect {
-            "webdis" => Gateway::Webdis(Webdis::start(redis.addr()).await),
-            _ => Gateway::Upstash(Upstash::start(redis.addr()).await),
-        }
-    }
-
-    fn addr(&self) -> std::net::SocketAddr {
-        match self {
-            Gateway::Webdis(webdis) => webdis.addr(),
-            Gateway::Upstash(upstash) => upstash.addr(),
-        }
-    }
-}
-
-async fn envoy(gateway: &Gateway, origin: &Origin, dialect: &str, token: &str) -> Envoy {
+async fn envoy(gateway: SocketAddr, origin: &Origin, dialect: &str, token: &str) -> Envoy {
     let builder = Envoy::builder()
-        .workers(2)
         .plugin(plugin(dialect))
         .vm_env("UPSTASH_REDIS_REST_TOKEN", token)
         .origin_addr(origin.addr());
-    with_gateway(builder, gateway.addr()).start().await
+    with_gateway(builder, gateway).start().await
 }
 
 const KEYS: usize = 12;
@@ -49,24 +38,18 @@ const DUPLICATES: usize = 8;
 
 async fn runs_each_key_once(dialect: &str) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let gateway = Gateway::start(dialect, &redis).await;
+    let (gateway, _running) = gateway(dialect, &redis).await;
     let body: Vec<u8> = (0..=255).cycle().take(5_000).collect();
     let reply = Reply::status(201).header("x-part", b"\xe9b").chunk(body.clone());
     origin.on("/pay", Behaviour::Respond(reply));
     let (one, two) =
-        tokio::join!(envoy(&gateway, &origin, dialect, TOKEN), envoy(&gateway, &origin, dialect, TOKEN));
+        tokio::join!(envoy(gateway, &origin, dialect, TOKEN), envoy(gateway, &origin, dialect, TOKEN));
     let keys: Vec<String> = (0..KEYS).map(|_| unique_key()).collect();
-    let mut racers = Vec::new();
-    for key in &keys {
-        for nth in 0..DUPLICATES {
-            let (addr, request) = ([one.addr(), two.addr()][nth % 2], Request::payment(key));
-            racers.push(tokio::spawn(
-                async move { send_once(addr, Protocol::BOTH[nth / 2 % 2], &request).await },
-            ));
-        }
-    }
-    for racer in racers {
-        let answer = racer.await.unwrap().unwrap();
+    let racers = keys.iter().flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
+    let racers = racers.map(async |(key, nth)| {
+        ask([&one, &two][nth % 2], Protocol::BOTH[nth / 2 % 2], &Request::payment(key)).await
+    });
+    for answer in all_at_once(racers).await {
         let is_refused = answer.kind() == refusal(409, "in-flight");
         assert!(is_refused || answer.status == 201, "{answer:?}\n{}", one.log_text());
     }
@@ -81,11 +64,7 @@ async fn runs_each_key_once(dialect: &str) {
         assert_eq!(origin.executions_of(key), 1, "{key}");
     }
     assert!(redis.command("DBSIZE").await.starts_with(&format!(":{KEYS}\r")));
-    for envoy in [&one, &two] {
-        for name in ["store_errors", "stale_writes", "unexpected_events", "host_errors"] {
-            assert_eq!(envoy.metric(name).await, 0, "{name}\n{}", envoy.log_text());
-        }
-    }
+    tokio::join!(one.assert_sound(), two.assert_sound());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,8 +88,8 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
         ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
     ] {
         let (mut redis, origin) = (Redis::start().await, Origin::start().await);
-        let gateway = Gateway::start(dialect, &redis).await;
-        let envoy = envoy(&gateway, &origin, dialect, token).await;
+        let (gateway, _running) = gateway(dialect, &redis).await;
+        let envoy = envoy(gateway, &origin, dialect, token).await;
         redis.kill();
         let key = unique_key();
         let refused = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
@@ -120,8 +99,8 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
         assert!(!envoy.log_contains(token));
         redis.restart().await;
         if token == TOKEN {
-            poll_until(PATIENCE, "the store is back", async || {
-                (ask(&envoy, Protocol::Http2, &Request::payment(&key)).await.status == 200).then_some(())
+            eventually("the store is back", async || {
+                ask(&envoy, Protocol::Http2, &Request::payment(&key)).await.status == 200
             })
             .await;
             assert_eq!(origin.executions_of(&key), 1, "{dialect}");

@@ -7,7 +7,7 @@ use testkit::*;
 
 /// A short lease and a long record; below `/takeover` and `/retain` the two ways to treat an abandoned claim, and
 /// everything else with a lease of a minute.
-fn leases(lock_ttl: &str) -> Value {
+pub fn leases(lock_ttl: &str) -> Value {
     let rule = |name: &str, on_abandoned: &str| {
         json!({
             "name": name,
@@ -36,7 +36,7 @@ async fn on(
     linked(builder.plugin(on_redis(plugin.clone(), pace)), redis, pace).start().await
 }
 
-fn attempts(origin: &Origin, key: &str) -> Vec<Option<String>> {
+pub fn attempts(origin: &Origin, key: &str) -> Vec<Option<String>> {
     let seen = origin.requests().into_iter().filter(|seen| seen.key() == Some(key.as_bytes()));
     seen.map(|seen| seen.header("x-idempotency-attempt").map(str::to_owned)).collect()
 }
@@ -47,15 +47,35 @@ async fn assert_failed(envoy: &Envoy, proto: Protocol, request: &Request, reason
     assert_eq!(retry.json()["reason"], reason, "{retry:?}");
 }
 
-/// Requests through `envoy` are protected again, on each of its workers that a few connections reach.
-async fn store_is_back(envoy: &Envoy) {
-    for _ in 0..8 {
-        poll_until(PATIENCE, "the store is back", async || {
-            let answer = ask(envoy, Protocol::Http1, &Request::post("/warm").key(unique_key())).await;
-            (answer.status == 200).then_some(())
-        })
-        .await;
+/// An execution under each of the two rules of [`leases`], on each protocol.
+async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str, Running)> {
+    let mut running = Vec::new();
+    for proto in Protocol::BOTH {
+        for rule in ["/takeover", "/retain"] {
+            running.push((proto, rule, Running::start(envoy, origin, proto, rule).await));
+        }
     }
+    running
+}
+
+/// The request ran `runs` times, and its owner is silent. After the lease a retry takes over or is refused, as its rule says.
+async fn assert_abandoned(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    request: &Request,
+    runs: usize,
+) -> (Response, usize) {
+    let (answer, refused) = ask_until_decided(envoy, proto, request).await;
+    let mut expected = vec![None; runs];
+    if request.path.starts_with("/takeover") {
+        assert!(answer.ran(), "{answer:?}");
+        expected.push(Some("2".to_owned()));
+    } else {
+        assert_eq!(answer.kind(), refusal(424, "abandoned"), "{answer:?}");
+    }
+    assert_eq!(attempts(origin, request.value("idempotency-key").unwrap()), expected, "{}", request.path);
+    (answer, refused)
 }
 
 // ---- each store
@@ -86,22 +106,16 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
                     assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
                 }
             }
-            let (key, request, answer) = running.finish().await;
+            let (_, request, answer) = running.finish().await;
             for envoy in [other, first] {
                 let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
                 assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
-                let replay = ask(envoy, proto, &request).await;
-                assert_eq!((replay.status, replay.is_replay()), (200, true), "{what}: {replay:?}");
-                assert_eq!(replay.body, answer.body, "{what}");
+                assert_replayed(envoy, origin, proto, &request, &answer).await;
             }
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // A duplicate of what fails later never got a success.
-            let key = unique_key();
-            let path = format!("/fails/{key}");
-            let barrier = Barrier::new();
-            origin.on(&path, Behaviour::Barrier(barrier.clone(), Reply::status(500)));
-            let request = Request::post(&path).key(&key).body("amount=1");
+            let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
+            origin.on("/fails", Behaviour::Barrier(barrier.clone(), Reply::status(500)));
             let pending = Client::connect(first.addr(), proto).await.start(&request).await.unwrap();
             barrier.wait_arrived(1, PATIENCE).await;
             assert_eq!(ask(other, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
@@ -113,10 +127,8 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // The upstream's outcome is unknown: its time was up, or the client left.
-            let key = unique_key();
-            let path = format!("/impatient/{key}");
-            origin.on(&path, Behaviour::BarrierEcho(Barrier::new()));
-            let request = Request::post(&path).key(&key).body("amount=1");
+            let (key, request) = new_payment("/impatient");
+            origin.hold("/impatient");
             assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
             assert_failed(other, proto, &request, "timeout").await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
@@ -125,8 +137,7 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // Not processed: it runs.
-            let key = unique_key();
-            let request = Request::post("/busy").key(&key).body("amount=1");
+            let (key, request) = new_payment("/busy");
             assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
             let (run, _) = ask_until_decided(other, proto, &request).await;
             assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
@@ -185,8 +196,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
                 .origin
                 .on(&path, Behaviour::Barrier(barrier.clone(), Reply::status(status).chunk("the end")));
             let request = Request::post(&path).key(&key).body("amount=1");
-            let first = Client::connect(world.first().addr(), Protocol::Http1).await;
-            let first = first.start(&request).await.unwrap();
+            let first = begin(world.first(), Protocol::Http1, &request).await;
             barrier.wait_arrived(1, PATIENCE).await;
             let mut waiting = Vec::new();
             let mut connections = Vec::new();
@@ -232,7 +242,9 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         on(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
     );
     // From here on Redis knows the scripts: a claim is one command.
-    store_is_back(&doomed).await;
+    for _ in 0..8 {
+        first_payment(&doomed).await;
+    }
     redis.command("FLUSHDB").await;
     let mut clients = Vec::new();
     for proto in Protocol::BOTH {
@@ -246,25 +258,16 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         let pending = client.start(&request).await.unwrap();
         claimed.push((rule, key, request, pending));
     }
-    poll_until(PATIENCE, "two claims", async || {
-        redis.command("DBSIZE").await.starts_with(":2").then_some(())
-    })
-    .await;
+    redis.wait_reply("DBSIZE", ":2").await;
     doomed.kill9();
     let mut seen_alive = 0;
     for (rule, key, request, pending) in claimed {
         pending.finish().await.unwrap_err();
         assert_eq!(origin.executions_of(&key), 0, "{rule}");
-        let (healed, refused) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
+        let (healed, refused) = assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 0).await;
         seen_alive += refused;
         if rule == "takeover" {
-            assert_eq!((healed.status, healed.is_replay()), (200, false), "{healed:?}");
-            assert_eq!(attempts(&origin, &key), [Some("2".to_owned())]);
-            let replay = ask(&envoy, Protocol::Http2, &request).await;
-            assert_eq!((replay.is_replay(), replay.body), (true, healed.body));
-        } else {
-            assert_eq!(healed.kind(), refusal(424, "abandoned"), "{healed:?}");
-            assert_eq!(origin.executions_of(&key), 0);
+            assert_replayed(&envoy, &origin, Protocol::Http2, &request, &healed).await;
         }
     }
     assert!(seen_alive > 0, "the leases were never seen alive");
@@ -287,20 +290,12 @@ async fn a_silent_owner(silence: Silence) {
         on(relay.addr(), 0, &origin, &plugin, Pace::BRISK),
         on(redis.addr(), 1, &origin, &plugin, Pace::BRISK)
     );
-    let mut running = Vec::new();
-    for proto in Protocol::BOTH {
-        for rule in ["/takeover", "/retain"] {
-            running.push((proto, rule, Running::start(&silent, &origin, proto, rule).await));
-        }
-    }
+    let running = run_each(&silent, &origin).await;
     match silence {
         Silence::Asleep => silent.pause(),
         Silence::CutOff => {
             relay.cut();
-            let refused = poll_until(PATIENCE, "a duplicate at the Envoy that is cut off", async || {
-                Some(ask(&silent, Protocol::Http1, &running[0].2.request).await)
-            })
-            .await;
+            let refused = ask(&silent, Protocol::Http1, &running[0].2.request).await;
             assert_eq!(refused.kind(), refusal(503, "store-unavailable"), "{refused:?}");
         }
     }
@@ -308,15 +303,8 @@ async fn a_silent_owner(silence: Silence) {
     let mut decided = Vec::new();
     for (proto, rule, owner) in running {
         let what = format!("{silence:?} {proto:?} {rule}");
-        let (answer, refused) = ask_until_decided(&envoy, proto, &owner.request).await;
+        let (answer, refused) = assert_abandoned(&envoy, &origin, proto, &owner.request, 1).await;
         seen_alive += refused;
-        if rule == "/takeover" {
-            assert_eq!((answer.status, answer.is_replay()), (200, false), "{what}: {answer:?}");
-            assert_eq!(attempts(&origin, &owner.key), [None, Some("2".to_owned())], "{what}");
-        } else {
-            assert_eq!(answer.kind(), refusal(424, "abandoned"), "{what}: {answer:?}");
-            assert_eq!(origin.executions_of(&owner.key), 1, "{what}");
-        }
         decided.push((what, proto, rule, owner, answer));
     }
     assert!(seen_alive > 0, "{silence:?}: the leases were never seen alive");
@@ -339,8 +327,7 @@ async fn a_silent_owner(silence: Silence) {
         let (kept, runs) = if rule == "/takeover" { (answer, 2) } else { (first.clone(), 1) };
         for envoy in [&envoy, &silent] {
             let (replay, _) = ask_until_decided(envoy, proto, &request).await;
-            assert_eq!((replay.status, replay.is_replay()), (200, true), "{what}: {replay:?}");
-            assert_eq!(replay.body, kept.body, "{what}");
+            assert!(replay.replays(&kept), "{what}: {replay:?}");
         }
         assert_eq!(first.execution() != kept.execution(), rule == "/takeover", "{what}");
         assert_eq!(origin.executions_of(&key), runs, "{what}");
@@ -391,12 +378,9 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let (key, request, first) = running.finish().await;
     let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
     assert_eq!((replay.is_replay(), replay.body, origin.executions_of(&key)), (true, first.body, 1));
-    let [takeover, retain] = orphans;
-    let (healed, _) = ask_until_decided(&envoy, Protocol::Http1, &takeover.request).await;
-    assert_eq!((healed.status, healed.is_replay()), (200, false), "{healed:?}");
-    assert_eq!(attempts(&origin, &takeover.key), [None, Some("2".to_owned())]);
-    let (kept, _) = ask_until_decided(&envoy, Protocol::Http1, &retain.request).await;
-    assert_eq!((kept.kind(), origin.executions_of(&retain.key)), (refusal(424, "abandoned"), 1));
+    for orphan in orphans {
+        assert_abandoned(&envoy, &origin, Protocol::Http1, &orphan.request, 1).await;
+    }
 }
 
 // ---- Envoy restarts
@@ -408,13 +392,9 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     origin.on("/fails", Behaviour::Respond(Reply::status(500)));
     let mut envoy = on(redis.addr(), 0, &origin, &leases("1600ms"), Pace::BRISK).await;
     redis.command("CONFIG SET maxmemory-policy noeviction").await;
-    let pay = |path: &str| {
-        let key = unique_key();
-        (Request::post(path).key(&key).body("amount=1"), key)
-    };
-    let (done, done_key) = pay("/pay");
+    let done = Request::payment(unique_key());
     let first = ask(&envoy, Protocol::Http1, &done).await;
-    let (fails, fails_key) = pay("/fails");
+    let (fails_key, fails) = new_payment("/fails");
     assert_eq!(ask(&envoy, Protocol::Http2, &fails).await.status, 500);
     let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await.leave();
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
@@ -430,41 +410,24 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         assert!((86_340_000..=86_400_000).contains(&life), "{name}: {life} ms");
     }
 
-    let mut running = Vec::new();
-    for rule in ["/takeover", "/retain"] {
-        running.push((rule, Running::start(&envoy, &origin, Protocol::Http1, rule).await));
-    }
-    // Two more are answered, and their completions die with the process that was to write them.
-    let mut unwritten = Vec::new();
-    for rule in ["/takeover", "/retain"] {
-        unwritten.push((rule, Running::start(&envoy, &origin, Protocol::Http2, rule).await));
-    }
+    let running = run_each(&envoy, &origin).await;
+    let orphans: Vec<Request> = running.iter().map(|(.., owner)| owner.request.clone()).collect();
+    // Two are answered, and their completions die with the process that was to write them.
+    let (unwritten, _running): (Vec<_>, Vec<_>) =
+        running.into_iter().partition(|(proto, ..)| *proto == Protocol::Http2);
     redis.command("CONFIG SET maxmemory 1").await;
-    let mut orphans = Vec::new();
-    for (rule, owner) in unwritten {
-        let (key, request, _) = owner.finish().await;
-        orphans.push((rule, key, request));
-    }
+    all_at_once(unwritten.into_iter().map(|(.., owner)| owner.finish())).await;
     envoy.wait_metric("outbox_queued", 2, PATIENCE).await;
     envoy.kill9();
     redis.command("CONFIG SET maxmemory 0").await;
     envoy.restart().await;
 
-    let replay = ask(&envoy, Protocol::Http2, &done).await;
-    assert_eq!((replay.is_replay(), replay.body, origin.executions_of(&done_key)), (true, first.body, 1));
+    assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
     assert_failed(&envoy, Protocol::Http1, &fails, "status").await;
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
     assert_eq!((origin.executions_of(&fails_key), origin.executions_of(&gone_key)), (1, 1));
-    orphans.extend(running.into_iter().map(|(rule, owner)| (rule, owner.key, owner.request)));
-    for (rule, key, request) in orphans {
-        let (answer, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-        if rule == "/takeover" {
-            assert_eq!((answer.status, answer.is_replay()), (200, false), "{answer:?}");
-            assert_eq!(attempts(&origin, &key), [None, Some("2".to_owned())]);
-        } else {
-            assert_eq!(answer.kind(), refusal(424, "abandoned"), "{answer:?}");
-            assert_eq!(origin.executions_of(&key), 1);
-        }
+    for request in orphans {
+        assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 1).await;
     }
 }
 
@@ -505,27 +468,22 @@ async fn a_listener_update_keeps_failures_and_renews_leases() {
         let mut envoy = builder.plugin(plugin.clone()).start().await;
         let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await.leave();
         assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
-        let mut running = Vec::new();
-        for proto in Protocol::BOTH {
-            for rule in ["/takeover", "/retain"] {
-                running.push(Running::start(&envoy, &origin, proto, rule).await);
-            }
-        }
+        let running = run_each(&envoy, &origin).await;
         plugin["rules"][2]["replay_header"] = json!("x-new");
         envoy.reload_listener(plugin).await.unwrap();
         let updated = std::time::Instant::now();
         let mut refused = 0;
-        poll_until(PATIENCE, "a lease and a half", async || {
-            for owner in &running {
+        eventually("a lease and a half", async || {
+            for (.., owner) in &running {
                 let duplicate = ask(&envoy, Protocol::Http1, &owner.request).await;
                 assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{store:?}: {duplicate:?}");
                 refused += 1;
             }
-            (updated.elapsed().as_millis() > 2500).then_some(())
+            updated.elapsed().as_millis() > 2500
         })
         .await;
         assert!(refused > 8, "{store:?}: {refused}");
-        for owner in running {
+        for (.., owner) in running {
             let (key, request, first) = owner.finish().await;
             let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
             assert_eq!((replay.is_replay(), replay.body), (true, first.body), "{store:?}");
@@ -570,11 +528,8 @@ async fn push_without_requests(is_renamed: bool) {
     // The end of the drain cuts the connections, and the old configuration goes at once.
     envoy.wait_drained(PATIENCE).await;
     let drained = std::time::Instant::now();
-    poll_until(PATIENCE, "two leases without a request", async || {
-        (drained.elapsed().as_millis() > 3200).then_some(())
-    })
-    .await;
-    for owner in running {
+    eventually("two leases without a request", async || drained.elapsed().as_millis() > 3200).await;
+    for (.., owner) in running {
         let (key, request) = owner.leave();
         assert_failed(&envoy, Protocol::Http1, &request, "client_gone").await;
         assert_eq!(origin.executions_of(&key), 1);

@@ -2,19 +2,14 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use testkit::*;
 
-async fn plain_envoy(origin: &Origin) -> Envoy {
-    Envoy::builder().without_filter().origin_addr(origin.addr()).start().await
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_off_request_is_no_execution() {
     let origin = Origin::start().await;
-    let envoy = plain_envoy(&origin).await;
+    let envoy = Envoy::builder().without_filter().origin_addr(origin.addr()).start().await;
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     client.write_raw(b"POST /h1 HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc").await.unwrap();
     envoy.wait_stat("cluster.origin.upstream_rq_active", 1, PATIENCE).await;
@@ -26,17 +21,9 @@ async fn broken_off_request_is_no_execution() {
     stream.reset();
     // The connection outlives its stream.
     assert_eq!(client.send(&Request::post("/whole")).await.unwrap().status, 200);
-    poll_until(PATIENCE, "both broken-off requests", async || (origin.requests().len() == 3).then_some(()))
-        .await;
+    eventually("both broken-off requests", async || origin.requests().len() == 3).await;
     assert_eq!(origin.executions(|_| true), 1);
     assert_eq!(origin.executions(|seen| seen.path == "/whole"), 1);
-}
-
-fn answering(body: &str) -> Vec<Value> {
-    vec![json!({
-        "match": {"prefix": "/"},
-        "direct_response": {"status": 200, "body": {"inline_string": body}}
-    })]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,14 +32,14 @@ async fn crash_of_envoy_fails_the_test() {
     let envoy = Envoy::builder().without_filter().start().await;
     // SAFETY: the process is a child of ours that isn't reaped yet.
     unsafe { libc::kill(envoy.pid().cast_signed(), libc::SIGSEGV) };
-    poll_until(PATIENCE, "the crash", async || (!is_alive(envoy.pid())).then_some(())).await;
+    eventually("the crash", async || !is_alive(envoy.pid())).await;
 }
 
 const CHILD: &str = "IDEMPOTENCY_E2E_DOOMED";
 
 /// What the child process of `envoy_dies_with_the_test_process` does.
 async fn be_the_doomed_process() {
-    let envoy = Envoy::builder().without_filter().routes(answering("")).start().await;
+    let envoy = Envoy::builder().without_filter().start().await;
     println!("pid={}", envoy.pid());
     std::future::pending::<()>().await;
 }

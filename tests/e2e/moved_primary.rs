@@ -1,6 +1,5 @@
 //! A primary whose place another takes: Envoy follows it by a health check (Sentinel), or by a DNS name (managed endpoints).
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -10,7 +9,7 @@ use serde_json::json;
 
 use testkit::*;
 
-/// The answer to a new key, and to the same again.
+/// A new key, and the answer to it.
 async fn pay(envoy: &Envoy) -> (String, Response) {
     let key = unique_key();
     let answer = ask(envoy, Protocol::Http1, &Request::post("/pay").key(&key).body("amount=1")).await;
@@ -26,10 +25,7 @@ async fn a_sentinel_failover_is_followed() {
     let of = format!("127.0.0.1 {}", old.addr().port());
     let replica = async || Redis::start_with(&[&own[..], &["--replicaof", &of]].concat()).await;
     let (one, two) = tokio::join!(replica(), replica());
-    poll_until(PATIENCE, "the primary has its replicas", async || {
-        old.command("INFO replication").await.contains("min_slaves_good_slaves:2").then_some(())
-    })
-    .await;
+    old.wait_reply("INFO replication", "min_slaves_good_slaves:2").await;
     let _sentinel = redis::Sentinel::of(&old).await;
     let origin = Origin::start().await;
     let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
@@ -49,26 +45,18 @@ async fn a_sentinel_failover_is_followed() {
         },
     });
     let envoy = with_link(builder, old.addr(), &patch).start().await;
-    let works = async || {
-        poll_until(PATIENCE, "the store works", async || {
-            let (key, answer) = pay(&envoy).await;
-            (answer.status == 200).then_some((key, answer))
-        })
-        .await
-    };
-    let mut firsts = vec![works().await];
+    let mut firsts = vec![first_payment(&envoy).await];
     for _ in 0..15 {
         firsts.push(pay(&envoy).await);
     }
-    let again = |key: &str| Request::post("/pay").key(key).body("amount=1");
-    poll_until(PATIENCE, "the replicas have it", async || {
+    eventually("the replicas have it", async || {
         let sizes = [one.command("DBSIZE").await, two.command("DBSIZE").await, old.command("DBSIZE").await];
-        (sizes[0] == sizes[2] && sizes[1] == sizes[2]).then_some(())
+        sizes[0] == sizes[2] && sizes[1] == sizes[2]
     })
     .await;
     old.kill();
     let killed = Instant::now();
-    works().await;
+    first_payment(&envoy).await;
     println!("the store works again {:?} after its primary was killed", killed.elapsed());
     assert!(killed.elapsed() < Duration::from_secs(15), "{:?}", killed.elapsed());
     // Every new key, too: none of them goes to a replica.
@@ -78,7 +66,7 @@ async fn a_sentinel_failover_is_followed() {
     for (key, first) in &firsts {
         assert_eq!(first.status, 200, "{first:?}");
         let replay = poll_until(PATIENCE, "the store works for each key", async || {
-            let answer = ask(&envoy, Protocol::Http2, &again(key)).await;
+            let answer = ask(&envoy, Protocol::Http2, &Request::payment(key)).await;
             (answer.status == 200).then_some(answer)
         })
         .await;
@@ -90,36 +78,17 @@ async fn a_sentinel_failover_is_followed() {
     assert_eq!(runs, keys.len(), "a key ran twice");
 }
 
-/// A DNS server with one answer to every question for an IPv4 address: 127.0.0.x.
-struct Dns {
-    port: u16,
-    last: Arc<AtomicU8>,
-    task: tokio::task::JoinHandle<()>,
-}
-
-impl Drop for Dns {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-impl Dns {
-    async fn start() -> Dns {
-        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (port, last) = (socket.local_addr().unwrap().port(), Arc::new(AtomicU8::new(1)));
-        let says = Arc::clone(&last);
-        let task = tokio::spawn(async move {
-            let mut query = [0; 512];
-            while let Ok((length, from)) = socket.recv_from(&mut query).await {
-                let _ = socket.send_to(&answer(&query[..length], says.load(Ordering::Relaxed)), from).await;
-            }
-        });
-        Dns { port, last, task }
-    }
-
-    fn lead_to(&self, last: u8) {
-        self.last.store(last, Ordering::Relaxed);
-    }
+/// Starts a DNS server with one answer to every question for an IPv4 address: 127.0.0.`last`. Gives its port.
+async fn dns(last: Arc<AtomicU8>) -> u16 {
+    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let port = socket.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let mut query = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut query).await {
+            let _ = socket.send_to(&answer(&query[..length], last.load(Ordering::Relaxed)), from).await;
+        }
+    });
+    port
 }
 
 /// RFC 1035 section 4: the question again, and one A record for it.
@@ -139,25 +108,11 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
 async fn a_name_that_moves_to_the_new_primary_is_followed() {
     for dies in [false, true] {
         let mut old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-        let of = format!("127.0.0.1 {}", old.addr().port());
-        let new = Redis::start_with(&["--replicaof", &of]).await;
-        poll_until(PATIENCE, "the replica is in sync", async || {
-            new.command("INFO replication").await.contains("master_link_status:up").then_some(())
-        })
-        .await;
+        let new = Redis::replica_of(old.addr()).await;
         // The same port at another address leads to the replica.
-        let other =
-            tokio::net::TcpListener::bind((Ipv4Addr::new(127, 0, 0, 2), old.addr().port())).await.unwrap();
-        let replica = new.addr();
-        let road = tokio::spawn(async move {
-            while let Ok((mut client, _)) = other.accept().await {
-                tokio::spawn(async move {
-                    let Ok(mut server) = tokio::net::TcpStream::connect(replica).await else { return };
-                    let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-                });
-            }
-        });
-        let (dns, origin) = (Dns::start().await, Origin::start().await);
+        let _road = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
+        let last = Arc::new(AtomicU8::new(1));
+        let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
         let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
         let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
         let patch = json!({
@@ -168,23 +123,14 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
                     "address": "redis.test", "port_value": old.addr().port()}}}}]}]},
                 "typed_dns_resolver_config": {"name": "envoy.network.dns_resolver.cares", "typed_config": {
                     "@type": "type.googleapis.com/envoy.extensions.network.dns_resolver.cares.v3.CaresDnsResolverConfig",
-                    "resolvers": [{"socket_address": {"address": "127.0.0.1", "port_value": dns.port}}],
+                    "resolvers": [{"socket_address": {"address": "127.0.0.1", "port_value": dns}}],
                 }},
             },
         });
         let envoy = with_link(builder, old.addr(), &patch).start().await;
-        let works = async || {
-            poll_until(PATIENCE, "the store works", async || {
-                let (key, answer) = pay(&envoy).await;
-                (answer.status == 200).then_some((key, answer))
-            })
-            .await
-        };
-        let (key, first) = works().await;
-        poll_until(PATIENCE, "the replica has it", async || {
-            (new.command("DBSIZE").await == old.command("DBSIZE").await).then_some(())
-        })
-        .await;
+        let (key, first) = first_payment(&envoy).await;
+        eventually("the replica has it", async || new.command("DBSIZE").await == old.command("DBSIZE").await)
+            .await;
         assert!(new.command("REPLICAOF NO ONE").await.starts_with("+OK"));
         if dies {
             old.kill();
@@ -196,12 +142,9 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
         let (refused, answer) = pay(&envoy).await;
         assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{dies}: {answer:?}");
         assert_eq!(origin.executions_of(&refused), 0);
-        dns.lead_to(2);
-        works().await;
+        last.store(2, Ordering::Relaxed);
+        first_payment(&envoy).await;
         println!("dies: {dies}: the store works again after {:?}", moved.elapsed());
-        let again = Request::post("/pay").key(&key).body("amount=1");
-        let replay = ask(&envoy, Protocol::Http2, &again).await;
-        assert_eq!((replay.is_replay(), replay.body, origin.executions_of(&key)), (true, first.body, 1));
-        road.abort();
+        assert_replayed(&envoy, &origin, Protocol::Http2, &Request::payment(key), &first).await;
     }
 }

@@ -92,9 +92,7 @@ async fn serve(
 
 /// The same rule, executed in both ways.
 fn plugins() -> [Value; 2] {
-    let mut detached = plugin_with(json!({"execution": "detached", "execute_timeout": "30s"}));
-    detached["execute_cluster"] = json!("idempotency-execute");
-    [default_plugin(), detached]
+    [default_plugin(), crate::detached::detached_plugin(json!({}))]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

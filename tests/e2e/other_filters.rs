@@ -22,6 +22,12 @@ fn routes(named: &[(&str, Value)]) -> Vec<Value> {
     routes
 }
 
+/// Starts this Envoy in front of a new service.
+async fn start(builder: envoy::Builder) -> (Envoy, Origin) {
+    let origin = Origin::start().await;
+    (builder.origin_addr(origin.addr()).start().await, origin)
+}
+
 /// A08: what a request is gets decided once, at its claim; whatever filters and routes below make of it, the result is
 /// filed where its retry looks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,10 +45,8 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
         "request_headers_to_remove": ["authorization", "x-account-id", "idempotency-key"]
     });
     let plugin = plugin_with(json!({"scope": [{"header": "x-account-id"}, {"authorization": true}]}));
-    let world = Deployment::start(Store::SharedData, plugin, |builder| {
-        builder.routes(vec![route.clone()]).filters_after(vec![rewrite.clone()])
-    })
-    .await;
+    let (envoy, origin) =
+        start(Envoy::builder().plugin(plugin).routes(vec![route]).filters_after(vec![rewrite])).await;
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let id = unique_key();
@@ -50,10 +54,10 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             let request = Request::post(&format!("/pay/{id}")).account(account).key(&id);
             request.header("authorization", "Bearer token").body("amount=1")
         };
-        let runs = || world.origin.executions(|seen| seen.path == format!("/internal/{id}?rewritten=1"));
-        let first = ask(world.first(), proto, &request("alice")).await;
+        let runs = || origin.executions(|seen| seen.path == format!("/internal/{id}?rewritten=1"));
+        let first = ask(&envoy, proto, &request("alice")).await;
         assert!(first.ran(), "{what}: {first:?}");
-        let seen = world.origin.requests().pop().unwrap();
+        let seen = origin.requests().pop().unwrap();
         assert_eq!(
             (seen.authority.as_str(), seen.body.as_slice()),
             ("inner.example", &b"amount=1000000"[..])
@@ -62,15 +66,15 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             (seen.key(), seen.header("authorization"), seen.header("x-account-id")),
             (None, None, None)
         );
-        let replay = ask(world.other(), proto, &request("alice")).await;
+        let replay = ask(&envoy, proto, &request("alice")).await;
         assert_eq!((replay.is_replay(), &replay.body, runs()), (true, &first.body, 1), "{what}: {replay:?}");
         // Who would be the same below is not the same here.
-        let mismatch = ask(world.other(), proto, &request("alice").body("amount=2")).await;
+        let mismatch = ask(&envoy, proto, &request("alice").body("amount=2")).await;
         assert_eq!((mismatch.kind(), runs()), (refusal(422, "mismatch"), 1), "{what}");
-        let bob = ask(world.other(), proto, &request("bob")).await;
+        let bob = ask(&envoy, proto, &request("bob")).await;
         assert_eq!((bob.ran(), runs()), (true, 2), "{what}: {bob:?}");
     }
-    world.settled().await;
+    envoy.assert_sound().await;
 }
 
 /// Tokens of one issuer, signed HS256 with `0123456789abcdef0123456789abcdef`: two of alice's, one of bob's.
@@ -120,32 +124,33 @@ fn by_subject() -> Value {
     plugin_with(json!({"scope": [{"jwt_claim": "sub", "metadata_key": "payload"}]}))
 }
 
+fn authenticating(plugin: Value) -> envoy::Builder {
+    Envoy::builder().plugin(plugin).filters_before(vec![authentication()])
+}
+
 /// E04, E07: a verified subject is one caller, whatever its token; an unverified one is nobody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_verified_subject_is_one_caller_whatever_its_token() {
-    let world = Deployment::start(Store::SharedData, by_subject(), |builder| {
-        builder.filters_before(vec![authentication()])
-    })
-    .await;
+    let (envoy, origin) = start(authenticating(by_subject())).await;
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let key = unique_key();
         let plain = Request::post("/pay").key(&key).header("x-sub", "alice").body("amount=1");
         let request = |token: &str| plain.clone().header("authorization", token);
-        let alices = ask(world.first(), proto, &request(ALICE)).await;
+        let alices = ask(&envoy, proto, &request(ALICE)).await;
         assert!(alices.ran(), "{what}: {alices:?}");
-        let renewed = ask(world.other(), proto, &request(ALICE_ANEW)).await;
+        let renewed = ask(&envoy, proto, &request(ALICE_ANEW)).await;
         assert_eq!((renewed.is_replay(), &renewed.body), (true, &alices.body), "{what}: {renewed:?}");
-        let bobs = ask(world.other(), proto, &request(BOB)).await;
+        let bobs = ask(&envoy, proto, &request(BOB)).await;
         assert!(bobs.ran() && bobs.body != alices.body, "{what}: {bobs:?}");
         for forged in FORGED.map(&request).into_iter().chain([plain.clone()]) {
-            let refused = ask(world.other(), proto, &forged).await;
+            let refused = ask(&envoy, proto, &forged).await;
             assert_eq!((refused.status, refused.is_replay()), (401, false), "{what}: {refused:?}");
             assert!(!refused.text().contains("execution"), "{what}: {refused:?}");
         }
-        assert_eq!(world.origin.executions_of(&key), 2, "{what}");
+        assert_eq!(origin.executions_of(&key), 2, "{what}");
     }
-    world.settled().await;
+    envoy.assert_sound().await;
 }
 
 /// Tokens of the same issuer, whose `account` is an object, a list, 1152921504606846977, 42 and `alice123`.
@@ -176,10 +181,8 @@ const ACCOUNTS: [(&str, bool); 5] = [
 /// 1152921504606846977 and …978 as one number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
-    let origin = Origin::start().await;
     let plugin = plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
-    let builder = Envoy::builder().plugin(plugin).filters_before(vec![authentication()]);
-    let envoy = builder.origin_addr(origin.addr()).start().await;
+    let (envoy, origin) = start(authenticating(plugin)).await;
     for (token, is_accepted) in ACCOUNTS {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).header("authorization", token).body("amount=1");
@@ -198,9 +201,7 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
 /// E06: behind authentication and authorization a replay does not outlive the grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
-    let origin = Origin::start().await;
-    let builder = Envoy::builder().plugin(by_subject()).filters_before(vec![authentication()]);
-    let mut envoy = builder.origin_addr(origin.addr()).start().await;
+    let (mut envoy, origin) = start(authenticating(by_subject())).await;
     let mut done = Vec::new();
     for proto in Protocol::BOTH {
         let key = unique_key();
@@ -241,9 +242,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
         "allow_methods": "POST", "allow_headers": "idempotency-key",
         "expose_headers": "idempotent-replayed, retry-after"
     }}});
-    let origin = Origin::start().await;
-    let builder = Envoy::builder().filters_before(vec![cors]).virtual_host(policy);
-    let envoy = builder.origin_addr(origin.addr()).start().await;
+    let (envoy, origin) = start(Envoy::builder().filters_before(vec![cors]).virtual_host(policy)).await;
     for proto in Protocol::BOTH {
         let preflight = Request::get("/pay")
             .method("OPTIONS")
@@ -293,20 +292,16 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
            end
          end");
     let hello: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
-    let world = Deployment::start(Store::SharedData, plugin_with(json!({})), |builder| {
-        builder.filters_after(vec![rewrite.clone(), decompressor.clone()])
-    })
-    .await;
+    let (envoy, origin) = start(Envoy::builder().filters_after(vec![rewrite, decompressor])).await;
     let packed = Reply::ok(hello).header("content-encoding", "gzip");
-    world.origin.on("/packed", Behaviour::Respond(packed));
-    world.origin.on("/rewritten", Behaviour::Respond(Reply::ok("short").header("x-rewrite", "1")));
+    origin.on("/packed", Behaviour::Respond(packed));
+    origin.on("/rewritten", Behaviour::Respond(Reply::ok("short").header("x-rewrite", "1")));
     for proto in Protocol::BOTH {
         for (path, text) in [("/packed", "hello"), ("/rewritten", "a longer body than before")] {
             let what = format!("{proto:?} {path}");
-            let key = unique_key();
-            let request = Request::post(path).key(&key).body("amount=1");
-            let mut client = Client::connect(world.other().addr(), proto).await;
-            let first = ask(world.first(), proto, &request).await;
+            let (key, request) = new_payment(path);
+            let mut client = Client::connect(envoy.addr(), proto).await;
+            let first = ask(&envoy, proto, &request).await;
             // Twice on one connection, which must stay in step.
             for _ in 0..2 {
                 let replay = client.send(&request).await.unwrap();
@@ -316,10 +311,10 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
                 let length = text.len().to_string();
                 assert_eq!(replay.header_lines("content-length"), [length.as_bytes()], "{what}: {replay:?}");
             }
-            assert_eq!(world.origin.executions_of(&key), 1, "{what}");
+            assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }
-    world.settled().await;
+    envoy.assert_sound().await;
 }
 
 /// G18: a claim guards the way to the router, not what the router makes of it. Route retries of answers run a request
@@ -332,30 +327,27 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     };
     let named =
         [("5xx", retries("5xx")), ("safe", retries("connect-failure,refused-stream,reset-before-request"))];
-    let world = Deployment::start(Store::SharedData, plugin_with(json!({})), |builder| {
-        builder.routes(routes(&named))
-    })
-    .await;
-    world.origin.on("/busy", Behaviour::Respond(Reply::status(503)));
+    let (envoy, origin) = start(Envoy::builder().routes(routes(&named))).await;
+    origin.on("/busy", Behaviour::Respond(Reply::status(503)));
     for proto in Protocol::BOTH {
         // Executed three times for one claim; nobody knows what the first two did, so there is no fourth.
         let key = unique_key();
         let request = Request::post("/busy").key(&key).header("x-route", "5xx").body("amount=1");
-        assert_eq!(ask(world.first(), proto, &request).await.status, 503);
-        assert_eq!(world.origin.executions_of(&key), 3, "{proto:?}");
-        let (retry, _) = ask_until_decided(world.other(), proto, &request).await;
+        assert_eq!(ask(&envoy, proto, &request).await.status, 503);
+        assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
+        let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert_eq!(retry.kind(), refusal(424, "failed"), "{proto:?}");
-        assert_eq!(world.origin.executions_of(&key), 3, "{proto:?}");
+        assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
 
         let key = unique_key();
         let request = Request::post("/busy").key(&key).header("x-route", "safe").body("amount=1");
         for runs in 1..=2 {
-            let (answer, _) = ask_until_decided(world.first(), proto, &request).await;
+            let (answer, _) = ask_until_decided(&envoy, proto, &request).await;
             assert_eq!(answer.kind(), (503, None), "{proto:?}");
-            assert_eq!(world.origin.executions_of(&key), runs, "{proto:?}");
+            assert_eq!(origin.executions_of(&key), runs, "{proto:?}");
         }
     }
-    world.settled().await;
+    envoy.assert_sound().await;
 }
 
 /// G19: a hedged or mirrored request is sent more than once for one claim. Retries still get one answer, and are not
@@ -373,30 +365,28 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
         ("mirrored", json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}})),
     ];
     let mirror = Origin::start().await;
-    let world = Deployment::start(Store::SharedData, plugin_with(json!({})), |builder| {
-        builder.routes(routes(&named)).extra_cluster(cluster("mirror", mirror.addr(), false))
-    })
-    .await;
+    let builder = Envoy::builder().routes(routes(&named));
+    let (envoy, origin) = start(builder.extra_cluster(cluster("mirror", mirror.addr(), false))).await;
     let slow = Barrier::new();
-    world.origin.on("/slow", Behaviour::first_waits(&slow));
+    origin.on("/slow", Behaviour::first_waits(&slow));
     for proto in Protocol::BOTH {
         let key = unique_key();
         let request = Request::post("/slow").key(&key).header("x-route", "hedged").body("amount=1");
-        let first = ask(world.first(), proto, &request).await;
+        let first = ask(&envoy, proto, &request).await;
         assert!(first.ran(), "{proto:?}: {first:?}");
-        assert_eq!(world.origin.executions_of(&key), 2, "{proto:?}");
-        let replay = ask(world.other(), proto, &request).await;
+        assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
+        let replay = ask(&envoy, proto, &request).await;
         assert_eq!((replay.is_replay(), replay.body), (true, first.body), "{proto:?}");
-        assert_eq!(world.origin.executions_of(&key), 2, "{proto:?}");
+        assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
 
         let key = unique_key();
         let request = Request::post("/pay").key(&key).header("x-route", "mirrored").body("amount=1");
-        let first = ask(world.first(), proto, &request).await;
+        let first = ask(&envoy, proto, &request).await;
         mirror.wait_executions_of(&key, 1, PATIENCE).await;
-        let replay = ask(world.other(), proto, &request).await;
+        let replay = ask(&envoy, proto, &request).await;
         assert_eq!((replay.is_replay(), replay.body), (true, first.body), "{proto:?}");
-        assert_eq!((world.origin.executions_of(&key), mirror.executions_of(&key)), (1, 1));
+        assert_eq!((origin.executions_of(&key), mirror.executions_of(&key)), (1, 1));
     }
     slow.open();
-    world.settled().await;
+    envoy.assert_sound().await;
 }

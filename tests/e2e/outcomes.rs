@@ -175,12 +175,9 @@ fn fault_routes() -> Vec<Value> {
         ),
         to("upstream_max_duration", "raw_max_duration", json!({"timeout": "0s"})),
     ];
-    for name in ["rst", "close", "garbage", "half_head", "lua_buffer", "rbac", "lua_respond", "fault_abort"] {
-        routes.push(to(name, "raw", json!({})));
-    }
-    for fault in FAULTS.iter().filter(|fault| fault.name.starts_with("cut_") && fault.name != "cut_idle") {
-        routes.push(to(fault.name, "raw", json!({})));
-    }
+    // The first route that matches is taken.
+    let others = FAULTS.iter().filter(|fault| fault.name != "no_route");
+    routes.extend(others.map(|fault| to(fault.name, "raw", json!({}))));
     routes.push(json!({
         "match": {"prefix": "/", "headers": [{"name": "x-fault", "present_match": true, "invert_match": true}]},
         "route": {"cluster": "origin", "timeout": "15s"}
@@ -270,8 +267,7 @@ impl Faulty {
     /// Plays one fault and its retries without the fault.
     async fn play(&self, fault: &Fault, proto: Protocol) {
         let what = format!("{} {proto:?}", fault.name);
-        let key = unique_key();
-        let clean = Request::post("/pay").key(&key).body("amount=1");
+        let (key, clean) = new_payment("/pay");
         let faulty = clean.clone().header("x-fault", fault.name).header("x-cluster", "nowhere");
         let first = send_once(self.envoy.addr(), proto, &faulty).await;
         let line = self.envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
@@ -314,14 +310,6 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
     counted.collect()
 }
 
-/// Nothing is left over, and nothing happened that can't.
-pub async fn assert_sound(envoy: &Envoy) {
-    envoy.settled().await;
-    for name in ["unexpected_events", "host_errors", "stale_writes", "store_errors", "outbox_dropped"] {
-        assert_eq!(envoy.metric(name).await, 0, "{name}");
-    }
-}
-
 /// B01, B02, B11, B15: what provably was not sent runs again, and everything else is kept as failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
@@ -336,7 +324,7 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     }
     all_at_once(plays).await;
     assert_eq!(ended_claims(&faulty.envoy).await, expected);
-    assert_sound(&faulty.envoy).await;
+    faulty.envoy.assert_sound().await;
 }
 
 /// Two Envoys in a row: the inner one's own replies are told from the service's.
@@ -370,27 +358,23 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
             .start()
             .await;
         for proto in Protocol::BOTH {
-            let plays = CASES.map(|(fault, status, keeps, ran)| {
-                let (inner, outer) = (&inner, &outer);
-                async move {
-                    let what = format!("{fault} {proto:?} on_failure: {on_failure}");
-                    let key = unique_key();
-                    let clean = Request::post("/pay").key(&key).body("amount=1");
-                    let faulty = clean.clone().header("x-fault", fault).header("x-cluster", "nowhere");
-                    let first = ask(outer, proto, &faulty).await;
-                    assert_eq!(first.status, status, "{what}");
-                    let line = inner.envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
-                    let expected = FAULTS.iter().find(|row| row.name == fault).unwrap().details;
-                    assert!(line.split(' ').nth(2).unwrap().starts_with(expected), "{what}: {line}");
-                    let line = outer.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
-                    assert!(line.contains("via_upstream"), "{what}: {line}");
-                    let retry = ask(outer, proto, &clean).await;
-                    if keeps {
-                        assert_failed(&retry, "intermediary", &what);
-                        assert_eq!(inner.ran(&key), ran, "{what}");
-                    } else {
-                        assert_eq!((retry.status, inner.ran(&key)), (200, ran + 1), "{what}");
-                    }
+            let plays = CASES.map(async |(fault, status, keeps, ran)| {
+                let what = format!("{fault} {proto:?} on_failure: {on_failure}");
+                let (key, clean) = new_payment("/pay");
+                let faulty = clean.clone().header("x-fault", fault).header("x-cluster", "nowhere");
+                let first = ask(&outer, proto, &faulty).await;
+                assert_eq!(first.status, status, "{what}");
+                let line = inner.envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
+                let expected = FAULTS.iter().find(|row| row.name == fault).unwrap().details;
+                assert!(line.split(' ').nth(2).unwrap().starts_with(expected), "{what}: {line}");
+                let line = outer.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
+                assert!(line.contains("via_upstream"), "{what}: {line}");
+                let retry = ask(&outer, proto, &clean).await;
+                if keeps {
+                    assert_failed(&retry, "intermediary", &what);
+                    assert_eq!(inner.ran(&key), ran, "{what}");
+                } else {
+                    assert_eq!((retry.status, inner.ran(&key)), (200, ran + 1), "{what}");
                 }
             });
             all_at_once(plays).await;
@@ -404,7 +388,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
                 ("retained.intermediary".to_owned(), kept)
             ])
         );
-        assert_sound(&outer).await;
+        outer.assert_sound().await;
     }
 }
 
@@ -430,12 +414,10 @@ async fn an_overflow_is_released() {
     for proto in Protocol::BOTH {
         for (path, cluster, fillers) in [("/http1", "origin", 2), ("/http2", "http2", 1)] {
             let path = format!("{path}/{proto:?}");
-            let barrier = Barrier::new();
-            origin.on(&path, Behaviour::BarrierEcho(barrier.clone()));
+            let barrier = origin.hold(&path);
             let mut filling = vec![];
             for nth in 1..=fillers {
-                let client = Client::connect(envoy.addr(), proto).await;
-                filling.push(client.start(&Request::post(&path).key(unique_key()).body("a")).await.unwrap());
+                filling.push(begin(&envoy, proto, &Request::post(&path).key(unique_key()).body("a")).await);
                 let stat = if nth == 1 { "upstream_rq_active" } else { "upstream_rq_pending_active" };
                 envoy.wait_stat(&format!("cluster.{cluster}.{stat}"), 1, PATIENCE).await;
             }
@@ -455,13 +437,12 @@ async fn an_overflow_is_released() {
                 assert_eq!(filler.finish().await.unwrap().status, 200);
             }
             let retry = ask(&envoy, proto, &request).await;
-            let again = ask(&envoy, proto, &request).await;
-            assert_eq!((retry.status, again.execution()), (200, retry.execution()));
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_eq!(retry.status, 200);
+            assert_replayed(&envoy, &origin, proto, &request, &retry).await;
         }
     }
     assert_eq!(ended_claims(&envoy).await, BTreeMap::from([("released.not_sent".to_owned(), 4)]));
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }
 
 /// How a client leaves.
@@ -471,24 +452,6 @@ enum Leaving {
     Reset,
     /// An orderly close of the connection.
     Close,
-}
-
-async fn leave(pending: Pending, h2: Option<H2>, how: Leaving) {
-    match (how, h2) {
-        (Leaving::Reset, _) => pending.abort(),
-        (Leaving::Close, None) => drop(pending),
-        (Leaving::Close, Some(connection)) => {
-            connection.abort();
-            drop(pending);
-        }
-    }
-}
-
-/// Starts a request on a connection of its own; the HTTP/2 connection comes along, to be closed.
-async fn start(envoy: &Envoy, proto: Protocol, request: &Request) -> (Pending, Option<H2>) {
-    let client = Client::connect(envoy.addr(), proto).await;
-    let connection = if let Client::Http2(connection) = &client { Some(connection.clone()) } else { None };
-    (client.start(request).await.unwrap(), connection)
 }
 
 /// A client that hangs up after its request was forwarded leaves an unknown outcome, unless the status was seen.
@@ -512,34 +475,28 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                 let what = format!("{status:?} {proto:?} {how:?}");
                 let path = format!("/{}/{proto:?}{how:?}", status.unwrap_or(0));
                 let (head, rest) = (Barrier::new(), Barrier::new());
-                let (before, after) = (head.clone(), rest.clone());
                 if status.is_some() {
                     head.open();
                 }
-                origin.on(
-                    &path,
-                    Behaviour::func(move |_, nth| {
-                        let (before, after) = (before.clone(), after.clone());
-                        async move {
-                            if nth > 1 {
-                                return Reply::echo(200);
-                            }
-                            before.pass().await;
-                            let reply = Reply::status(status.unwrap_or(200)).no_content_length();
-                            reply.chunk("first").wait(&after).chunk("rest")
-                        }
-                    }),
-                );
-                let key = unique_key();
-                let request = Request::post(&path).key(&key).body("amount=1");
-                let (mut pending, connection) = start(&envoy, proto, &request).await;
+                let reply = Reply::status(status.unwrap_or(200)).no_content_length();
+                let reply = reply.chunk("first").wait(&rest).chunk("rest");
+                origin.on(&path, Behaviour::first_waits_and_gets(&head, move || reply.clone()));
+                let (key, request) = new_payment(&path);
+                let client = Client::connect(envoy.addr(), proto).await;
+                let connection = if let Client::Http2(h2) = &client { Some(h2.clone()) } else { None };
+                let mut pending = client.start(&request).await.unwrap();
                 if let Some(status) = status {
                     assert_eq!(pending.head().await.unwrap().status, status, "{what}");
                     assert_eq!(pending.read_exactly(5).await.unwrap(), b"first", "{what}");
                 } else {
                     head.wait_arrived(1, PATIENCE).await;
                 }
-                leave(pending, connection, how).await;
+                if how == Leaving::Reset {
+                    pending.abort();
+                } else {
+                    connection.into_iter().for_each(H2::abort);
+                    drop(pending);
+                }
                 let line = envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
                 assert!(line.contains(&format!(" {word} rule=payments attempt=1 key=")), "{what}: {line}");
                 let details = line.split(' ').nth(2).unwrap();
@@ -571,5 +528,5 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
         }
     }
     assert_eq!(ended_claims(&envoy).await, expected);
-    assert_sound(&envoy).await;
+    envoy.assert_sound().await;
 }

@@ -30,32 +30,21 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
     );
     // The last step comes after the first Envoy has its second key.
     for pair in [[&old, &changing], [&changing, &new]] {
-        let addrs = pair.map(Envoy::addr);
-        let lanes = (0..LANES).map(|lane| {
-            tokio::spawn(async move {
-                let mut keys = Vec::new();
-                for number in 0..KEYS_OF_A_LANE {
-                    let key = unique_key();
-                    let request = Request::post("/pay").key(&key).body("amount=1");
-                    let send =
-                        async |addr| send_once(addr, Protocol::BOTH[lane % 2], &request).await.unwrap();
-                    let (one, other) = tokio::join!(send(addrs[0]), send(addrs[1]));
-                    let is_conflict = |answer: &Response| answer.status == 409;
-                    assert!(!is_conflict(&one) || !is_conflict(&other), "{one:?} {other:?}");
-                    let retry = send(addrs[number % 2]).await;
-                    assert_eq!((retry.status, retry.text().as_str()), (201, SECRET), "{retry:?}");
-                    assert_eq!(retry.header("location"), Some("/cards/7"));
-                    assert!(retry.is_replay());
-                    keys.push(key);
-                }
-                keys
-            })
-        });
-        for lane in lanes.collect::<Vec<_>>() {
-            for key in lane.await.unwrap() {
+        let lanes = (0..LANES).map(async |lane| {
+            for number in 0..KEYS_OF_A_LANE {
+                let (key, request) = new_payment("/pay");
+                let send = |envoy| ask(envoy, Protocol::BOTH[lane % 2], &request);
+                let (one, other) = tokio::join!(send(pair[0]), send(pair[1]));
+                let is_conflict = |answer: &Response| answer.status == 409;
+                assert!(!is_conflict(&one) || !is_conflict(&other), "{one:?} {other:?}");
+                let retry = send(pair[number % 2]).await;
+                assert_eq!((retry.status, retry.text().as_str()), (201, SECRET), "{retry:?}");
+                assert_eq!(retry.header("location"), Some("/cards/7"));
+                assert!(retry.is_replay());
                 assert_eq!(origin.executions_of(&key), 1, "{key}");
             }
-        }
+        });
+        all_at_once(lanes).await;
     }
     let script = "local all = '' for _, k in ipairs(redis.call('KEYS', '*')) do \
         all = all .. table.concat(redis.call('HGETALL', k), ' ') .. ' ' end return all";

@@ -17,9 +17,9 @@ async fn envoy(cluster: &RedisCluster, origin: &Origin, pace: Pace, workers: usi
     plugin["store"]["redis"]["streams"] = json!(16);
     let builder = Envoy::builder().workers(workers).plugin(plugin).origin_addr(origin.addr());
     let envoy = linked_to_cluster(builder, &cluster.addrs(), pace).start().await;
-    poll_until(PATIENCE, "Envoy knows the cluster", async || {
+    eventually("Envoy knows the cluster", async || {
         let nodes = envoy.stat("cluster.redis.membership_total").await;
-        (nodes == cluster.nodes.len() as u64).then_some(())
+        nodes == cluster.nodes.len() as u64
     })
     .await;
     envoy
@@ -99,7 +99,7 @@ impl Load {
     }
 
     async fn wait(&self, count: usize, what: &str, which: impl Fn(&Shot) -> bool) {
-        poll_until(PATIENCE, what, async || (self.count(&which) >= count).then_some(())).await;
+        eventually(what, async || self.count(&which) >= count).await;
     }
 
     async fn end(self) -> Vec<Shot> {
@@ -114,25 +114,13 @@ impl Load {
 /// Every key answers in the end, and always the same; how often the upstream ran for each.
 async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeMap<String, usize> {
     let all: Vec<String> = keys.into_iter().collect();
-    let probes: Vec<_> = all
-        .chunks(all.len().div_ceil(16).max(1))
-        .map(|part| {
-            let (part, addr) = (part.to_vec(), envoy.addr());
-            tokio::spawn(async move {
-                let mut client = Client::connect(addr, Protocol::Http2).await;
-                for key in part {
-                    let end = Instant::now() + PATIENCE;
-                    while !shoot(&mut client, &key).await.is_replay {
-                        assert!(Instant::now() < end, "{key} is not replayed");
-                        tokio::time::sleep(Duration::from_millis(20)).await;
-                    }
-                }
-            })
-        })
-        .collect();
-    for probe in probes {
-        probe.await.expect("a probe");
-    }
+    let probes = all.chunks(all.len().div_ceil(16).max(1)).map(async |part| {
+        let mut client = Client::connect(envoy.addr(), Protocol::Http2).await;
+        for key in part {
+            eventually(&format!("a replay of {key}"), async || shoot(&mut client, key).await.is_replay).await;
+        }
+    });
+    all_at_once(probes).await;
     let mut runs: BTreeMap<String, usize> = all.into_iter().map(|key| (key, 0)).collect();
     for seen in origin.requests().iter().filter(|seen| seen.complete) {
         let key = String::from_utf8(seen.key().unwrap_or_default().to_vec()).unwrap();
@@ -172,22 +160,14 @@ async fn keys_are_spread_over_the_shards_and_each_runs_once() {
         tokio::join!(envoy(&cluster, &origin, Pace::PATIENT, 2), envoy(&cluster, &origin, Pace::PATIENT, 2));
     // The same keys through both at the same time.
     let lanes: Vec<Vec<String>> = (0..16).map(|_| (0..20).map(|_| unique_key()).collect()).collect();
-    let mut racers = Vec::new();
-    for (nth, lane) in lanes.iter().enumerate() {
-        for envoy in [&one, &two] {
-            let (lane, addr) = (lane.clone(), envoy.addr());
-            racers.push(tokio::spawn(async move {
-                let mut client = Client::connect(addr, Protocol::BOTH[nth % 2]).await;
-                for key in lane {
-                    let shot = shoot(&mut client, &key).await;
-                    assert!(shot.status == 200 || shot.kind.as_deref() == Some("in-flight"), "{shot:?}");
-                }
-            }));
+    let race = async |envoy: &Envoy, nth: usize| {
+        let mut client = Client::connect(envoy.addr(), Protocol::BOTH[nth % 2]).await;
+        for key in &lanes[nth] {
+            let shot = shoot(&mut client, key).await;
+            assert!(shot.status == 200 || shot.kind.as_deref() == Some("in-flight"), "{shot:?}");
         }
-    }
-    for racer in racers {
-        racer.await.unwrap();
-    }
+    };
+    all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
     let runs = audit(&two, &origin, lanes.into_iter().flatten().collect()).await;
     assert_eq!(runs.len(), 320);
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
@@ -214,7 +194,7 @@ async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
     let (one, two) =
         tokio::join!(envoy(&cluster, &origin, Pace::PATIENT, 2), envoy(&cluster, &origin, Pace::PATIENT, 2));
     let slots = slots_of_keys();
-    let some_move = move || slots.key_in(&if RandomBit::next() { MOVED } else { 0..SLOTS });
+    let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
     let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
     load.wait(200, "load", |shot| shot.is_replay).await;
     for slot in MOVED {
@@ -242,24 +222,14 @@ async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
     // Envoy asks for the slots anew: what was moved is asked for where it is.
     let (slots, mut client) = (slots_of_keys(), Client::connect(one.addr(), Protocol::Http1).await);
-    poll_until(PATIENCE, "no redirect any more", async || {
+    eventually("no redirect any more", async || {
         let before = redirects(&one).await;
         for _ in 0..8 {
             assert_eq!(shoot(&mut client, &slots.key_in(&MOVED)).await.status, 200);
         }
-        (redirects(&one).await == before).then_some(())
+        redirects(&one).await == before
     })
     .await;
-}
-
-/// Every other call is true.
-struct RandomBit;
-
-impl RandomBit {
-    fn next() -> bool {
-        static TURN: AtomicBool = AtomicBool::new(false);
-        TURN.fetch_not(Ordering::Relaxed)
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -329,10 +299,7 @@ async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it()
             cluster.nodes[old].pause();
         }
         let gone = Instant::now();
-        poll_until(PATIENCE, "the replica takes over", async || {
-            (cluster.owner_of(range.start).await == new).then_some(())
-        })
-        .await;
+        eventually("the replica takes over", async || cluster.owner_of(range.start).await == new).await;
         let elected = fault.elapsed();
         let is_hit = |shot: &Shot| range.contains(&slots.of(&shot.key));
         load.wait(50, "the shard is back", |shot| {
@@ -367,7 +334,7 @@ async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it()
                 shot.key == **key && shot.at < gone && shot.at + shot.took + Duration::from_secs(1) > fault
             });
             assert!(
-                at_the_fault && slots_hit(&slots, &range, key) && runs[*key] == 2,
+                at_the_fault && range.contains(&slots.of(key)) && runs[*key] == 2,
                 "{key} ran {} times",
                 runs[*key]
             );
@@ -376,13 +343,6 @@ async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it()
     }
     for envoy in [&one, &two] {
         println!("{:?}", envoy.stats("redis.redis.command.evalsha").await);
-        poll_until(PATIENCE, "nothing waits", async || {
-            (envoy.metric("outbox").await + envoy.metric("in_flight").await == 0).then_some(())
-        })
-        .await;
+        envoy.settled().await;
     }
-}
-
-fn slots_hit(slots: &Slots, range: &Range<usize>, key: &str) -> bool {
-    range.contains(&slots.of(key))
 }

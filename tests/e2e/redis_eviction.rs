@@ -18,22 +18,10 @@ async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
 
 /// A request, its replay, and how often the upstream ran.
 async fn pay(envoy: &Envoy, origin: &Origin) {
-    let key = unique_key();
-    let request = Request::post("/pay").key(&key).body("amount=1");
-    for replayed in [None, Some("true")] {
-        let answer = ask(envoy, Protocol::Http1, &request).await;
-        assert_eq!((answer.status, answer.header("idempotent-replayed")), (200, replayed), "{answer:?}");
-    }
-    assert_eq!(origin.executions_of(&key), 1);
-}
-
-/// How often a script asked by INFO. The questions of this test are INFOs, too, and `own` counts them.
-async fn checks(redis: &Redis, own: &mut u64) -> u64 {
-    let stats = redis.command("INFO commandstats").await;
-    let line = stats.lines().find(|line| line.starts_with("cmdstat_info:calls="));
-    let calls = line.and_then(|line| line.split(['=', ',']).nth(1)?.parse::<u64>().ok()).unwrap_or(0);
-    *own += 1;
-    calls - (*own - 1)
+    let request = Request::payment(unique_key());
+    let first = ask(envoy, Protocol::Http1, &request).await;
+    assert!(first.ran(), "{first:?}");
+    assert_replayed(envoy, origin, Protocol::Http1, &request, &first).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -50,7 +38,7 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     assert!(line.contains("set maxmemory-policy noeviction"), "{line}");
     // Requests do not wait for it, nor ask for it each time.
     pay(&envoy, &origin).await;
-    assert_eq!(checks(&redis, &mut 0).await, 1);
+    assert!(redis.command("INFO commandstats").await.contains("cmdstat_info:calls=1,"));
     assert_eq!((envoy.metric("redis.evicting").await, envoy.metric("store_errors").await), (1, 0));
     // Not a key was written for it.
     assert_eq!(redis.command("DBSIZE").await.lines().next(), Some(":2"));
@@ -70,12 +58,11 @@ async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
 
     // Back without that ACL: what was not known is found out, and the gauge outlives a Redis that is gone.
     redis.restart().await;
-    poll_until(PATIENCE, "it is found out", async || {
-        let key = unique_key();
-        let request = Request::post("/pay").key(&key).body("amount=1");
+    eventually("it is found out", async || {
+        let (key, request) = new_payment("/pay");
         let _ = ask(&envoy, Protocol::Http1, &request).await;
         assert!(origin.executions_of(&key) <= 1);
-        (envoy.metric("redis.evicting").await == 1).then_some(())
+        envoy.metric("redis.evicting").await == 1
     })
     .await;
     redis.kill();

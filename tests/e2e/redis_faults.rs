@@ -42,12 +42,6 @@ async fn world(link: Link, rule: Value) -> (Redis, Origin, Envoy) {
     (redis, origin, envoy)
 }
 
-fn pay() -> (String, Request) {
-    let key = unique_key();
-    let request = Request::post("/pay").key(&key).body("amount=1");
-    (key, request)
-}
-
 /// The answer, which comes in time.
 async fn send(envoy: &Envoy, request: &Request) -> Response {
     let start = Instant::now();
@@ -67,7 +61,7 @@ fn assert_unavailable(answer: &Response) {
 }
 
 /// The retry is answered with what the first execution said, and nothing ran again.
-async fn assert_replayed(envoy: &Envoy, origin: &Origin, key: &str, request: &Request, first: &Response) {
+async fn assert_kept(envoy: &Envoy, origin: &Origin, key: &str, request: &Request, first: &Response) {
     let retry = send(envoy, request).await;
     assert_eq!((retry.is_replay(), &retry.body), (true, &first.body), "{retry:?}");
     assert_eq!(origin.executions_of(key), 1);
@@ -90,7 +84,7 @@ async fn a_dead_redis_refuses_requests_until_it_is_back() {
     for link in Link::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
         redis.kill();
-        let (key, request) = pay();
+        let (key, request) = new_payment("/pay");
         for _ in 0..8 {
             assert_unavailable(&send(&envoy, &request).await);
         }
@@ -99,7 +93,7 @@ async fn a_dead_redis_refuses_requests_until_it_is_back() {
         envoy.wait_log("Redis: operations failed: ", PATIENCE).await;
         redis.restart().await;
         let first = send_until_ok(&envoy, &request).await;
-        assert_replayed(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &origin, &key, &request, &first).await;
     }
 }
 
@@ -115,7 +109,7 @@ async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_res
         redis.restart().await;
         envoy.settled().await;
         assert!(redis.command("DBSIZE").await.starts_with(":1\r"));
-        assert_replayed(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &origin, &key, &request, &first).await;
     }
 }
 
@@ -124,16 +118,16 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
     for link in Link::BOTH {
         let (redis, origin, envoy) = world(link, json!({})).await;
         // Redis knows the scripts: it makes the claim once it goes on, though nobody waits for it any more.
-        assert_eq!(send(&envoy, &pay().1).await.status, 200);
+        assert_eq!(send(&envoy, &new_payment("/pay").1).await.status, 200);
         redis.pause();
-        let (key, request) = pay();
+        let (key, request) = new_payment("/pay");
         assert_unavailable(&send(&envoy, &request).await);
         assert_eq!(origin.executions_of(&key), 0);
         envoy.wait_metric("store_errors", 1, PATIENCE).await;
         envoy.wait_log("Redis: operations failed: ", PATIENCE).await;
         redis.resume();
         let first = send_until_ok(&envoy, &request).await;
-        assert_replayed(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &origin, &key, &request, &first).await;
         envoy.settled().await;
     }
 }
@@ -151,7 +145,7 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
         assert_unavailable(&send(&envoy, &request).await);
         redis.resume();
         envoy.settled().await;
-        assert_replayed(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &origin, &key, &request, &first).await;
     }
 }
 
@@ -161,22 +155,18 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     let (redis, origin, envoy) = world(Link::Proxied, json!({"lock_ttl": "1s"})).await;
     let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let claimed = Instant::now();
-    let keys = redis.command("KEYS *").await;
-    let record = keys.lines().nth(2).unwrap().to_owned();
-    let lease_until = async || -> u64 {
-        let reply = redis.command(&format!("HGET {record} lease_until")).await;
-        reply.lines().nth(1).unwrap().parse().unwrap()
-    };
+    let record = redis.ask(&["KEYS", "*"]).await;
+    let lease_until = async || redis.ask(&["HGET", &record, "lease_until"]).await.parse::<u64>().unwrap();
     let first_lease = lease_until().await;
-    poll_until(PATIENCE, "more than three leases", async || {
+    eventually("more than three leases", async || {
         let duplicate = send(&envoy, &running.request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "after {:?}", claimed.elapsed());
-        (claimed.elapsed() > LEASE * 7 / 2).then_some(())
+        claimed.elapsed() > LEASE * 7 / 2
     })
     .await;
     assert!(lease_until().await >= first_lease + 2000);
     let (key, request, first) = finish(running).await;
-    assert_replayed(&envoy, &origin, &key, &request, &first).await;
+    assert_kept(&envoy, &origin, &key, &request, &first).await;
     assert_eq!(envoy.metric("stale_writes").await, 0);
 }
 
@@ -191,26 +181,13 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     let mut late_claims = 0;
     for delay in [3_000, 10_000].map(Duration::from_millis) {
         let busy = Barrier::new();
+        // The first execution ends as not processed: its claim is given back.
+        origin.on("/busy", Behaviour::first_waits_and_gets(&busy, || Reply::status(503)));
         let mut keys = Vec::new();
         let mut running = Vec::new();
         for _ in 0..4 {
-            let key = unique_key();
-            let request = Request::post(&format!("/busy/{key}")).key(&key).body("amount=1");
-            let held = busy.clone();
-            // The first execution ends as not processed: its claim is given back.
-            let behaviour = move |_, nth| {
-                let held = held.clone();
-                async move {
-                    if nth > 1 {
-                        return Reply::ok("paid");
-                    }
-                    held.pass().await;
-                    Reply::status(503)
-                }
-            };
-            origin.on(&request.path, Behaviour::func(behaviour));
-            let client = Client::connect(envoy.addr(), Protocol::Http1).await;
-            running.push(client.start(&request).await.unwrap());
+            let (key, request) = new_payment("/busy");
+            running.push(begin(&envoy, Protocol::Http1, &request).await);
             keys.push((key, request, 2));
         }
         busy.wait_arrived(4, PATIENCE).await;
@@ -220,9 +197,8 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         // Claims of clients that leave are on their way, and soon the renewals.
         let mut leaving = Vec::new();
         for _ in 0..8 {
-            let (key, request) = pay();
-            let client = Client::connect(envoy.addr(), Protocol::Http1).await;
-            leaving.push(client.start(&request).await.unwrap());
+            let (key, request) = new_payment("/pay");
+            leaving.push(begin(&envoy, Protocol::Http1, &request).await);
             keys.push((key, request, 1));
         }
         leaving.into_iter().for_each(Pending::abort);

@@ -1,8 +1,5 @@
 //! Races between two Envoys on one Redis, and the mistakes one can make in the link.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
 use serde_json::{Value, json};
 
 use testkit::*;
@@ -14,46 +11,23 @@ const RACERS: usize = 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_racing_duplicates_on_two_envoys_one_runs() {
     let world = Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
-    let mut racers = Vec::new();
-    let mut keys = Vec::new();
-    for _ in 0..LANES {
-        let lane: Arc<Vec<String>> = Arc::new((0..KEYS_OF_A_LANE).map(|_| unique_key()).collect());
-        keys.extend(lane.iter().cloned());
-        let gate = Arc::new(tokio::sync::Barrier::new(RACERS));
-        for racer in 0..RACERS {
-            let addr = world.envoys[racer % 2].addr();
-            let proto = Protocol::BOTH[racer / 2 % 2];
-            let (lane, gate) = (Arc::clone(&lane), Arc::clone(&gate));
-            racers.push(tokio::spawn(async move {
-                let mut client = Client::connect(addr, proto).await;
-                let mut answers = Vec::new();
-                for key in lane.iter() {
-                    gate.wait().await;
-                    answers.push((key.clone(), client.send(&Request::payment(key)).await));
-                }
-                answers
-            }));
-        }
-    }
-    let mut bodies: BTreeMap<String, BTreeSet<Vec<u8>>> = BTreeMap::new();
-    let mut firsts: BTreeMap<String, usize> = BTreeMap::new();
-    let mut total = 0;
-    for racer in racers {
-        for (key, answer) in racer.await.unwrap() {
-            let answer = answer.unwrap();
-            total += 1;
-            if answer.status == 200 {
-                *firsts.entry(key.clone()).or_default() += usize::from(!answer.is_replay());
-                bodies.entry(key).or_default().insert(answer.body);
-            } else {
-                assert_eq!(answer.kind(), refusal(409, "in-flight"), "{answer:?}");
+    let lanes = (0..LANES).map(async |_| {
+        let connect =
+            |racer: usize| Client::connect(world.envoys[racer % 2].addr(), Protocol::BOTH[racer / 2 % 2]);
+        let mut racers = all_at_once((0..RACERS).map(connect)).await;
+        for _ in 0..KEYS_OF_A_LANE {
+            let (key, request) = new_payment("/pay");
+            let answers = all_at_once(racers.iter_mut().map(|racer| racer.send(&request))).await;
+            let (firsts, others): (Vec<_>, Vec<_>) =
+                answers.into_iter().map(Result::unwrap).partition(Response::ran);
+            assert_eq!((world.origin.executions_of(&key), firsts.len()), (1, 1), "{key}");
+            for other in others {
+                assert!(other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"), "{other:?}");
             }
         }
-    }
-    assert_eq!((total, keys.len()), (4000, 200));
-    for key in &keys {
-        assert_eq!((world.origin.executions_of(key), firsts[key], bodies[key].len()), (1, 1, 1), "{key}");
-    }
+    });
+    all_at_once(lanes).await;
+    assert!(world.metric("conflicts").await > 0, "no race at all");
     assert!(world.redis.as_ref().unwrap().command("DBSIZE").await.starts_with(":200\r"));
     world.settled().await;
     assert_eq!(world.metric("executed").await, 200);
@@ -77,10 +51,7 @@ async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value
         assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{says:?}: {answer:?}\n{log}");
         assert_eq!(origin.executions_of(&key), 0, "{says:?}");
     }
-    poll_until(PATIENCE, "the log names the mistake", async || {
-        says.iter().any(|says| envoy.log_contains(says)).then_some(())
-    })
-    .await;
+    eventually("the log names the mistake", async || says.iter().any(|says| envoy.log_contains(says))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -37,8 +37,8 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
         let answer = client.send(&request).await.unwrap();
         assert!([408, 504].contains(&answer.status) && answer.problem_type().is_none(), "{answer:?}");
         let timed_out = |line: &str| line.contains("stream_idle_timeout");
-        poll_until(PATIENCE, "the time-out in the access log", async || {
-            (envoy.access_log_lines().iter().filter(|line| timed_out(line)).count() == nth).then_some(())
+        eventually("the time-out in the access log", async || {
+            envoy.access_log_lines().iter().filter(|line| timed_out(line)).count() == nth
         })
         .await;
         assert_eq!(origin.executions_of(&key), 0);
@@ -167,37 +167,33 @@ async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
 async fn a_way_to_redis_without_hosts_is_a_store_failure() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let cases = [("link_cluster", "deny"), ("link_cluster", "allow"), ("redis_cluster", "deny")];
-    all_at_once(cases.map(|(empty, on_store_error)| {
-        let (redis, origin) = (&redis, &origin);
-        async move {
-            let mut plugin = on_redis(default_plugin(), Pace::BRISK);
-            plugin["on_store_error"] = json!(on_store_error);
-            let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
-            let envoy = with_changed_link(builder, redis.addr(), |name, part| {
-                if name == empty {
-                    part["load_assignment"]["endpoints"] = json!([]);
-                }
-            })
-            .start()
-            .await;
-            for proto in Protocol::BOTH {
-                let what = format!("{empty} {on_store_error} {proto:?}");
-                let key = unique_key();
-                let request = Request::post("/pay").key(&key).body("amount=1");
-                for runs in 1..=2 {
-                    let answer = ask(&envoy, proto, &request).await;
-                    if on_store_error == "deny" {
-                        assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}: {answer:?}");
-                        assert_eq!(origin.executions_of(&key), 0, "{what}");
-                    } else {
-                        let mark = answer.header("idempotency-protection");
-                        assert_eq!((answer.status, mark), (200, Some("none")), "{what}: {answer:?}");
-                        assert_eq!(origin.executions_of(&key), runs, "{what}");
-                    }
+    all_at_once(cases.map(async |(empty, on_store_error)| {
+        let mut plugin = on_redis(default_plugin(), Pace::BRISK);
+        plugin["on_store_error"] = json!(on_store_error);
+        let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
+        let envoy = with_changed_link(builder, redis.addr(), |name, part| {
+            if name == empty {
+                part["load_assignment"]["endpoints"] = json!([]);
+            }
+        })
+        .start()
+        .await;
+        for proto in Protocol::BOTH {
+            let what = format!("{empty} {on_store_error} {proto:?}");
+            let (key, request) = new_payment("/pay");
+            for runs in 1..=2 {
+                let answer = ask(&envoy, proto, &request).await;
+                if on_store_error == "deny" {
+                    assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}: {answer:?}");
+                    assert_eq!(origin.executions_of(&key), 0, "{what}");
+                } else {
+                    let mark = answer.header("idempotency-protection");
+                    assert_eq!((answer.status, mark), (200, Some("none")), "{what}: {answer:?}");
+                    assert_eq!(origin.executions_of(&key), runs, "{what}");
                 }
             }
-            assert!(!envoy.has_trapped(), "{empty}: {}", envoy.log_text());
         }
+        assert!(!envoy.has_trapped(), "{empty}: {}", envoy.log_text());
     }))
     .await;
 }
@@ -211,58 +207,44 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     let plugin = plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
     let envoy = envoy(&redis, plugin, |builder| builder.origin_addr(origin.addr())).await;
     let pieces: [&[u8]; 4] = [&[b'a'; 1500], b"b", &[b'c'; 9000], b"end"];
-    let lanes: Vec<_> = (0..LANES)
-        .map(|lane| {
-            let addr = envoy.addr();
-            tokio::spawn(async move {
-                let mut client = Client::connect(addr, Protocol::BOTH[lane % 2]).await;
-                let mut keys = Vec::new();
-                for round in 0..ROUNDS {
-                    let key = unique_key();
-                    let head = Request::post("/pay").key(&key);
-                    let pause = async |piece: usize| {
-                        for _ in 0..(round * 7 + piece * 3) % 40 {
-                            tokio::task::yield_now().await;
-                        }
-                    };
-                    let answer = match &mut client {
-                        Client::Http1(client) => {
-                            // The encoding ends with the end of an empty body, which is still to come.
-                            let head = client::h1::encode(&head.chunked(&[1]));
-                            client.write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap()).await.unwrap();
-                            for (nth, piece) in pieces.iter().enumerate() {
-                                pause(nth).await;
-                                let framed =
-                                    [format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat();
-                                client.write_raw(&framed).await.unwrap();
-                            }
-                            client.write_raw(b"0\r\n\r\n").await.unwrap();
-                            client.read_response().await.unwrap()
-                        }
-                        Client::Http2(client) => {
-                            let mut stream = client.open(&head.no_content_length(), true).await.unwrap();
-                            for (nth, piece) in pieces.iter().enumerate() {
-                                pause(nth).await;
-                                stream.send_data(piece, nth + 1 == pieces.len()).await.unwrap();
-                            }
-                            stream.response().await.unwrap()
-                        }
-                    };
-                    assert!(answer.ran(), "lane {lane}, round {round}: {answer:?}");
-                    keys.push(key);
+    let lanes = (0..LANES).map(async |lane| {
+        let mut client = Client::connect(envoy.addr(), Protocol::BOTH[lane % 2]).await;
+        for round in 0..ROUNDS {
+            let key = unique_key();
+            let head = Request::post("/pay").key(&key);
+            let pause = async |piece: usize| {
+                for _ in 0..(round * 7 + piece * 3) % 40 {
+                    tokio::task::yield_now().await;
                 }
-                keys
-            })
-        })
-        .collect();
-    let mut total = 0;
-    for lane in lanes {
-        for key in tokio::time::timeout(PATIENCE * 2, lane).await.expect("no lane hangs").unwrap() {
+            };
+            let answer = match &mut client {
+                Client::Http1(client) => {
+                    // The encoding ends with the end of an empty body, which is still to come.
+                    let head = client::h1::encode(&head.chunked(&[1]));
+                    client.write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap()).await.unwrap();
+                    for (nth, piece) in pieces.iter().enumerate() {
+                        pause(nth).await;
+                        let framed = [format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat();
+                        client.write_raw(&framed).await.unwrap();
+                    }
+                    client.write_raw(b"0\r\n\r\n").await.unwrap();
+                    client.read_response().await.unwrap()
+                }
+                Client::Http2(client) => {
+                    let mut stream = client.open(&head.no_content_length(), true).await.unwrap();
+                    for (nth, piece) in pieces.iter().enumerate() {
+                        pause(nth).await;
+                        stream.send_data(piece, nth + 1 == pieces.len()).await.unwrap();
+                    }
+                    stream.response().await.unwrap()
+                }
+            };
+            assert!(answer.ran(), "lane {lane}, round {round}: {answer:?}");
             assert_eq!(origin.executions_of(&key), 1);
-            total += 1;
         }
-    }
-    assert_eq!(total, LANES * ROUNDS);
+    });
+    tokio::time::timeout(PATIENCE * 2, all_at_once(lanes)).await.expect("no lane hangs");
+    assert_eq!(origin.requests().len(), LANES * ROUNDS);
     let body = pieces.concat();
     assert!(origin.requests().iter().all(|seen| seen.complete && seen.body == body));
     assert_eq!(envoy.metric("unexpected_events").await, 0);
@@ -281,15 +263,12 @@ async fn records_of_every_size_come_back_from_redis_whole() {
         let path = format!("/size/{length}/");
         world.origin.on(&path, Behaviour::Respond(Reply::ok(body.clone())));
         for proto in Protocol::BOTH {
-            let key = unique_key();
-            let request = Request::post(&path).key(&key).body("amount=1");
+            let (_, request) = new_payment(&path);
             let first = ask(world.first(), proto, &request).await;
             assert!(first.ran() && first.body == body, "{proto:?} {length}");
             // A long response reaches its client before its record is written.
             world.settled().await;
-            let replay = ask(world.other(), proto, &request).await;
-            assert!(replay.is_replay() && replay.body == body, "{proto:?} {length}: {replay:?}");
-            assert_eq!(world.origin.executions_of(&key), 1, "{proto:?} {length}");
+            assert_replayed(world.other(), &world.origin, proto, &request, &first).await;
         }
     }
     assert_eq!((world.metric("tombstones").await, world.metric("store_errors").await), (0, 0));

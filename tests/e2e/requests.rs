@@ -9,12 +9,6 @@ use tokio::net::TcpStream;
 use testkit::client::Framing;
 use testkit::*;
 
-/// The first run carries no mark; the replay has its status, its bytes, and the mark.
-fn assert_replay(first: &Response, again: &Response, what: &str) {
-    assert!(!first.is_replay() && again.is_replay(), "{what}: {first:?}, then {again:?}");
-    assert_eq!((again.status, &again.body), (first.status, &first.body), "{what}");
-}
-
 /// G22: upgrades and CONNECT are tunnels; nothing of them is held, and their bytes flow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn websocket_upgrades_and_connect_pass_promptly() {
@@ -80,10 +74,7 @@ async fn extended_connect(addr: SocketAddr, key: &str) -> (::h2::SendStream<byte
     tokio::spawn(connection);
     let mut sender = sender.ready().await.unwrap();
     // The server's settings come first: without them extended CONNECT isn't allowed.
-    poll_until(PATIENCE, "the settings", async || {
-        sender.is_extended_connect_protocol_enabled().then_some(())
-    })
-    .await;
+    eventually("the settings", async || sender.is_extended_connect_protocol_enabled()).await;
     let request = http::Request::builder()
         .method("CONNECT")
         .uri("http://api.example.com/ws")
@@ -160,11 +151,9 @@ async fn envoys_own_limit_claims_nothing_either() {
         }
         assert_eq!(origin.requests().iter().filter(|seen| seen.path == path).count(), 0, "{proto:?}");
         let first = ask(&envoy, proto, &small).await;
-        assert_replay(&first, &ask(&envoy, proto, &small).await, "after a 413");
-        assert_eq!(origin.executions_of(&key), 1, "{proto:?}");
+        assert_replayed(&envoy, &origin, proto, &small, &first).await;
     }
-    assert_eq!(envoy.metric("unexpected_events").await, 0);
-    assert_eq!(envoy.metric("in_flight").await, 0);
+    envoy.assert_sound().await;
 }
 
 /// C18: an empty body has many encodings, and they are one request.
@@ -184,10 +173,7 @@ async fn every_encoding_of_no_body_is_one_request() {
         let executed = send(first).await;
         for again in &ways {
             let replay = send(again).await;
-            assert!(
-                replay.is_replay() && replay.body == executed.body,
-                "{first:?}, then {again:?}: {replay:?}"
-            );
+            assert!(replay.replays(&executed), "{first:?}, then {again:?}: {replay:?}");
         }
         let seen = origin.requests().pop().unwrap();
         assert_eq!((origin.executions_of(&key), seen.body.len()), (1, 0), "{first:?}");
@@ -198,8 +184,7 @@ async fn every_encoding_of_no_body_is_one_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let origin = Origin::start().await;
-    let barrier = Barrier::new();
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    let barrier = origin.hold("/held");
     let envoy = Envoy::builder().origin_addr(origin.addr()).start().await;
     let mut rng = Rng::new(6);
     for proto in Protocol::BOTH {
@@ -219,7 +204,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             assert!(origin.requests().pop().unwrap().body == body, "{proto:?} {length} {framing:?}");
             // C15: cut in another way, it is the same request.
             let again = request.clone().chunked(&[8192]);
-            assert_replay(&first, &ask(&envoy, proto, &again).await, "large");
+            assert_replayed(&envoy, &origin, proto, &again, &first).await;
             // C14: only the last byte differs.
             let mut other = body.clone();
             *other.last_mut().unwrap() ^= 1;
@@ -230,10 +215,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     }
     let key = unique_key();
     let held = Request::post("/held").key(&key).body(rng.bytes(900 << 10));
-    let first = tokio::spawn({
-        let (addr, held) = (envoy.addr(), held.clone());
-        async move { send_once(addr, Protocol::Http1, &held).await }
-    });
+    let first = begin(&envoy, Protocol::Http1, &held).await;
     barrier.wait_arrived(1, PATIENCE).await;
     let before = envoy.stat("cluster.origin.upstream_rq_total").await;
     for proto in Protocol::BOTH {
@@ -247,9 +229,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     }
     assert_eq!(envoy.stat("cluster.origin.upstream_rq_total").await, before);
     barrier.open();
-    let first = first.await.unwrap().unwrap();
-    assert_replay(&first, &ask(&envoy, Protocol::Http2, &held).await, "the held one");
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_replayed(&envoy, &origin, Protocol::Http2, &held, &first.finish().await.unwrap()).await;
 }
 
 /// G23: a client that waits for 100 (Continue) gets it, and every answer, without a deadlock.
@@ -259,24 +239,18 @@ async fn expect_100_continue_does_not_deadlock() {
     let origin = Origin::start().await;
     let envoy = Envoy::builder().origin_addr(origin.addr()).start().await;
     let key = unique_key();
-    let exchange = |body: &'static str| {
-        let (addr, key) = (envoy.addr(), key.clone());
-        async move {
-            let mut stream = TcpStream::connect(addr).await.unwrap();
-            let head = format!(
-                "POST /pay HTTP/1.1\r\nhost: api.example.com\r\nx-account-id: alice\r\nidempotency-key: {key}\r\n\
-                 expect: 100-continue\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
-                body.len()
-            );
-            stream.write_all(head.as_bytes()).await.unwrap();
-            let mut interim = [0; 25];
-            stream.read_exact(&mut interim).await.unwrap();
-            assert_eq!(String::from_utf8_lossy(&interim), "HTTP/1.1 100 Continue\r\n\r\n");
-            stream.write_all(body.as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.unwrap();
-            answer
-        }
+    let exchange = async |body: &'static str| {
+        let mut stream = TcpStream::connect(envoy.addr()).await.unwrap();
+        let request = Request::payment(&key).header("expect", "100-continue").header("connection", "close");
+        let whole = client::h1::encode(&request.body(body));
+        stream.write_all(whole.strip_suffix(body.as_bytes()).unwrap()).await.unwrap();
+        let mut interim = [0; 25];
+        stream.read_exact(&mut interim).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&interim), "HTTP/1.1 100 Continue\r\n\r\n");
+        stream.write_all(body.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer
     };
     let within = |work| tokio::time::timeout(PATIENCE, work);
     let first = within(exchange("b")).await.unwrap();

@@ -2,19 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 
 use idempotency::key::hex;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use tempfile::TempDir;
 
 use testkit::envoy::config::repository;
-use testkit::process::run;
 use testkit::*;
 
-const REDIS_NAME: &str = "redis.example.com";
+const REDIS_NAME: &str = "DNS:redis.example.com";
 /// The commands that envoy/redis-tls.yaml grants.
 const GRANTED: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
 
@@ -29,15 +26,11 @@ fn unhurried_link(bootstrap: &mut Value) {
 }
 
 /// One keyed request twice: the upstream runs once, the second answer is the first one's replay.
-async fn runs_once(addr: SocketAddr, origin: &Origin, path: &str) {
-    let key = unique_key();
-    let request = Request::post(path).key(&key).body("amount=1");
-    let first = send_once(addr, Protocol::Http1, &request).await.unwrap();
-    assert_eq!((first.status, first.header("idempotent-replayed")), (200, None), "{first:?}");
-    let retry = send_once(addr, Protocol::Http1, &request).await.unwrap();
-    assert_eq!((retry.status, retry.header("idempotent-replayed")), (200, Some("true")), "{retry:?}");
-    assert_eq!(retry.body, first.body);
-    assert_eq!(origin.executions_of(&key), 1);
+async fn runs_once(envoy: &Envoy, origin: &Origin, path: &str) {
+    let (_, request) = new_payment(path);
+    let first = ask(envoy, Protocol::Http1, &request).await;
+    assert!(first.ran(), "{first:?}");
+    assert_replayed(envoy, origin, Protocol::Http1, &request, &first).await;
 }
 
 /// A keyed request is refused, and the upstream does not run.
@@ -60,7 +53,7 @@ async fn the_configurations_that_need_no_more_run_a_key_once() {
         }
         let envoy = Envoy::shipped(bootstrap).start().await;
         for path in ["/pay", "/atomic/pay", "/detached/pay"] {
-            runs_once(envoy.addr(), &origin, path).await;
+            runs_once(&envoy, &origin, path).await;
         }
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
         assert_eq!(detached, u64::from(file.starts_with("detached")), "{file}");
@@ -126,43 +119,9 @@ async fn the_least_privileges_are_what_the_module_needs() {
     assert!(log.contains("restricted proxy-wasm capability: proxy_register_shared_queue"), "{log}");
 }
 
-fn openssl(folder: &Path, arguments: &str) {
-    run(Command::new("openssl").current_dir(folder).args(arguments.split(' ')));
-}
-
-/// A CA (`ca.pem`) and a certificate of it for `name` (`cert.pem`, `key.pem`).
-fn certificates(name: &str) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let curve = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2";
-    openssl(folder.path(), &format!("req -x509 {curve} -keyout ca.key -out ca.pem -subj /CN=ca"));
-    openssl(
-        folder.path(),
-        &format!(
-            "req -x509 {curve} -keyout key.pem -out cert.pem -subj /CN=redis -CA ca.pem -CAkey ca.key -addext subjectAltName=DNS:{name}"
-        ),
-    );
-    folder
-}
-
-/// A Redis that speaks TLS, with the user that the documents name; and its TLS address.
-async fn tls_redis(certificates: &TempDir) -> (Redis, Port) {
-    let file = |name: &str| certificates.path().join(name).to_str().unwrap().to_owned();
-    let port = Port::new();
-    let (cert, key, ca) = (file("cert.pem"), file("key.pem"), file("ca.pem"));
-    let tls_port = port.number().to_string();
-    let redis = Redis::start_with(&[
-        "--tls-port",
-        &tls_port,
-        "--tls-cert-file",
-        &cert,
-        "--tls-key-file",
-        &key,
-        "--tls-ca-cert-file",
-        &ca,
-        "--tls-auth-clients",
-        "no",
-    ])
-    .await;
+/// A Redis that speaks TLS, with the user that the documents name.
+async fn tls_redis(tls: &Tls) -> Redis {
+    let redis = Redis::start_with(&tls.arguments()).await;
     let text = std::fs::read_to_string(repository().join("envoy/redis-tls.yaml")).unwrap();
     assert!(text.contains(GRANTED), "the user of this test is not the one that the file names");
     let user = format!("ACL SETUSER idempotency on >s3cret resetkeys ~idem:* resetchannels -@all {GRANTED}");
@@ -172,23 +131,23 @@ async fn tls_redis(certificates: &TempDir) -> (Redis, Port) {
         redis.command("ACL SETUSER default -@all +ping +acl +auth +quit +keys allkeys").await.lines().next(),
         Some("+OK")
     );
-    (redis, port)
+    redis
 }
 
-async fn tls_envoy(redis: &Port, origin: &Origin, ca: &Path, password: &str) -> Envoy {
+async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) -> Envoy {
     let clusters: [(&str, &[SocketAddr]); 2] = [("payments", &[origin.addr()]), ("redis", &[redis.addr()])];
     let mut bootstrap = shipped("envoy/redis-tls.yaml", &clusters);
     unhurried_link(&mut bootstrap);
-    replace_text(&mut bootstrap, "/etc/ssl/certs/ca-certificates.crt", ca.to_str().unwrap());
+    replace_text(&mut bootstrap, "/etc/ssl/certs/ca-certificates.crt", &trusted.certificate());
     Envoy::shipped(bootstrap).env("REDIS_PASSWORD", password).start().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_over_tls_with_a_password_runs_a_key_once() {
-    let (ours, origin) = (certificates(REDIS_NAME), Origin::start().await);
-    let (redis, port) = tls_redis(&ours).await;
-    let envoy = tls_envoy(&port, &origin, &ours.path().join("ca.pem"), "s3cret").await;
-    runs_once(envoy.addr(), &origin, "/pay").await;
+    let (ours, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
+    let redis = tls_redis(&ours).await;
+    let envoy = tls_envoy(&ours, &origin, &ours, "s3cret").await;
+    runs_once(&envoy, &origin, "/pay").await;
     assert!(envoy.stat("cluster.redis.ssl.handshake").await > 0, "no TLS");
     assert!(redis.command("KEYS *").await.contains("idem:"));
 }
@@ -196,16 +155,14 @@ async fn redis_over_tls_with_a_password_runs_a_key_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     let origin = Origin::start().await;
-    let (ours, foreign) = (certificates(REDIS_NAME), certificates(REDIS_NAME));
-    let other_name = certificates("other.example.com");
-    let (redis, port) = tls_redis(&ours).await;
-    let (_other, other_port) = tls_redis(&other_name).await;
-    for (what, port, ca, password) in [
-        ("another CA", &port, foreign.path(), "s3cret"),
-        ("another name", &other_port, other_name.path(), "s3cret"),
-        ("another password", &port, ours.path(), "wrong"),
+    let [ours, foreign, other_name] = [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
+    let (redis, _other) = (tls_redis(&ours).await, tls_redis(&other_name).await);
+    for (what, server, trusted, password) in [
+        ("another issuer", &ours, &foreign, "s3cret"),
+        ("another name", &other_name, &other_name, "s3cret"),
+        ("another password", &ours, &ours, "wrong"),
     ] {
-        let envoy = tls_envoy(port, &origin, &ca.join("ca.pem"), password).await;
+        let envoy = tls_envoy(server, &origin, trusted, password).await;
         let answer = refuses(envoy.addr(), &origin).await;
         assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}");
     }
@@ -238,7 +195,7 @@ async fn a_module_fetched_over_http_runs_a_key_once() {
     let bootstrap = remote_code(artifacts.addr(), &origin, &hex(&Sha256::digest(module())));
     let envoy = Envoy::shipped(bootstrap).start().await;
     assert_eq!(artifacts.requests().len(), 1);
-    runs_once(envoy.addr(), &origin, "/pay").await;
+    runs_once(&envoy, &origin, "/pay").await;
 }
 
 /// The digest is another's, the server has nothing, nobody listens: requests are refused, those that no rule covers too.
@@ -264,33 +221,19 @@ async fn a_module_that_is_not_fetched_lets_nothing_pass() {
     assert_eq!(origin.requests().len(), 0);
 }
 
-/// The ECDS file of this test's Envoy, in a folder of its own.
-struct Ecds {
-    folder: TempDir,
-    pushes: usize,
-}
-
-impl Ecds {
-    fn file(&self) -> std::path::PathBuf {
-        self.folder.path().join("idempotency.yaml")
-    }
-
-    /// Moves a new version into place, as the document says.
-    fn push(&mut self, resources: &Value) {
-        self.pushes += 1;
-        let draft = self.folder.path().join(format!("draft-{}", self.pushes));
-        std::fs::write(&draft, resources.to_string()).unwrap();
-        std::fs::rename(draft, self.file()).unwrap();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     let origin = Origin::start().await;
-    let mut ecds = Ecds { folder: tempfile::tempdir().unwrap(), pushes: 0 };
-    std::fs::copy(repository().join("envoy/ecds/idempotency.yaml"), ecds.file()).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let [file, draft] = ["idempotency.yaml", "draft"].map(|name| folder.path().join(name));
+    // Moves a new version into place, as the document says.
+    let push = |resources: &Value| {
+        std::fs::write(&draft, resources.to_string()).unwrap();
+        std::fs::rename(&draft, &file).unwrap();
+    };
+    std::fs::copy(repository().join("envoy/ecds/idempotency.yaml"), &file).unwrap();
     let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[origin.addr()])]);
-    replace_text(&mut bootstrap, "envoy/ecds", ecds.folder.path().to_str().unwrap());
+    replace_text(&mut bootstrap, "envoy/ecds", folder.path().to_str().unwrap());
     let envoy = Envoy::shipped(bootstrap).start().await;
     let (key, count) = (unique_key(), "extension_config_discovery.http_filter.idempotency");
     let request = Request::post("/pay").key(&key).body("amount=1");
@@ -302,16 +245,15 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     let shipped = documents_of("envoy/ecds/idempotency.yaml").remove(0);
     let mut refused = shipped.clone();
     replace_text(&mut refused, "\"on_failure\": \"retain\"", "\"on_failure\": \"maybe\"");
-    ecds.push(&refused);
-    poll_until(PATIENCE, "the refusal", async || {
-        (envoy.stat(&format!("{count}.update_rejected")).await
+    push(&refused);
+    eventually("the refusal", async || {
+        envoy.stat(&format!("{count}.update_rejected")).await
             + envoy.stat(&format!("{count}.config_fail")).await
-            > 0)
-        .then_some(())
+            > 0
     })
     .await;
     assert!(envoy.log_text().contains("maybe"), "the log names the mistake");
-    runs_once(envoy.addr(), &origin, "/pay").await;
+    runs_once(&envoy, &origin, "/pay").await;
 
     // One that it takes is used at once, and what was executed stays executed.
     let mut changed = shipped;
@@ -320,7 +262,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         "\"record_ttl\": \"24h\"",
         "\"record_ttl\": \"24h\", \"replay_header\": \"x-again\"",
     );
-    ecds.push(&changed);
+    push(&changed);
     let replay = poll_until(PATIENCE, "the new configuration", async || {
         let answer = ask(&envoy, Protocol::Http1, &request).await;
         answer.header("x-again").is_some().then_some(answer)

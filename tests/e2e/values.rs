@@ -67,36 +67,28 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
         envoy(json!({"body": body(), "previous": [{}]}))
     );
     for pair in [[&old, &changing], [&changing, &new]] {
-        let lanes = (0..4).map(|lane| {
+        let lanes = (0..4).map(async |lane| {
             let (addrs, new) = (pair.map(Envoy::addr), new.addr());
-            tokio::spawn(async move {
-                let mut keys = Vec::new();
-                for number in 0..KEYS {
-                    let key = unique_key();
-                    // Both Envoys make records, and both replay each of them.
-                    let [first, other] = [addrs[number % 2], addrs[(number + 1) % 2]];
-                    let send = async |addr, body| {
-                        send_once(addr, Protocol::BOTH[lane % 2], &pay(&key, body)).await.unwrap()
-                    };
-                    // Only a record of the new recipe has a value, which can be written in other words.
-                    let retried = WRITTEN[usize::from(first == new)];
-                    for (addr, body, is_replay) in
-                        [(first, WRITTEN[0], false), (other, retried, true), (first, retried, true)]
-                    {
-                        let answer = send(addr, body).await;
-                        assert_eq!((answer.status, answer.is_replay()), (200, is_replay), "{answer:?}");
-                    }
-                    assert_eq!(send(other, OTHER).await.kind(), refusal(422, "mismatch"));
-                    keys.push(key);
+            for number in 0..KEYS {
+                let key = unique_key();
+                // Both Envoys make records, and both replay each of them.
+                let [first, other] = [addrs[number % 2], addrs[(number + 1) % 2]];
+                let send = async |addr, body| {
+                    send_once(addr, Protocol::BOTH[lane % 2], &pay(&key, body)).await.unwrap()
+                };
+                // Only a record of the new recipe has a value, which can be written in other words.
+                let retried = WRITTEN[usize::from(first == new)];
+                for (addr, body, is_replay) in
+                    [(first, WRITTEN[0], false), (other, retried, true), (first, retried, true)]
+                {
+                    let answer = send(addr, body).await;
+                    assert_eq!((answer.status, answer.is_replay()), (200, is_replay), "{answer:?}");
                 }
-                keys
-            })
-        });
-        for lane in lanes.collect::<Vec<_>>() {
-            for key in lane.await.unwrap() {
+                assert_eq!(send(other, OTHER).await.kind(), refusal(422, "mismatch"));
                 assert_eq!(origin.executions_of(&key), 1, "{key}");
             }
-        }
+        });
+        all_at_once(lanes).await;
     }
     for envoy in [&old, &changing, &new] {
         assert_eq!(envoy.metric("mismatches.recipe").await, 0);

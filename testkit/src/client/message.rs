@@ -188,6 +188,11 @@ impl Response {
         self.header_lines("idempotent-replayed") == [b"true"]
     }
 
+    /// It is a replay with the status and the body of `first`.
+    pub fn replays(&self, first: &Response) -> bool {
+        self.is_replay() && (self.status, &self.body) == (first.status, &first.body)
+    }
+
     /// The service ran for this response, and succeeded.
     pub fn ran(&self) -> bool {
         self.status == 200 && !self.is_replay()

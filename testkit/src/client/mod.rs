@@ -75,6 +75,23 @@ impl Client {
         })
         .await
     }
+
+    /// Sends the request but for the last byte of its body, and hangs up.
+    pub async fn leave_within_the_body(self, request: &Request) -> Result<()> {
+        match self {
+            Client::Http1(mut client) => {
+                let bytes = h1::encode(request);
+                client.write_raw(&bytes[..bytes.len() - 1]).await.map(|()| client.abort())
+            }
+            Client::Http2(client) => {
+                let mut stream = client.open(request, true).await?;
+                stream
+                    .send_data(&request.body[..request.body.len() - 1], false)
+                    .await
+                    .map(|()| stream.reset())
+            }
+        }
+    }
 }
 
 /// An exchange whose request is sent.

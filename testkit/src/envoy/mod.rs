@@ -390,6 +390,14 @@ impl Envoy {
         .await;
     }
 
+    /// It settles, no store operation failed, and nothing happened that can't.
+    pub async fn assert_sound(&self) {
+        self.settled().await;
+        for name in ["unexpected_events", "host_errors", "stale_writes", "store_errors", "outbox_dropped"] {
+            assert_eq!(self.metric(name).await, 0, "{name}");
+        }
+    }
+
     /// How many workers have had a connection of the main listener.
     pub async fn workers_that_served(&self) -> usize {
         let stats = self.stats(&format!("listener.{MAIN}.worker_")).await;
@@ -509,11 +517,12 @@ impl Envoy {
     /// Pushes all listeners, of which so many have changed.
     async fn push(&mut self, changed: usize) -> Result<(), String> {
         assert!(self.options.shipped.is_none(), "static listeners can't be reloaded");
-        let before = self.listener_stats().await;
+        let stats = async |envoy: &Envoy| envoy.try_listener_stats().await.expect("the admin port of Envoy");
+        let before = stats(self).await;
         let log_before = self.log_text().len();
         self.write_listeners();
         let refused = poll_until(PATIENCE, "an answer to the pushed listeners", async || {
-            self.listener_stats().await.settled_after(&before, changed * self.options.workers)
+            stats(self).await.settled_after(&before, changed * self.options.workers)
         })
         .await;
         if refused { Err(self.log_text().split_off(log_before)) } else { Ok(()) }
@@ -666,10 +675,6 @@ impl Envoy {
         }
         self.process = Some(process);
         Ok(())
-    }
-
-    async fn listener_stats(&self) -> ListenerStats {
-        self.try_listener_stats().await.unwrap_or_else(|e| panic!("the admin port of Envoy: {e:?}"))
     }
 
     async fn try_listener_stats(&self) -> Result<ListenerStats, ClientError> {

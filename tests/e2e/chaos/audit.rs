@@ -13,7 +13,6 @@
 //! Under `on_abandoned: retain` there is no takeover, so on Redis nothing but a release licenses a second run.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use super::history::{
     Answer, Body, Execution, Fault, Got, History, KeyHistory, Life, Millis, Rest, Rule, Store, Try,
@@ -58,12 +57,6 @@ pub enum Kind {
 pub struct Finding {
     pub kind: Kind,
     pub what: String,
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.kind, self.what)
-    }
 }
 
 #[derive(Debug, Default)]

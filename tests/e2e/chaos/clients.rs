@@ -72,7 +72,7 @@ impl Crowd {
             if !old.is_empty() && rng.one_in(6) {
                 let (key, rule) = old[rng.below(old.len())].clone();
                 let shape = self.shape(&mut rng);
-                self.attempt(&key, rule, shape, Some(&mut connections)).await;
+                self.attempt(&key, rule, shape, &mut connections).await;
                 continue;
             }
             let key = format!("chaos-{:x}-{number}-{nth}", self.seed);
@@ -93,22 +93,18 @@ impl Crowd {
         }
     }
 
-    async fn operation(
-        self: &Arc<Self>,
-        key: &str,
-        rule: Rule,
-        rng: &mut Rng,
-        connections: &mut Connections,
-    ) {
-        let mut beside = Vec::new();
-        if rng.one_in(3) {
-            for _ in 0..=rng.below(3) {
-                beside.push(self.spawn(key, rule, 0, Rng::new(rng.next())));
-            }
-        }
-        if rng.one_in(10) {
-            beside.push(self.spawn(key, rule, 1, Rng::new(rng.next())));
-        }
+    async fn operation(&self, key: &str, rule: Rule, rng: &mut Rng, connections: &mut Connections) {
+        // Other clients with the same key retry like the first: past the lease of a slow run, too.
+        let mut variants = vec![0; if rng.one_in(3) { 1 + rng.below(3) } else { 0 }];
+        variants.extend(rng.one_in(10).then_some(1));
+        let beside = all_at_once(variants.into_iter().map(|variant| {
+            let mut rng = Rng::new(rng.next());
+            async move { self.until_final(key, rule, variant, &mut rng, &mut Connections::new()).await }
+        }));
+        tokio::join!(beside, self.own_tries(key, rule, rng, connections));
+    }
+
+    async fn own_tries(&self, key: &str, rule: Rule, rng: &mut Rng, connections: &mut Connections) {
         if rng.one_in(5) {
             let leaves = match rng.below(3) {
                 0 => Leaves::BeforeItsBody,
@@ -116,17 +112,14 @@ impl Crowd {
                 _ => Leaves::After(Duration::from_millis(rng.below(150) as u64)),
             };
             let shape = Shape { leaves, ..self.shape(rng) };
-            self.attempt(key, rule, shape, None).await;
+            self.attempt(key, rule, shape, &mut Connections::new()).await;
         }
         self.until_final(key, rule, 0, rng, connections).await;
         for variant in [0, 1] {
             if rng.one_in(3) {
                 let shape = Shape { variant, ..self.shape(rng) };
-                self.attempt(key, rule, shape, Some(connections)).await;
+                self.attempt(key, rule, shape, connections).await;
             }
-        }
-        for task in beside {
-            task.await.expect("a client");
         }
     }
 
@@ -137,21 +130,6 @@ impl Crowd {
             protocol: rng.pick(&Protocol::BOTH),
             leaves: Leaves::Never,
         }
-    }
-
-    /// Another client with the same key, which retries like the first: past the lease of a slow run, too.
-    fn spawn(
-        self: &Arc<Self>,
-        key: &str,
-        rule: Rule,
-        variant: u8,
-        mut rng: Rng,
-    ) -> tokio::task::JoinHandle<()> {
-        let (crowd, key) = (Arc::clone(self), key.to_owned());
-        tokio::spawn(async move {
-            let mut connections = Connections::default();
-            crowd.until_final(&key, rule, variant, &mut rng, &mut connections).await;
-        })
     }
 
     async fn until_final(
@@ -165,7 +143,7 @@ impl Crowd {
         let begun = Instant::now();
         loop {
             let shape = Shape { variant, ..self.shape(rng) };
-            let got = self.attempt(key, rule, shape, Some(&mut *connections)).await;
+            let got = self.attempt(key, rule, shape, connections).await;
             if is_final(&got) || begun.elapsed() > OPERATION || self.stop.load(Ordering::Relaxed) {
                 return;
             }
@@ -182,8 +160,7 @@ impl Crowd {
         let limit = Duration::from_secs(1);
         self.recorded(key, shape, async |id| {
             let request = self.request(key, Rule::Takeover, shape, id).header("x-test-fault", "trap");
-            let answer =
-                async { Client::try_connect(self.envoys[envoy], shape.protocol).await?.send(&request).await };
+            let answer = send_once(self.envoys[envoy], shape.protocol, &request);
             tokio::time::timeout(limit, answer).await.map_or(Got::HungUp, got)
         })
         .await;
@@ -192,42 +169,30 @@ impl Crowd {
     /// After the storm: the key's answer, or what it gave when the time was over.
     pub async fn probe(&self, key: &str, rule: Rule, variant: u8, envoy: usize) -> Got {
         let shape = Shape { envoy, variant, protocol: Protocol::BOTH[key.len() % 2], leaves: Leaves::Never };
-        self.attempt(key, rule, shape, None).await
+        self.attempt(key, rule, shape, &mut Connections::new()).await
     }
 
-    async fn attempt(
-        &self,
-        key: &str,
-        rule: Rule,
-        shape: Shape,
-        connections: Option<&mut Connections>,
-    ) -> Got {
+    async fn attempt(&self, key: &str, rule: Rule, shape: Shape, connections: &mut Connections) -> Got {
         self.recorded(key, shape, async |id| {
             let request = self.request(key, rule, shape, id);
-            let addr = self.envoys[shape.envoy];
-            match (shape.leaves, connections) {
-                (Leaves::Never, Some(connections)) => {
-                    let kept = connections.0.remove(&(shape.envoy, shape.protocol == Protocol::Http2));
-                    let client = match kept {
-                        Some(client) => Ok(client),
-                        None => Client::try_connect(addr, shape.protocol).await,
-                    };
-                    let Ok(mut client) = client else { return Got::Lost };
+            let way = (shape.envoy, shape.protocol == Protocol::Http2);
+            let client = match connections.remove(&way) {
+                Some(client) => Ok(client),
+                None => Client::try_connect(self.envoys[shape.envoy], shape.protocol).await,
+            };
+            let Ok(mut client) = client else { return Got::Lost };
+            match shape.leaves {
+                Leaves::Never => {
                     let answer = client.send_within(&request, PATIENT).await;
                     if answer.is_ok() {
-                        connections.0.insert((shape.envoy, shape.protocol == Protocol::Http2), client);
+                        connections.insert(way, client);
                     }
                     got(answer)
                 }
-                (Leaves::Never, None) => match Client::try_connect(addr, shape.protocol).await {
-                    Ok(mut client) => got(client.send_within(&request, PATIENT).await),
-                    Err(_) => Got::Lost,
-                },
-                (Leaves::BeforeItsBody, _) => leave_before_the_body(addr, shape.protocol, &request).await,
-                (Leaves::After(moment), _) => {
-                    let Ok(client) = Client::try_connect(addr, shape.protocol).await else {
-                        return Got::Lost;
-                    };
+                Leaves::BeforeItsBody => {
+                    client.leave_within_the_body(&request).await.map_or(Got::Lost, |()| Got::HungUp)
+                }
+                Leaves::After(moment) => {
                     let Ok(pending) = client.start(&request).await else { return Got::Lost };
                     tokio::time::sleep(moment).await;
                     pending.abort();
@@ -257,26 +222,7 @@ impl Crowd {
 }
 
 /// What a client keeps open, by Envoy and whether it is HTTP/2.
-#[derive(Default)]
-struct Connections(BTreeMap<(usize, bool), Client>);
-
-async fn leave_before_the_body(addr: SocketAddr, protocol: Protocol, request: &Request) -> Got {
-    match protocol {
-        Protocol::Http1 => {
-            let Ok(mut client) = H1::connect(addr).await else { return Got::Lost };
-            let bytes = client::h1::encode(request);
-            let _ = client.write_raw(&bytes[..bytes.len() - 5]).await;
-            client.abort();
-        }
-        Protocol::Http2 => {
-            let Ok(client) = H2::connect(addr).await else { return Got::Lost };
-            let Ok(mut stream) = client.open(request, true).await else { return Got::Lost };
-            let _ = stream.send_data(&request.body[..5], false).await;
-            stream.reset();
-        }
-    }
-    Got::HungUp
-}
+type Connections = BTreeMap<(usize, bool), Client>;
 
 /// Whether a client stops retrying.
 pub fn is_final(got: &Got) -> bool {
@@ -294,7 +240,7 @@ fn got(answer: Result<Response, ClientError>) -> Got {
             });
             Got::Whole(Answer {
                 status: response.status,
-                replayed: response.header_lines("idempotent-replayed") == [b"true"],
+                replayed: response.is_replay(),
                 problem,
                 body: body(&response),
             })

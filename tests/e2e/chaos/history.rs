@@ -1,8 +1,9 @@
 //! Owns what a storm leaves behind: what the upstream ran, what the clients were told, what was broken and when.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::{Duration, Instant};
+
+pub use testkit::Store;
 
 /// Milliseconds since the storm's begin, on this process's monotonic clock.
 pub type Millis = u64;
@@ -22,12 +23,6 @@ impl Clock {
 
 pub fn millis(duration: Duration) -> Millis {
     u64::try_from(duration.as_millis()).unwrap_or(Millis::MAX)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Store {
-    SharedData,
-    Redis,
 }
 
 /// The rule that covers a key; its name is the first segment of the path.
@@ -249,13 +244,4 @@ pub struct History {
     pub late: usize,
     /// Envoys that ended by themselves, VMs that trapped unasked.
     pub crashes: Vec<String>,
-}
-
-impl fmt::Display for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Store::SharedData => "the embedded store",
-            Store::Redis => "Redis",
-        })
-    }
 }

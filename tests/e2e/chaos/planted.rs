@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::audit::{Kind, Licence, Verdict, audit};
+use super::audit::{Kind, Licence, audit};
 use super::history::{
     Answer, Body, Execution, Fault, Got, Happened, History, KeyHistory, Life, Millis, Rest, Rule, Store, Try,
     made_body, mark,
@@ -71,19 +71,13 @@ fn key(history: &mut History) -> &mut KeyHistory {
     history.keys.get_mut(KEY).unwrap()
 }
 
-fn kinds(verdict: &Verdict) -> Vec<Kind> {
-    let mut kinds: Vec<Kind> = verdict.findings.iter().map(|finding| finding.kind).collect();
-    kinds.dedup();
-    kinds
-}
-
 /// The history, spoiled, has findings of this kind.
 fn spoiled(what: &str, mut history: History, kind: Kind, spoil: impl FnOnce(&mut History)) {
     let before = audit(&history);
     assert!(before.findings.is_empty(), "{what}: {:?}", before.findings);
     spoil(&mut history);
     let verdict = audit(&history);
-    assert!(kinds(&verdict).contains(&kind), "{what}: {:?}", verdict.findings);
+    assert!(verdict.findings.iter().any(|it| it.kind == kind), "{what}: {:?}", verdict.findings);
 }
 
 #[test]
@@ -99,13 +93,8 @@ fn audit_finds_nothing_in_histories_that_the_guarantees_allow() {
     let mut released = healthy();
     let busy = Execution { status: 503, ..run(1, 1, 1005) };
     key(&mut released).executions = vec![busy, run(2, 3, 1101)];
-    let busy = Answer {
-        status: 503,
-        replayed: false,
-        problem: None,
-        body: Body::Made { key: KEY.into(), nth: 1, variant: 0, length: 100 },
-    };
-    key(&mut released).tries[0].got = Got::Whole(busy);
+    let Got::Whole(answer) = made(1, false) else { panic!("an answer") };
+    key(&mut released).tries[0].got = Got::Whole(Answer { status: 503, ..answer });
     key(&mut released).tries[2].got = made(2, false);
     key(&mut released).tries[3].got = made(2, true);
     assert_eq!(licences(&released), [(Licence::Released, 1)]);
@@ -153,16 +142,11 @@ fn audit_finds_a_run_without_a_licence() {
     let mut forgotten = taken_over(Store::SharedData, Rule::Retain);
     key(&mut forgotten).executions[1].attempt = 1;
     spoiled("the embedded store's process lived on", forgotten, Kind::RanTwice, |it| it.faults.clear());
-    spoiled(
-        "the client left, that frees no key",
-        taken_over(Store::Redis, Rule::Takeover),
-        Kind::RanTwice,
-        |it| {
-            it.faults.clear();
-            key(it).tries[0].got = Got::HungUp;
-            key(it).executions[1] = run(2, 2, 1101);
-        },
-    );
+    spoiled("the client left, that frees no key", takeover(), Kind::RanTwice, |it| {
+        it.faults.clear();
+        key(it).tries[0].got = Got::HungUp;
+        key(it).executions[1] = run(2, 2, 1101);
+    });
 }
 
 #[test]
@@ -257,20 +241,18 @@ fn audit_finds_refusals_without_a_cause() {
 fn audit_finds_what_is_left_behind() {
     spoiled("a wedge", healthy(), Kind::Wedged, |it| key(it).wedged = Some(9000));
     spoiled("a crash", healthy(), Kind::Crash, |it| it.crashes.push("Envoy 0".into()));
-    let quiet = Rest::default();
-    spoiled("a claim in the gauge", healthy(), Kind::Metric, |it| {
-        it.rests.push(Rest { in_flight: 1, ..quiet.clone() });
-    });
-    spoiled("a claim more than a VM that trapped had", healthy(), Kind::Metric, |it| {
-        it.rests.push(Rest { traps: 1, in_flight: 8, in_flight_before: 7, ..quiet.clone() });
-    });
-    spoiled("a write in the outbox", healthy(), Kind::Metric, |it| {
-        it.rests.push(Rest { outbox: 1, ..quiet.clone() });
-    });
-    spoiled("a host call that failed", healthy(), Kind::Metric, |it| {
-        let anomalies = BTreeMap::from([("host_errors".to_owned(), 1)]);
-        it.rests.push(Rest { anomalies, ..quiet.clone() });
-    });
+    let (quiet, anomalies) = (Rest::default, BTreeMap::from([("host_errors".to_owned(), 1)]));
+    for (what, rest) in [
+        ("a claim in the gauge", Rest { in_flight: 1, ..quiet() }),
+        (
+            "a claim more than a trapped VM had",
+            Rest { traps: 1, in_flight: 8, in_flight_before: 7, ..quiet() },
+        ),
+        ("a write in the outbox", Rest { outbox: 1, ..quiet() }),
+        ("a host call that failed", Rest { anomalies, ..quiet() }),
+    ] {
+        spoiled(what, healthy(), Kind::Metric, |it| it.rests.push(rest));
+    }
     spoiled("a leak", healthy(), Kind::Memory, |it| {
         let (rss_begin, rss_end) = (100 << 20, 200 << 20);
         it.lives.push(Life { envoy: 0, from: 0, until: 9000, rss_begin, rss_end, traps: 0 });

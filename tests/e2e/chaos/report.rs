@@ -1,7 +1,7 @@
 //! Owns the table that a storm ends in.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use testkit::Damage;
 
@@ -16,9 +16,6 @@ pub struct Summary {
     pub faults: Counts,
     pub tries: Counts,
     pub answers: Counts,
-    /// Requests that reached Redis after Envoy had given them up.
-    pub late: usize,
-    pub keys: usize,
     pub executions: usize,
     pub attempts_beyond_first: usize,
     /// Runs that began while the run before was still going on.
@@ -27,7 +24,7 @@ pub struct Summary {
 
 impl Summary {
     pub fn of(history: &History) -> Summary {
-        let mut summary = Summary { keys: history.keys.len(), late: history.late, ..Summary::default() };
+        let mut summary = Summary::default();
         for it in &history.faults {
             let name = match it.fault {
                 Fault::EnvoyKilled(_) => "envoy killed and restarted",
@@ -94,69 +91,42 @@ fn answer_name(answer: &Answer) -> &'static str {
 
 pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdict) -> String {
     let mut text = format!("\n{title}\n");
-    let mut section = |name: &str, lines: &mut dyn Iterator<Item = (String, String)>| {
-        let mut first = true;
-        for (what, count) in lines {
-            let _ = writeln!(text, "  {:<10} {what:<42} {count:>9}", if first { name } else { "" });
-            first = false;
-        }
+    let mut last = "";
+    let mut row = |section: &'static str, what: &str, count: &dyn Display| {
+        let section = if std::mem::replace(&mut last, section) == section { "" } else { section };
+        let _ = writeln!(text, "  {section:<10} {what:<42} {count:>9}");
     };
-    let counts = |counts: &Counts| {
-        counts.iter().map(|(name, count)| ((*name).to_owned(), count.to_string())).collect::<Vec<_>>()
-    };
-    let late = ("requests that reached redis late".to_owned(), summary.late.to_string());
-    section("broken", &mut counts(&summary.faults).into_iter().chain([late]));
-    section(
-        "asked",
-        &mut [("keys".to_owned(), summary.keys.to_string())].into_iter().chain(counts(&summary.tries)),
-    );
-    section("answers", &mut counts(&summary.answers).into_iter());
-    section(
-        "upstream",
-        &mut [
-            ("runs".to_owned(), summary.executions.to_string()),
-            ("runs told an attempt beyond the first".to_owned(), summary.attempts_beyond_first.to_string()),
-            ("runs beside one that was still alive".to_owned(), summary.overlapping.to_string()),
-        ]
-        .into_iter(),
-    );
-    section(
-        "licences",
-        &mut [
-            (Licence::Released, "released: a status said \"not processed\""),
-            (Licence::Unknown, "unknown: the rule releases failures"),
-            (Licence::TakenOver, "taken over after the lease"),
-            (Licence::Untold, "the same, attempt given back (decision 4)"),
-            (Licence::Forgotten, "forgotten with the Envoy process"),
-        ]
-        .into_iter()
-        .map(|(licence, name)| {
-            (name.to_owned(), verdict.licences.get(&licence).copied().unwrap_or(0).to_string())
-        }),
-    );
-    section(
-        "memory",
-        &mut history.lives.iter().map(|life| {
-            let what =
-                format!("Envoy {}, {} s, {} traps", life.envoy, (life.until - life.from) / 1000, life.traps);
-            (what, format!("{} -> {} MiB", life.rss_begin >> 20, life.rss_end >> 20))
-        }),
-    );
-    section(
-        "at rest",
-        &mut history.rests.iter().map(|rest| {
-            let what = format!("Envoy {}, {} traps in its life: in_flight, outbox", rest.envoy, rest.traps);
-            (what, format!("{}, {}", rest.in_flight, rest.outbox))
-        }),
-    );
+    summary.faults.iter().for_each(|(what, count)| row("broken", what, count));
+    row("broken", "requests that reached redis late", &history.late);
+    row("asked", "keys", &history.keys.len());
+    summary.tries.iter().for_each(|(what, count)| row("asked", what, count));
+    summary.answers.iter().for_each(|(what, count)| row("answers", what, count));
+    row("upstream", "runs", &summary.executions);
+    row("upstream", "runs told an attempt beyond the first", &summary.attempts_beyond_first);
+    row("upstream", "runs beside one that was still alive", &summary.overlapping);
+    for (licence, what) in [
+        (Licence::Released, "released: a status said \"not processed\""),
+        (Licence::Unknown, "unknown: the rule releases failures"),
+        (Licence::TakenOver, "taken over after the lease"),
+        (Licence::Untold, "the same, attempt given back (decision 4)"),
+        (Licence::Forgotten, "forgotten with the Envoy process"),
+    ] {
+        row("licences", what, verdict.licences.get(&licence).unwrap_or(&0));
+    }
+    for life in &history.lives {
+        let what =
+            format!("Envoy {}, {} s, {} traps", life.envoy, (life.until - life.from) / 1000, life.traps);
+        row("memory", &what, &format!("{} -> {} MiB", life.rss_begin >> 20, life.rss_end >> 20));
+    }
+    for rest in &history.rests {
+        let what = format!("Envoy {}, {} traps in its life: in_flight, outbox", rest.envoy, rest.traps);
+        row("at rest", &what, &format!("{}, {}", rest.in_flight, rest.outbox));
+    }
     let mut kinds: BTreeMap<Kind, usize> = BTreeMap::new();
     for finding in &verdict.findings {
         *kinds.entry(finding.kind).or_default() += 1;
     }
-    section(
-        "found",
-        &mut std::iter::once(("findings".to_owned(), verdict.findings.len().to_string()))
-            .chain(kinds.into_iter().map(|(kind, count)| (format!("{kind:?}"), count.to_string()))),
-    );
+    row("found", "findings", &verdict.findings.len());
+    kinds.iter().for_each(|(kind, count)| row("found", &format!("{kind:?}"), count));
     text
 }

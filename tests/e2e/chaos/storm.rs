@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::clients::{Crowd, is_final};
-use super::history::{Fault, Got, History, Life, Millis, Rest, Rule, Store, millis};
+use super::history::{Fault, History, Life, Millis, Rest, Rule, Store, millis};
 use super::ledger::Ledger;
 use super::upstream::{LARGEST_KEPT, Upstream, mix};
+use crate::crashes::traps as traps_of;
 use testkit::*;
 
 /// How often a configuration is pushed at least.
@@ -389,10 +390,7 @@ impl Storm {
         for at in 0..self.envoys.len() {
             self.end_life(at);
         }
-        let mut in_flight = Vec::new();
-        for running in &self.envoys {
-            in_flight.push(running.envoy.metric("in_flight").await);
-        }
+        let in_flight = all_at_once(self.envoys.iter().map(|it| it.envoy.metric("in_flight"))).await;
         let keys: Vec<(String, Rule, u8)> = {
             let keys = self.ledger.keys();
             let asked = |(key, it): (&String, &super::history::KeyHistory)| {
@@ -400,21 +398,12 @@ impl Storm {
             };
             keys.iter().filter_map(asked).collect()
         };
-        let keys = Arc::new(std::sync::Mutex::new(keys.into_iter()));
-        let probing: Vec<_> = (0..PROBES)
-            .map(|_| {
-                let (crowd, keys) = (Arc::clone(&self.crowd), Arc::clone(&keys));
-                tokio::spawn(async move {
-                    loop {
-                        let Some((key, rule, variant)) = keys.lock().unwrap().next() else { return };
-                        crowd.has_to_answer(&key, rule, variant).await;
-                    }
-                })
-            })
-            .collect();
-        for probe in probing {
-            probe.await.expect("a probe");
-        }
+        let probes = keys.chunks(keys.len().div_ceil(PROBES)).map(async |part| {
+            for (key, rule, variant) in part {
+                self.crowd.has_to_answer(key, *rule, *variant).await;
+            }
+        });
+        all_at_once(probes).await;
         let mut rests = Vec::new();
         for (at, in_flight_before) in in_flight.into_iter().enumerate() {
             rests.push(self.rest(at, in_flight_before).await);
@@ -469,7 +458,7 @@ impl Crowd {
     async fn has_to_answer(&self, key: &str, rule: Rule, variant: u8) {
         for envoy in 0..self.envoys.len() {
             let begin = Instant::now();
-            while !answers(&self.probe(key, rule, variant, envoy).await) {
+            while !is_final(&self.probe(key, rule, variant, envoy).await) {
                 if begin.elapsed() > LOCK_TTL + WEDGE_SLACK {
                     self.ledger.wedged(key, millis(begin.elapsed()));
                     return;
@@ -480,16 +469,8 @@ impl Crowd {
     }
 }
 
-fn answers(got: &Got) -> bool {
-    is_final(got)
-}
-
 /// What Envoy writes when a VM traps.
 const TRAPPED: &str = "Function: ";
-
-fn traps_of(envoy: &Envoy) -> usize {
-    envoy.log_text().matches("test fault: trap").count()
-}
 
 /// `push` changes nothing that anybody could notice.
 fn plugin(store: Store, envoy: usize, push: u64) -> Value {
