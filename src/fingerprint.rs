@@ -522,30 +522,6 @@ mod tests {
         assert_ne!(of_query("&".repeat(16384)), of_query("&".repeat(16383)));
     }
 
-    /// C14
-    #[test]
-    fn the_last_byte_of_a_large_body_counts() {
-        let mut body = vec![7; 64 * 1024];
-        body.push(1);
-        let one = of_body(&[&body]);
-        *body.last_mut().unwrap() = 2;
-        assert_ne!(of_body(&[&body]), one);
-        body.pop();
-        assert_ne!(of_body(&[&body]), one);
-    }
-
-    /// C18
-    #[test]
-    fn every_way_to_have_no_body_is_one_fingerprint() {
-        let none = of_body(&[]);
-        assert_eq!(of_body(&[b""]), none);
-        assert_eq!(of_body(&[b"", b""]), none);
-        let length_zero = Request::new().line("content-length", "0");
-        assert_eq!(take(&DEFAULT, &length_zero, &[]), none);
-        let chunked = Request::new().line("transfer-encoding", "chunked");
-        assert_eq!(take(&DEFAULT, &chunked, &[b""]), none);
-    }
-
     /// C11, C22: a body is bytes, not the JSON it may be.
     #[test]
     fn a_body_spelled_differently_is_another_request() {

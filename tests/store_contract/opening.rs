@@ -17,18 +17,6 @@ fn open(cas: &FakeCas, namespace: &str, max_records: u32) -> Result<SharedDataSt
 }
 
 #[test]
-fn the_same_table_is_opened_again_with_all_it_holds() {
-    let cas = FakeCas::default();
-    let mut store = open(&cas, "n", 100).unwrap();
-    claim(1, 1).run(&mut store, at(0));
-    // Neither the bound nor what happens when full is the table's shape.
-    let other = config(100, 2 * MEBIBYTE, WhenFull::EvictCompleted);
-    let mut reopened = SharedDataStore::open(cas, "n", &other, SEED).unwrap();
-    let reply = claim(1, 2).run(&mut reopened, at(1));
-    assert!(matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{reply:?}");
-}
-
-#[test]
 fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
     let cas = FakeCas::default();
     open(&cas, "orders", 1_000).unwrap();

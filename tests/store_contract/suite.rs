@@ -157,6 +157,12 @@ impl Caller {
     }
 }
 
+/// A new key, and the caller who has claimed it.
+fn first_claim(subject: &mut dyn Subject) -> (StoreKey, Caller) {
+    let key = fresh_key();
+    (key, Caller::of(key).claimed(subject, 1))
+}
+
 fn response(status: u16, body: &[u8]) -> Rc<[u8]> {
     let headers = [(&b"content-type"[..], &b"text/plain"[..]), (b"x-twice", b"1"), (b"x-twice", b"2")];
     let mut encoder = ResponseEncoder::begin(status, headers, None).expect("headers fit");
@@ -195,8 +201,7 @@ const fn in_flight(fingerprint: Fingerprint, elapsed: Duration, remaining: Durat
 
 // A12: the claim was applied and its reply lost.
 fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     subject.advance(Duration::from_secs(1));
     caller.claimed(subject, 1);
     // Claiming again is no renewal.
@@ -217,8 +222,7 @@ fn elapsed_and_remaining_are_exact_to_the_millisecond(subject: &mut dyn Subject)
 }
 
 fn a_lease_ends_at_its_millisecond(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
+    let (key, _) = first_claim(subject);
     subject.advance(LEASE - MILLISECOND);
     let last = Caller::of(key).claim(subject);
     assert_eq!(last, in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND));
@@ -227,8 +231,7 @@ fn a_lease_ends_at_its_millisecond(subject: &mut dyn Subject) {
 }
 
 fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
+    let (key, _) = first_claim(subject);
     subject.advance(LEASE);
     for _ in 0..2 {
         let reply = Caller::of(key).retaining().claim(subject);
@@ -239,8 +242,7 @@ fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subje
 }
 
 fn another_request_never_takes_over(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
+    let (key, _) = first_claim(subject);
     subject.advance(LEASE);
     let reply = Caller::of(key).with_fingerprint(2).claim(subject);
     assert_eq!(reply, ClaimReply::Abandoned { fingerprint: fingerprint(1) });
@@ -248,16 +250,14 @@ fn another_request_never_takes_over(subject: &mut dyn Subject) {
 }
 
 fn its_own_owner_is_claimed_after_its_lease_too(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (_, caller) = first_claim(subject);
     subject.advance(LEASE);
     caller.retaining().claimed(subject, 1);
 }
 
 // A10: no claim lives for ever, whatever was lost.
 fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
+    let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
     let reply = Caller::of(key).retaining().claim(subject);
     assert_eq!(reply, ClaimReply::Abandoned { fingerprint: fingerprint(1) });
@@ -277,8 +277,7 @@ fn a_record_outlives_its_lease(subject: &mut dyn Subject) {
 }
 
 fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     let response = response(201, b"{\"id\":1}");
     caller.apply(subject, &complete(&response));
     for again in [caller, Caller::of(key), Caller::of(key).retaining()] {
@@ -341,8 +340,7 @@ fn a_tombstone_is_answered_as_a_tombstone(subject: &mut dyn Subject) {
 }
 
 fn a_failed_record_is_answered_with_its_reason(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     caller.apply(subject, &fail(Reason::Timeout));
     subject.advance(LEASE);
     for again in [caller, Caller::of(key), Caller::of(key).with_fingerprint(2)] {
@@ -351,8 +349,7 @@ fn a_failed_record_is_answered_with_its_reason(subject: &mut dyn Subject) {
 }
 
 fn a_failed_record_expires_from_its_failure(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     subject.advance(Duration::from_secs(30));
     let failed_ttl = Duration::from_secs(7_200);
     caller.apply(subject, &Write::Fail { reason: Reason::Reset, failed_ttl });
@@ -377,8 +374,7 @@ fn a_released_claim_is_as_if_it_had_never_been(subject: &mut dyn Subject) {
 }
 
 fn a_renewed_lease_holds_on(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     for _ in 0..3 {
         subject.advance(LEASE - MILLISECOND);
         caller.apply(subject, &renew());
@@ -391,8 +387,7 @@ fn a_renewed_lease_holds_on(subject: &mut dyn Subject) {
 }
 
 fn renewing_extends_the_record_too(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
     caller.apply(subject, &renew());
     subject.advance(LIFE - MILLISECOND);
@@ -400,8 +395,7 @@ fn renewing_extends_the_record_too(subject: &mut dyn Subject) {
 }
 
 fn renewing_keeps_the_attempt_and_its_start(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
+    let (key, _) = first_claim(subject);
     subject.advance(LEASE);
     let second = Caller::of(key).claimed(subject, 2);
     subject.advance(Duration::from_secs(10));
@@ -420,8 +414,7 @@ fn an_abandoned_owner_may_still_write(subject: &mut dyn Subject) {
         (fail(Reason::Truncated), failed(Reason::Truncated)),
         (Write::Release, ClaimReply::Claimed { attempt: 1 }),
     ] {
-        let key = fresh_key();
-        let caller = Caller::of(key).claimed(subject, 1);
+        let (key, caller) = first_claim(subject);
         subject.advance(LEASE);
         caller.apply(subject, &write);
         assert_eq!(Caller::of(key).claim(subject), reply);
@@ -431,8 +424,7 @@ fn an_abandoned_owner_may_still_write(subject: &mut dyn Subject) {
 // A04, A07: only the acquirer ends a claim.
 fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
     for write in every_write() {
-        let key = fresh_key();
-        let first = Caller::of(key).claimed(subject, 1);
+        let (key, first) = first_claim(subject);
         subject.advance(LEASE);
         let second = Caller::of(key).claimed(subject, 2);
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
@@ -443,8 +435,7 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
         assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
         // Abandoned again, the stale owner is stale still.
-        let key = fresh_key();
-        let first = Caller::of(key).claimed(subject, 1);
+        let (key, first) = first_claim(subject);
         subject.advance(LEASE);
         Caller::of(key).claimed(subject, 2);
         subject.advance(LEASE);
@@ -455,8 +446,7 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
 
 // A07: a rejected duplicate's cleanup.
 fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let holder = Caller::of(key).claimed(subject, 1);
+    let (key, holder) = first_claim(subject);
     let duplicate = Caller::of(key).with_fingerprint(2);
     assert_eq!(duplicate.claim(subject), in_flight(fingerprint(1), Duration::ZERO, LEASE));
     assert_eq!(duplicate.write(subject, &Write::Release), WriteReply::Stale);
@@ -493,8 +483,7 @@ fn a_repeated_operation_is_the_same_as_once(subject: &mut dyn Subject) {
         (fail(Reason::ClientGone), failed(Reason::ClientGone)),
         (Write::Release, ClaimReply::Claimed { attempt: 1 }),
     ] {
-        let key = fresh_key();
-        let caller = Caller::of(key).claimed(subject, 1);
+        let (key, caller) = first_claim(subject);
         for _ in 0..3 {
             caller.apply(subject, &write);
         }
@@ -503,8 +492,7 @@ fn a_repeated_operation_is_the_same_as_once(subject: &mut dyn Subject) {
 }
 
 fn a_repeated_completion_does_not_extend_the_record(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     let kept = complete(&response(200, b"kept"));
     caller.apply(subject, &kept);
     subject.advance(LIFE / 2);
@@ -520,8 +508,7 @@ fn completing_writes_when_the_record_is_gone(subject: &mut dyn Subject) {
     unclaimed.apply(subject, &complete(&kept));
     assert_eq!(Caller::of(unclaimed.key).claim(subject), completed(fingerprint(1), &kept));
     // Expired, and not yet swept away.
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     subject.advance(LIFE);
     caller.apply(subject, &complete(&kept));
     subject.advance(LIFE - MILLISECOND);
@@ -534,16 +521,14 @@ fn failing_writes_when_the_record_is_gone(subject: &mut dyn Subject) {
     let unclaimed = Caller::of(fresh_key());
     unclaimed.apply(subject, &fail(Reason::Reset));
     assert_eq!(Caller::of(unclaimed.key).claim(subject), failed(Reason::Reset));
-    let key = fresh_key();
-    let caller = Caller::of(key).claimed(subject, 1);
+    let (key, caller) = first_claim(subject);
     subject.advance(LIFE);
     caller.apply(subject, &fail(Reason::Reset));
     assert_eq!(Caller::of(key).claim(subject), failed(Reason::Reset));
 }
 
 fn renewing_re_creates_when_the_record_is_gone(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    Caller::of(key).claimed(subject, 1);
+    let (key, _) = first_claim(subject);
     subject.advance(LEASE);
     let second = Caller::of(key).claimed(subject, 2);
     subject.advance(LIFE);
@@ -566,8 +551,7 @@ fn releasing_nothing_is_applied(subject: &mut dyn Subject) {
 
 fn a_gone_record_that_somebody_took_is_stale(subject: &mut dyn Subject) {
     for write in every_write() {
-        let key = fresh_key();
-        let first = Caller::of(key).claimed(subject, 1);
+        let (key, first) = first_claim(subject);
         subject.advance(LIFE);
         Caller::of(key).with_fingerprint(2).claimed(subject, 1);
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
@@ -601,8 +585,7 @@ fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subjec
 
 // A17: exactly one of two payloads is executed and replayed.
 fn parallel_payloads_under_one_key_execute_once(subject: &mut dyn Subject) {
-    let key = fresh_key();
-    let first = Caller::of(key).claimed(subject, 1);
+    let (key, first) = first_claim(subject);
     let second = Caller::of(key).with_fingerprint(2);
     assert_eq!(second.claim(subject), in_flight(fingerprint(1), Duration::ZERO, LEASE));
     let kept = response(200, b"first");

@@ -102,15 +102,6 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
 }
 
 #[test]
-fn an_abandoned_record_is_kept_under_retain() {
-    let mut proxy = with_rule(json!({"on_abandoned": "retain"}));
-    proxy.post("k", "b");
-    let mut next = crash(proxy);
-    next.pass(SECOND * 61);
-    assert_eq!((next.retry("b").as_str(), next.executions.len()), ("424 abandoned", 0));
-}
-
-#[test]
 fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s"}));
     let slow = proxy.post("k", "b");

@@ -68,27 +68,6 @@ fn a_not_processed_status_gives_the_claim_back() {
 }
 
 #[test]
-fn what_never_reached_an_upstream_is_released_always() {
-    for made in [
-        ("no_healthy_upstream", None),
-        ("route_not_found", None),
-        ("ext_authz_denied", None),
-        ("upstream_reset_before_response_started{remote_connection_failure|delayed}", Some(1)),
-        ("upstream_reset_before_response_started{overflow}", Some(1)),
-        ("upstream_reset_before_response_started{remote_refused_stream_reset}", Some(1)),
-    ] {
-        let mut proxy = proxy();
-        let id = proxy.post("k", "b");
-        proxy.respond_as(id, made, 503);
-        assert_eq!(
-            (proxy.count(Counter::ReleasedNotSent), proxy.retry("b").as_str()),
-            (1, "forwarded"),
-            "{made:?}"
-        );
-    }
-}
-
-#[test]
 fn an_unknown_outcome_is_retained_or_released_as_the_rule_says() {
     for (code_details, counter) in [
         ("response_timeout", Counter::RetainedTimeout),

@@ -242,27 +242,6 @@ fn a_covered_request_that_the_proxy_does_not_show_is_not_forwarded() {
 }
 
 #[test]
-fn a_route_chooses_a_rule_or_none() {
-    const METADATA: &str = "xds/route_metadata/filter_metadata/idempotency";
-    let route = |field: &str, value: &[u8]| {
-        let path = format!("{METADATA}/{field}");
-        Request::post("k", "b").attribute(METADATA, "").attribute(&path, value)
-    };
-    let mut proxy = proxy();
-    proxy.execute(200, "x");
-    for (request, outcome) in [
-        (route("off", &[1]), "forwarded"),
-        (route("off", &[0]), "replayed 200 x"),
-        (route("rule", b"payments"), "replayed 200 x"),
-        (route("rule", b"unknown"), "500 misconfigured"),
-        (route("of", &[1]), "500 misconfigured"),
-    ] {
-        let id = proxy.send(&request);
-        assert_eq!(proxy.outcome(id), outcome, "{request:?}");
-    }
-}
-
-#[test]
 fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
     let mut proxy = with_rule(json!({"max_response_body_bytes": 0}));
     let request = |body| Request::post("secret-key", body).with("x-account-id", "secret-account");

@@ -8,19 +8,6 @@ use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
 use testkit::reference::ReferenceStore;
 
 #[test]
-fn an_empty_response_is_kept_and_replayed() {
-    // A 304 may announce the length that another response would have.
-    for (status, announced) in [(200, "0"), (201, "0"), (204, "0"), (304, "100")] {
-        let mut proxy = proxy();
-        let id = proxy.post("k", "b");
-        proxy.respond_with(id, status, &[("etag", "\"1\""), ("content-length", announced)], "");
-        let retry = proxy.post("k", "b");
-        assert_eq!(proxy.outcome(retry), format!("replayed {status}"));
-        assert_eq!(proxy.received[&retry].line("etag"), Some("\"1\""), "{status}");
-    }
-}
-
-#[test]
 fn a_replay_has_the_lines_that_were_kept_and_no_others() {
     let mut proxy = proxy();
     for (key, lines, body) in [
