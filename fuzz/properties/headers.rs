@@ -117,9 +117,8 @@ pub fn response_head(data: &[u8]) {
         Some(head) => {
             let head = HeaderBlock::parse(head).expect("a header map");
             assert_same_lines(&own, &head, &own);
-            let is_own = |name: &[u8]| name == b"content-type" || own.iter().any(|(known, _)| known == name);
             let others = |block: &HeaderBlock| -> Pairs {
-                pairs_of(block).into_iter().filter(|(name, _)| !is_own(name)).collect()
+                pairs_of(block).into_iter().filter(|(name, _)| !is_own(&own, name)).collect()
             };
             assert_eq!(others(&head), others(&made));
         }
@@ -129,8 +128,11 @@ pub fn response_head(data: &[u8]) {
 /// Of the names that `own` has, `head` has the lines of `expected`.
 fn assert_same_lines(own: &HeaderBlock, head: &HeaderBlock, expected: &HeaderBlock) {
     let lines = |block: &HeaderBlock| -> Pairs {
-        let is_own = |name: &[u8]| name == b"content-type" || own.iter().any(|(known, _)| known == name);
-        pairs_of(block).into_iter().filter(|(name, _)| is_own(name)).collect()
+        pairs_of(block).into_iter().filter(|(name, _)| is_own(own, name)).collect()
     };
     assert_eq!(lines(head), lines(expected));
+}
+
+fn is_own(own: &HeaderBlock, name: &[u8]) -> bool {
+    name == b"content-type" || own.iter().any(|(known, _)| known.eq_ignore_ascii_case(name))
 }
