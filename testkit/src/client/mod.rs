@@ -76,7 +76,7 @@ impl Client {
         .await
     }
 
-    /// Sends the request but for the last byte of its body, and hangs up.
+    /// Sends the request but for the last byte of its body, and disconnects.
     pub async fn leave_within_the_body(self, request: &Request) -> Result<()> {
         match self {
             Client::Http1(mut client) => {
