@@ -529,7 +529,7 @@ async fn push_without_requests(is_renamed: bool) {
     envoy.wait_drained(PATIENCE).await;
     let drained = std::time::Instant::now();
     eventually("two leases without a request", async || drained.elapsed().as_millis() > 3200).await;
-    for (.., owner) in running {
+    for owner in running {
         let (key, request) = owner.leave();
         assert_failed(&envoy, Protocol::Http1, &request, "client_gone").await;
         assert_eq!(origin.executions_of(&key), 1);

@@ -139,7 +139,9 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
     routes.insert(0, json!({"match": {"path": "/raised"}, "route": {"cluster": "origin"}, "request_body_buffer_limit": 2 << 20}));
     let window = json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}});
     let envoy = Envoy::builder().routes(routes).hcm_patch(window).origin_addr(origin.addr()).start().await;
-    for (path, runs) in [("/default", 0), ("/raised", usize::from(envoy.version().await >= [1, 37, 0]))] {
+    for (path, runs) in
+        [("/default", 0), ("/raised", usize::from(testkit::envoy::binary_version() >= [1, 37, 0]))]
+    {
         let key = unique_key();
         let request = Request::post(path).key(&key).body(vec![b'x'; 500_000]);
         for _ in 0..2 {
