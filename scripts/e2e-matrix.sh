@@ -22,7 +22,7 @@ for version in "${versions[@]}"; do
     started=$SECONDS
     printf '=== Envoy %s (log: %s)\n' "$version" "$log"
     status=passed
-    ENVOY_PATH="$envoy" cargo test --locked --workspace --test e2e -- "$@" >"$log" 2>&1 || status=FAILED
+    ENVOY_PATH="$envoy" cargo test --locked --workspace --features idempotency-native/test-hooks --test e2e -- "$@" >"$log" 2>&1 || status=FAILED
     counts=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]* passed; [0-9]* failed\).*/\1/p' "$log" | tail -n 1)
     if [ -z "$counts" ]; then
         counts='no test ran'

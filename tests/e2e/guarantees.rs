@@ -524,9 +524,13 @@ async fn push_without_requests(is_renamed: bool) {
     } else if is_renamed {
         plugin["store"]["redis"]["cluster"] = json!("renamed");
     }
+    // Otherwise the old configuration may write its results just before it goes.
+    redis.command("CONFIG SET min-replicas-to-write 1").await;
     envoy.reload_listener(plugin).await.unwrap();
     // The end of the drain cuts the connections, and the old configuration goes at once.
     envoy.wait_drained(PATIENCE).await;
+    eventually("the results are spilled", async || envoy.metric("outbox_spilled").await >= 4).await;
+    redis.command("CONFIG SET min-replicas-to-write 0").await;
     let drained = std::time::Instant::now();
     eventually("two leases without a request", async || drained.elapsed().as_millis() > 3200).await;
     for owner in running {

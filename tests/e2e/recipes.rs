@@ -16,7 +16,8 @@ use testkit::*;
 
 /// The first YAML or JSON in a section of the recipes.
 fn recipe(section: &str, language: &str) -> Value {
-    let text = std::fs::read_to_string(repository().join("docs/howto/recipes.md")).unwrap();
+    let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
+    let text = ["docs/howto/recipes.md", "docs/limits.md"].map(read).concat();
     let (_, text) = text.split_once(&format!("\n## {section}\n")).unwrap();
     let code = text.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
     serde_saphyr::from_str(code).unwrap()
@@ -121,7 +122,7 @@ async fn a_large_upload_is_known_by_its_digest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let origin = Origin::start().await;
-    let plugin = recipe("not-processed.md", "json");
+    let plugin = recipe("Statuses that mean \"not processed\"", "json");
     let envoy = Envoy::builder().plugin(plugin).origin_addr(origin.addr()).start().await;
     let key = unique_key();
     let request = Request::post("/purchases").key(&key).body("amount=1");
@@ -170,7 +171,7 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
         }
     });
     for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)] {
-        let options = recipe("../limits.md", "yaml").to_string().replace("4s", timeout);
+        let options = recipe("Connections to the service", "yaml").to_string().replace("4s", timeout);
         let builder = Envoy::builder().workers(1).cluster_patch(options.parse().unwrap());
         let envoy = builder.origin_addr(addr).start().await;
         let send = async |key| ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key)).await.status;
