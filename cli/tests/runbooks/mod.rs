@@ -274,8 +274,9 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     };
     redis.kill();
     // The window still has the requests that succeeded.
-    for _ in 0..60 {
-        new_payment().await;
+    let unprotected = (0..60).map(|_| pay("/pay", &unique_key())).collect();
+    for answer in burst(envoy.addr(), Protocol::Http1, unprotected).await {
+        assert_eq!(answer.unwrap().status, 200);
     }
     all_fire(&prometheus, &OUTAGE).await;
     for (_, runbook, code, says) in OUTAGE {
