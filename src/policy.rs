@@ -135,7 +135,8 @@ pub fn decide_coverage<'c>(
 #[must_use]
 pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let path = path_of(head.path_and_query());
-    if is_plain(path) || !unescape(path, false).windows(2).any(|pair| pair == b"..") {
+    let is_separator = |byte: &u8| matches!(byte, b'/' | b'\\' | b';');
+    if is_plain(path) || !unescape(path, false).split(is_separator).any(|segment| segment == b"..") {
         return false;
     }
     let (method, authority) = (head.method(), head.authority());

@@ -49,48 +49,61 @@ impl Usage {
 
     /// Counts a response that lives for `ttl`. Returns `false` if it exceeds the limit or the caller's share.
     pub fn take(&mut self, caller: Caller, bytes: u64, ttl: Duration, now: Timestamp) -> bool {
-        if self.periods.is_empty() || self.batch_bytes.saturating_add(bytes) > self.limit / BATCHES_PER_LIMIT
-        {
-            self.exchange(now);
-        }
-        let (mut free, mut held) = (self.limit, bytes);
-        for period in self.periods.iter().filter(|period| period.end > now.as_millis()) {
-            free = free.saturating_sub(period.total);
-            let own = period.callers.iter().find(|[hash, _]| *hash == caller.number());
-            held = held.saturating_add(own.map_or(0, |[_, bytes]| *bytes));
-        }
-        if free.checked_sub(bytes).is_none_or(|free| caller.excess(held, free) > 0) {
-            return false;
-        }
         let expires = now.after(ttl).as_millis();
         let length = ((expires - now.as_millis()) / PERIODS_PER_TTL).next_power_of_two();
         let response = [expires | (length - 1), caller.number(), bytes];
-        add(&mut self.periods, response);
-        self.batch.push(response);
-        self.batch_bytes = self.batch_bytes.saturating_add(bytes);
-        true
+        let batch_bytes = self.batch_bytes.saturating_add(bytes);
+        if self.periods.is_empty() || batch_bytes > self.limit / BATCHES_PER_LIMIT {
+            return self.exchange(Some(response), now);
+        }
+        let is_counted = self.count(response, now);
+        if is_counted {
+            self.batch.push(response);
+            self.batch_bytes = batch_bytes;
+        }
+        is_counted
     }
 
     /// Adds this worker's batch to the summary.
     pub fn flush(&mut self, now: Timestamp) {
         if !self.batch.is_empty() {
-            self.exchange(now);
+            self.exchange(None, now);
         }
     }
 
-    /// Reads the summary and adds the batch. If the host fails, the worker continues with its own count.
-    fn exchange(&mut self, now: Timestamp) {
+    /// Adds a response to this worker's view if it has room.
+    fn count(&mut self, response @ [_, caller, bytes]: [u64; 3], now: Timestamp) -> bool {
+        let (mut free, mut held) = (self.limit, bytes);
+        for period in self.periods.iter().filter(|period| period.end > now.as_millis()) {
+            free = free.saturating_sub(period.total);
+            let own = period.callers.iter().find(|[hash, _]| *hash == caller);
+            held = held.saturating_add(own.map_or(0, |[_, bytes]| *bytes));
+        }
+        let has_room =
+            free.checked_sub(bytes).is_some_and(|free| Caller::from_number(caller).excess(held, free) == 0);
+        if has_room {
+            add(&mut self.periods, response);
+        }
+        has_room
+    }
+
+    /// Adds the batch and one more response to the summary in one step, and returns whether that response has room. If the host fails,
+    /// the worker continues with its own count.
+    fn exchange(&mut self, response: Option<[u64; 3]>, now: Timestamp) -> bool {
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
         while let Ok(slot) = self.shared.load(&self.name) {
             self.periods = decode(slot.bytes(), now);
-            self.batch.iter().for_each(|response| add(&mut self.periods, *response));
-            if self.batch.is_empty()
+            batch.iter().for_each(|response| add(&mut self.periods, *response));
+            let is_counted = response.is_some_and(|response| self.count(response, now));
+            let is_changed = is_counted || !batch.is_empty();
+            if !is_changed
                 || self.shared.swap(&self.name, slot.seen(), &encode(&self.periods)) != Err(CasError::Lost)
             {
-                break;
+                return is_counted;
             }
         }
-        self.batch.clear();
-        self.batch_bytes = 0;
+        response.is_some_and(|response| self.count(response, now))
     }
 }
 

@@ -1,92 +1,127 @@
-//! Other names of a worker's Redis.
+//! Spills that were left under another name of a worker's Redis.
 //!
 //! A configuration push can change the cluster or the URL that leads to the same Redis. The old workers then leave their writes under a
 //! name that no new worker has. A name can't show which Redis it leads to, but a claim can: its owner is a random number, which only one
-//! store has. So a worker looks for the claims of such writes in its own store, and takes the writes over if it finds one.
+//! store has. So each spill has a notice with some of its claims, in one list for all stores with the same key prefix. A worker takes a
+//! spill over if its own store has one of these claims.
+//!
+//! ```text
+//! per notice: end ms u64, name length u32, claims length u32, name, then per claim: key 32, owner 16
+//! ```
 
 use super::store::Remote;
 use crate::clock::Timestamp;
+use crate::key::StoreKey;
+use crate::record::Owner;
 use crate::store::outbox::spilled_claims;
-use crate::store::shared_data::cas::{Cas, CasError, Seen, Slot};
+use crate::store::shared_data::cas::{Cas, CasError, Seen};
 use crate::store::{StoreError, WriteReply};
 
-/// How many names with one key prefix the process remembers.
-const MOST_NAMES: usize = 16;
-/// How many claims of a spill a worker looks for.
-const MOST_PROBES: usize = 64;
-/// Each look copies the spill, so a worker stops looking at an unchanged spill of another Redis.
-const MOST_LOOKS: u32 = 120;
+/// The most claims in a notice.
+const MOST_CLAIMS: usize = 64;
 
-/// The name of a spill that may belong to this worker's store.
+/// One worker's view of the notices.
 #[derive(Debug)]
-pub struct Alias {
-    pub spill_name: String,
-    proof: Proof,
+pub struct Aliases {
+    list_name: String,
+    /// The version of the list whose claims the store was asked for.
+    checked: Seen,
+    /// The spills that probes were sent for. An answer carries an index into this list.
+    names: Vec<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Proof {
-    NotAsked,
-    /// The store was asked for the claims in this version of the spill.
-    Asked {
-        version: Seen,
-        looks: u32,
-    },
-    Found,
+struct Notice<'a> {
+    end: u64,
+    name: &'a [u8],
+    claims: &'a [u8],
 }
 
-impl Alias {
-    /// The worker's own name.
-    pub const fn own(spill_name: String) -> Self {
-        Self { spill_name, proof: Proof::Found }
+impl Aliases {
+    pub fn new(key_prefix: &str) -> Self {
+        Self { list_name: ["idem:spills:", key_prefix].concat(), checked: Seen::Absent, names: Vec::new() }
     }
 
-    /// Registers a name, and returns the others that this process has used with the same key prefix.
-    pub fn register(shared: &impl Cas, key_prefix: &str, spill_name: &str) -> Vec<Self> {
-        let list = ["idem:spills:", key_prefix].concat();
-        loop {
-            let Ok(slot) = shared.load(&list) else { return Vec::new() };
-            let known = String::from_utf8_lossy(slot.bytes());
-            let (mut names, mut others) = (spill_name.to_owned(), Vec::new());
-            for name in known.split('\n').filter(|name| !["", spill_name].contains(name)).take(MOST_NAMES) {
-                names.extend(["\n", name]);
-                others.push(Self { spill_name: name.to_owned(), proof: Proof::NotAsked });
+    /// Updates the notice of a spill that has changed. An empty spill has none.
+    pub fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
+        // The list is read first, so that an older state of the spill can't replace a newer one.
+        while let (Ok(list), Ok(spill)) = (shared.load(&self.list_name), shared.load(name)) {
+            let (all, remaining) = spilled_claims(spill.bytes());
+            let (mut claims, mut bytes) = (Vec::new(), Vec::new());
+            // Retries may have taken over the oldest claims, so the sample spans the whole spill.
+            for claim in all.iter().step_by(all.len() / MOST_CLAIMS + 1) {
+                claims.extend_from_slice(claim.key.bytes());
+                claims.extend_from_slice(claim.owner.bytes());
             }
-            if shared.swap(&list, slot.seen(), names.as_bytes()) != Err(CasError::Lost) {
-                return others;
+            if !claims.is_empty() {
+                Notice { end: now.after(remaining).as_millis(), name: name.as_bytes(), claims: &claims }
+                    .write(&mut bytes);
+            }
+            other_notices(list.bytes(), name, now).for_each(|notice| notice.write(&mut bytes));
+            if shared.swap(&self.list_name, list.seen(), &bytes) != Err(CasError::Lost) {
+                return;
             }
         }
     }
 
-    pub fn is_proven(&self) -> bool {
-        self.proof == Proof::Found
-    }
-
-    pub const fn is_refuted(&self) -> bool {
-        matches!(self.proof, Proof::Asked { looks: MOST_LOOKS.., .. })
-    }
-
-    /// Looks for the spill's claims in the store, once for each version of the spill. The answers carry `index`.
-    pub fn check(&mut self, index: usize, spill: &Slot, store: &mut Remote, now: Timestamp) {
-        if let Proof::Asked { version, looks } = &mut self.proof
-            && *version == spill.seen()
-        {
-            *looks = looks.saturating_add(1);
+    /// Asks the store for the claims of other names' spills, once for each version of the list.
+    pub fn check(
+        &mut self,
+        shared: &impl Cas,
+        own_name: &str,
+        store: &mut Remote,
+        now: Timestamp,
+        mut can_reach: impl FnMut() -> bool,
+    ) {
+        let Some(list) = shared.load(&self.list_name).ok().filter(|list| list.seen() != self.checked) else {
             return;
+        };
+        for Notice { name, mut claims, .. } in other_notices(list.bytes(), own_name, now) {
+            if !can_reach() {
+                return;
+            }
+            let index = self.names.iter().position(|known| known.as_bytes() == name).unwrap_or_else(|| {
+                self.names.push(String::from_utf8_lossy(name).into_owned());
+                self.names.len() - 1
+            });
+            while let (Some(key), Some(owner)) = (take(&mut claims), take(&mut claims)) {
+                store.look_for(StoreKey::from_bytes(key), Owner::from_bytes(owner), index, now);
+            }
         }
-        self.proof = Proof::Asked { version: spill.seen(), looks: 0 };
-        let claims = spilled_claims(spill.bytes());
-        // Retries may have taken over the oldest claims, so the sample spans the whole spill.
-        for claim in claims.iter().step_by(claims.len() / MOST_PROBES + 1) {
-            store.look_for(claim, index, now);
-        }
+        self.checked = list.seen();
     }
 
-    pub fn on_answer(&mut self, answer: Result<WriteReply, StoreError>) {
-        match answer {
-            Ok(WriteReply::Applied) => self.proof = Proof::Found,
-            Err(StoreError::Unavailable) if !self.is_proven() => self.proof = Proof::NotAsked,
-            Ok(_) | Err(_) => {}
+    /// Returns the name of the spill if the answer to a probe proves that it belongs to this store.
+    pub fn on_answer(&mut self, index: usize, answer: Result<WriteReply, StoreError>) -> Option<String> {
+        if answer == Err(StoreError::Unavailable) {
+            self.checked = Seen::Absent;
+        }
+        self.names.get(index).filter(|_| answer == Ok(WriteReply::Applied)).cloned()
+    }
+}
+
+impl Notice<'_> {
+    fn write(&self, out: &mut Vec<u8>) {
+        let length = |part: &[u8]| u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes();
+        for part in
+            [&self.end.to_le_bytes()[..], &length(self.name), &length(self.claims), self.name, self.claims]
+        {
+            out.extend_from_slice(part);
         }
     }
+}
+
+/// The notices that have not ended, except the one of this name.
+fn other_notices<'a>(mut list: &'a [u8], name: &'a str, now: Timestamp) -> impl Iterator<Item = Notice<'a>> {
+    let next = move || {
+        let end = u64::from_le_bytes(take(&mut list)?);
+        let [name, claims] =
+            [take(&mut list)?, take(&mut list)?].map(|length| u32::from_le_bytes(length) as usize);
+        Some(Notice { end, name: list.split_off(..name)?, claims: list.split_off(..claims)? })
+    };
+    std::iter::from_fn(next)
+        .filter(move |notice| notice.end > now.as_millis() && notice.name != name.as_bytes())
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
 }

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::aliases::Alias;
+use super::aliases::Aliases;
 use super::host::Host;
 use super::store::Backend;
 use super::warnings::Warnings;
@@ -34,8 +34,7 @@ pub struct Owed {
     handovers: Vec<Waiting>,
     /// Where workers on the same store leave what they still owe when they end: a name in shared data.
     spill_name: String,
-    /// The spills that this worker looks at, its own first.
-    aliases: Vec<Alias>,
+    aliases: Option<Aliases>,
     next_look: Timestamp,
     warnings: Warnings,
 }
@@ -54,7 +53,7 @@ impl Owed {
         Self {
             outbox: Outbox::new(max_bytes),
             handovers: Vec::new(),
-            aliases: vec![Alias::own(spill_name.clone())],
+            aliases: None,
             spill_name,
             next_look: Timestamp::default(),
             warnings: Warnings::default(),
@@ -62,8 +61,8 @@ impl Owed {
     }
 
     /// Also looks for writes under the other names that may lead to this Redis.
-    pub fn add_aliases(&mut self, shared: &impl Cas, key_prefix: &str) {
-        self.aliases.append(&mut Alias::register(shared, key_prefix, &self.spill_name));
+    pub fn watch_aliases(&mut self, key_prefix: &str) {
+        self.aliases = Some(Aliases::new(key_prefix));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -160,33 +159,44 @@ impl Owed {
             return;
         }
         self.next_look = now.after(LOOK_PAUSE);
-        let shared = host.shared_data();
-        let mut taken = Vec::new();
-        for (index, alias) in self.aliases.iter_mut().enumerate().filter(|(_, alias)| !alias.is_refuted()) {
-            let Ok(slot) = shared.load(&alias.spill_name) else { continue };
-            if slot.bytes().is_empty() || !can_reach(host) {
-                continue;
-            }
-            if alias.is_proven() {
-                // Of two workers that see it, one empties it.
-                if shared.swap(&alias.spill_name, slot.seen(), &[]).is_ok() {
-                    taken.push(slot);
-                }
-            } else if let Backend::Remote(remote) = store {
-                alias.check(index, &slot, remote, now);
-            }
-        }
-        for slot in taken {
-            self.change(host, |outbox, count| outbox.adopt(slot.bytes(), now, count));
+        self.adopt_spill(host, &self.spill_name.clone(), now, &mut can_reach);
+        if let (Some(aliases), Backend::Remote(remote)) = (&mut self.aliases, store) {
+            aliases.check(&host.shared_data(), &self.spill_name, remote, now, || can_reach(host));
         }
     }
 
     /// The remote store answered a probe that [`Self::take_spill`] sent.
-    pub fn on_alias_checked(&mut self, index: usize, answer: Result<WriteReply, StoreError>, now: Timestamp) {
-        let Some(alias) = self.aliases.get_mut(index) else { return };
-        alias.on_answer(answer);
-        if alias.is_proven() {
-            self.next_look = now;
+    pub fn on_alias_checked<H: Host>(
+        &mut self,
+        host: &mut H,
+        index: usize,
+        answer: Result<WriteReply, StoreError>,
+        now: Timestamp,
+    ) {
+        if let Some(name) = self.aliases.as_mut().and_then(|aliases| aliases.on_answer(index, answer)) {
+            self.adopt_spill(host, &name, now, &mut |_| true);
+        }
+    }
+
+    fn adopt_spill<H: Host>(
+        &mut self,
+        host: &mut H,
+        name: &str,
+        now: Timestamp,
+        can_reach: &mut dyn FnMut(&mut H) -> bool,
+    ) {
+        let shared = host.shared_data();
+        let Ok(slot) = shared.load(name) else { return };
+        // Of two workers that see it, one empties it.
+        if !slot.bytes().is_empty() && can_reach(host) && shared.swap(name, slot.seen(), &[]).is_ok() {
+            self.change(host, |outbox, count| outbox.adopt(slot.bytes(), now, count));
+            self.announce(&shared, name, now);
+        }
+    }
+
+    fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
+        if let Some(aliases) = &self.aliases {
+            aliases.announce(shared, name, now);
         }
     }
 
@@ -222,6 +232,7 @@ impl Owed {
             let fresh = if all.is_empty() { Some(spill.bytes.as_slice()) } else { spill.bytes.get(1..) };
             all.extend_from_slice(fresh.unwrap_or_default());
             if shared.swap(&self.spill_name, slot.seen(), &all).is_ok() {
+                self.announce(&shared, &self.spill_name, now);
                 host.count(Counter::OutboxSpilled, spill.writes);
                 report(host, &mut self.warnings, Counter::Tombstones, spill.tombstones);
                 return true;

@@ -135,7 +135,7 @@ impl<H: Host> Shared<H> {
                 None
             }
             By::Alias(index) => {
-                owed.on_alias_checked(index, write_answer(answer), now);
+                owed.on_alias_checked(host, index, write_answer(answer), now);
                 None
             }
             By::Probe => None,

@@ -68,7 +68,7 @@ pub enum By {
     Outbox(EntryId),
     /// A probe: it shows whether the store accepts writes.
     Probe,
-    /// A probe for a claim of the [`Alias`](super::aliases::Alias) with this index.
+    /// A probe for a claim of the spill with this index in [`Aliases`](super::aliases::Aliases).
     Alias(usize),
 }
 
@@ -150,8 +150,8 @@ impl Remote {
     }
 
     /// Asks whether the store has a claim that a worker left under another name.
-    pub fn look_for(&mut self, claim: &ClaimRef, alias: usize, now: Timestamp) {
-        self.submit(Operation::Probe(claim.key, claim.owner), By::Alias(alias), now);
+    pub fn look_for(&mut self, key: StoreKey, owner: Owner, alias: usize, now: Timestamp) {
+        self.submit(Operation::Probe(key, owner), By::Alias(alias), now);
     }
 
     fn submit(&mut self, operation: Operation, by: By, now: Timestamp) {

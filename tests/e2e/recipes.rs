@@ -122,7 +122,8 @@ async fn a_large_upload_is_known_by_its_digest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let origin = Origin::start().await;
-    let plugin = recipe("Statuses that mean \"not processed\"", "json");
+    let plugin =
+        testkit::plugin_with(recipe("Statuses that mean \"not processed\"", "json")["defaults"].take());
     let envoy = Envoy::builder().plugin(plugin).origin_addr(origin.addr()).start().await;
     let key = unique_key();
     let request = Request::post("/purchases").key(&key).body("amount=1");

@@ -23,5 +23,10 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
     assert!((LIMIT * 2 / 3..LIMIT * 3 / 4).contains(&held), "{held}");
     assert!(shared.peak_bytes() < 8 << 10);
     assert!(!worker().take(heavy, 100, ttl, now), "a new configuration knows the count");
-    assert!(workers[0].take(heavy, LIMIT / 2, ttl, now.after(ttl * 9 / 8)), "the responses have expired");
+    // The responses have expired, and each worker has a large one at the same time.
+    let later = now.after(ttl * 9 / 8);
+    assert_eq!(
+        workers.map(|mut worker| worker.take(heavy, LIMIT / 3, ttl, later)),
+        [true, true, false, false]
+    );
 }

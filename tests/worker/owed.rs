@@ -115,9 +115,10 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
 #[test]
 fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
-    let (mut old, mut redis) = on_redis(json!({}), rule.clone());
-    let [mut renamed, mut stranger] = ["renamed", "elsewhere"].map(|cluster| {
-        Proxy::new(&old.memory, &configuration(&json!({"store": {"redis": {"cluster": cluster}}}), &rule))
+    // The workers that stay were there first, as when a canary listener is removed.
+    let (mut renamed, mut redis) = on_redis(json!({}), rule.clone());
+    let [mut stranger, mut old] = ["elsewhere", "canary"].map(|cluster| {
+        Proxy::new(&renamed.memory, &configuration(&json!({"store": {"redis": {"cluster": cluster}}}), &rule))
     });
     let mut other_redis = Redis::default();
     assert_eq!(other_redis.retry(&mut stranger, "b"), "forwarded", "the same key, with another owner");

@@ -69,15 +69,19 @@ impl Outbox {
     }
 }
 
-/// The claims of a spill that its store most likely has: those of executions, or else those of releases.
+/// The claims of a spill that its store most likely has: those of executions, or else those of releases. Also returns for how long
+/// its writes matter.
 #[must_use]
-pub fn spilled_claims(bytes: &[u8]) -> Vec<ClaimRef> {
-    let (mut executed, mut released) = (Vec::new(), Vec::new());
+pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
+    let (mut executed, mut released, mut longest) = (Vec::new(), Vec::new(), Duration::ZERO);
     // The owner of a redirect is the same in every store.
-    for Spilled { claim, write, .. } in entries(bytes).filter(|entry| !entry.claim.is_of_redirect()) {
+    for Spilled { claim, write, remaining, .. } in
+        entries(bytes).filter(|entry| !entry.claim.is_of_redirect())
+    {
+        longest = longest.max(remaining);
         if write == Write::Release { released.push(claim) } else { executed.push(claim) }
     }
-    if executed.is_empty() { released } else { executed }
+    (if executed.is_empty() { released } else { executed }, longest)
 }
 
 fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
