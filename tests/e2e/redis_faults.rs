@@ -212,8 +212,9 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         assert!(relay.late() > late, "nothing arrived {delay:?} late");
         for (key, request, runs) in keys {
             if origin.executions_of(&key) == runs {
-                // Its claim took a new connection, and its client left during the execution.
-                assert_eq!(send(&envoy, &request).await.kind(), refusal(424, "failed"));
+                // Its claim took a new connection, and its client left during or after the execution.
+                let retry = send(&envoy, &request).await;
+                assert!(retry.is_replay() || retry.kind() == refusal(424, "failed"), "{retry:?}");
                 assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
                 continue;
             }

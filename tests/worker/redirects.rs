@@ -116,10 +116,7 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
 #[test]
 fn a_search_for_a_redirect_that_fails_is_no_mismatch() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let [_, other] = ["b", "another"].map(|body| {
-        let id = proxy.claim_from(&mut store, body);
-        id
-    });
+    let [_, other] = ["b", "another"].map(|body| proxy.claim_from(&mut store, body));
     let search = proxy.next_request().expect("a search");
     proxy.answer(search.ticket, Answer::NotSent);
     assert_eq!((proxy.outcome(other).as_str(), proxy.executions.len()), ("503 store-unavailable", 1));

@@ -71,7 +71,7 @@ fn several_records_are_changed_after_one_question() {
     assert!(made.iter().all(|key| !redis.record(key).is_empty()));
 
     let done = run_with(&[&resolve[..], &["--yes", "--json"]].concat(), listed.as_bytes(), |_| {});
-    let done = done.expect(4, "2 of 3 records changed").expect(4, "the request is running");
+    let done = done.expect(4, "2 of 3 records changed").expect(4, "the request may still be running");
     let words: Vec<_> =
         done.lines().iter().map(|line| (line["done"].clone(), line["note"].clone())).collect();
     assert_eq!(words, vec![(json!("released"), json!("ticket 7")); 2]);
@@ -88,7 +88,7 @@ fn a_lease_that_holds_is_let_be() {
     forget(&redis, &key, &["--yes"]).expect(4, "--force");
     let resolve = ["resolve", "--yes", "--redis", &url, "--config", &file, "--redis-key", &key];
     for how in [&["--release"][..], &["--status", "201"]] {
-        run(&[&resolve[..], how].concat()).expect(4, "the request is running");
+        run(&[&resolve[..], how].concat()).expect(4, "the request may still be running");
     }
     assert_eq!(redis.record(&key), before);
     forget(&redis, &key, &["--yes", "--force"]).expect(0, "Removed");

@@ -129,7 +129,7 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     let pending = Client::connect(doomed.addr(), Protocol::Http1).await.start(&request).await.unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
     // While it runs nobody may say how it ended.
-    operator.resolve(&key).expect(4, "the request is running");
+    operator.resolve(&key).expect(4, "the request may still be running");
     operator.run("forget", &key, &["--yes"]).expect(4, "--force");
     doomed.kill9();
     assert!(pending.finish().await.is_err());
