@@ -1,21 +1,21 @@
-//! The authority of a request, taken apart and compared as RFC 9110 section 4.2.3 says: the case of the host, the scheme's
-//! default port and a final dot make no difference.
+//! Parses a request's authority for comparison (RFC 9110 section 4.2.3), ignoring host case, the default port and a
+//! trailing dot.
 
 /// Where a request is sent (RFC 3986 section 3.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Authority<'a> {
-    /// A service may read another host out of it: behind a user's name (RFC 9110 section 4.2.4), where Envoy joined two Host lines, or before
-    /// a colon that begins no port.
+    /// Whether a service could parse a different host: the authority has userinfo (RFC 9110 section 4.2.4), joined Host headers or a stray
+    /// colon.
     pub is_ambiguous: bool,
-    /// As it was sent, but without a final dot.
+    /// The host as sent, without a trailing dot.
     pub host: &'a [u8],
-    /// The scheme's own where none was sent; empty if the scheme is unknown.
+    /// The port, or the scheme's default. Empty if neither is known.
     pub port: &'a [u8],
     default_port: &'static [u8],
 }
 
 impl<'a> Authority<'a> {
-    /// Takes `:authority` apart, by the default port of `:scheme`.
+    /// Parses `:authority`; `scheme` determines the default port.
     #[must_use]
     pub fn parse(authority: &'a [u8], scheme: &[u8]) -> Self {
         let default_port: &[u8] = match scheme {
@@ -38,7 +38,7 @@ impl<'a> Authority<'a> {
         }
     }
 
-    /// The host in lower case, and the port unless it is the scheme's own.
+    /// Returns the lower-case host, plus the port unless it is the default.
     #[must_use]
     pub fn normalized(&self) -> Vec<u8> {
         let mut text = self.host.to_ascii_lowercase();
@@ -50,7 +50,8 @@ impl<'a> Authority<'a> {
     }
 }
 
-/// The host and the port of an authority, without leading zeros. A colon within the brackets of an IPv6 literal begins no port.
+/// Splits an authority into host and port, and strips the port's leading zeros. Colons inside an IPv6 literal are not
+/// separators.
 #[must_use]
 pub fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
     let digits = authority.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();

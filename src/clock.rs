@@ -1,4 +1,4 @@
-//! Time as the core sees it: a number that the host has read from a clock.
+//! Timestamps, which the host supplies to the core.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use std::time::Duration;
 pub struct Timestamp(u64);
 
 impl Timestamp {
-    /// The moment `millis` milliseconds after the clock's zero.
     #[must_use]
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)

@@ -1,4 +1,4 @@
-//! What makes two requests the same request: an incremental SHA-256 over the framed head and body.
+//! Request fingerprints: an incremental SHA-256 over the framed head and body.
 //!
 //! The framing is injective: every piece follows its length and every list its count, so different requests
 //! hash different bytes. Nothing is decoded or normalized but the authority and the order of query parameters of
@@ -17,7 +17,7 @@ use crate::key::ShortHex;
 use crate::payload::{Canonical, Kind, Pointer, Selection, Unfit};
 use crate::sorted::sorted_positions;
 
-/// Of the framing; records carry it, since fingerprints of different versions can't be compared.
+/// The framing version. Records carry it, since fingerprints of different versions can't be compared.
 pub const FINGERPRINT_VERSION: u8 = 1;
 
 /// The hash of a request.
@@ -25,13 +25,11 @@ pub const FINGERPRINT_VERSION: u8 = 1;
 pub struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
-    /// A fingerprint that was taken earlier, or elsewhere.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 32]) -> Fingerprint {
         Fingerprint(bytes)
     }
 
-    /// The whole hash.
     #[must_use]
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
@@ -44,11 +42,11 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// Takes a request's fingerprints as the request arrives: by the recipe of its rule, and by the older ones.
+/// Hashes a request incrementally with its rule's current and previous recipes.
 #[derive(Clone)]
 pub struct FingerprintHasher {
     rule: Rc<Rule>,
-    /// Of the body, where its value counts.
+    /// The body's format, if it is parsed.
     kind: Kind,
     has_body: bool,
     current: Hashing,
@@ -57,7 +55,7 @@ pub struct FingerprintHasher {
     found: Found,
 }
 
-/// The hash of a request by one recipe. [`crate::protect::Protection`] makes the fingerprint of it that records have.
+/// A request's unkeyed hash. [`crate::protect::Protection`] derives the stored fingerprint from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plain {
     hash: [u8; 32],
@@ -65,7 +63,7 @@ pub struct Plain {
 }
 
 impl Plain {
-    /// By a recipe that leaves no mark.
+    /// Wraps a hash without a recipe mark.
     #[must_use]
     pub const fn from_bytes(hash: [u8; 32]) -> Self {
         Self { hash, mark: None }
@@ -76,7 +74,7 @@ impl Plain {
         &self.hash
     }
 
-    /// The fingerprint with this hash, and with the mark of the recipe.
+    /// Builds a fingerprint from `hash` and the recipe mark.
     #[must_use]
     pub fn as_hashed(&self, mut hash: [u8; 32]) -> Fingerprint {
         if let (Some(mark), Some(end)) = (self.mark, hash.last_chunk_mut()) {
@@ -92,30 +90,30 @@ impl Plain {
     }
 }
 
-/// What a body has at the rule's [`key_pointers`](Rule::key_pointers), or why it has no values.
+/// The body's values at the rule's [`key_pointers`](Rule::key_pointers), or the parse error.
 pub type Found = Result<Vec<Option<Vec<u8>>>, Unfit>;
 
-/// What was taken of a request.
+/// The result of hashing a request.
 #[derive(Debug, Clone)]
 pub struct Taken {
-    /// By the recipe of its rule.
+    /// The hash under the current recipe.
     pub current: Plain,
-    /// By the older recipes, for records of that time.
+    /// The hashes under previous recipes.
     pub older: Vec<Plain>,
-    /// Why the body was compared byte by byte, although its value counts.
+    /// Why comparison by value fell back to bytes.
     pub unfit: Option<Unfit>,
     pub found: Found,
 }
 
 impl Taken {
-    /// By each recipe.
+    /// Returns the hashes of all recipes.
     pub fn all(&self) -> impl Iterator<Item = Plain> {
         std::iter::once(self.current).chain(self.older.iter().copied())
     }
 }
 
 impl FingerprintHasher {
-    /// Hashes everything of the head that counts under this rule.
+    /// Hashes the parts of the head that the rule selects.
     #[must_use]
     pub fn start(rule: &Rc<Rule>, head: &RequestHead<'_>) -> FingerprintHasher {
         let older = rule.older_recipes.iter().map(|recipe| Hashing::start(recipe, head)).collect();
@@ -140,7 +138,7 @@ impl FingerprintHasher {
         self.takes_whole_body() || recipes(&self.rule).any(|recipe| recipe.body != BodyPart::Ignored)
     }
 
-    /// Whether it has to come as a whole, in one call of [`Self::update_body`].
+    /// Whether [`Self::update_body`] needs the whole body in one call.
     #[must_use]
     pub fn takes_whole_body(&self) -> bool {
         !self.rule.key_pointers.is_empty()
@@ -172,7 +170,7 @@ impl FingerprintHasher {
         }
     }
 
-    /// The fingerprints, once the body is over. No body is the same as an empty one.
+    /// Returns the hashes. An absent body equals an empty one.
     #[must_use]
     pub fn finish(self) -> Taken {
         let Self { rule, has_body, current, older, unfit, found, .. } = self;
@@ -196,7 +194,7 @@ fn recipes(rule: &Rule) -> impl Iterator<Item = &Recipe> {
     std::iter::once(&rule.fingerprint).chain(&rule.older_recipes)
 }
 
-/// A fingerprint by one recipe.
+/// The hash state for one recipe.
 #[derive(Clone)]
 struct Hashing {
     hasher: Sha256,
@@ -204,10 +202,10 @@ struct Hashing {
     length: u64,
 }
 
-/// What is hashed before a body: how it is compared. The first two are those of version 0.1.0.
+/// Tags hashed before the body to mark the comparison mode. The first two date from 0.1.0.
 const NO_BODY: u8 = 0;
 const BYTES: u8 = 1;
-/// Bytes, where another body's value would count: they equal no value.
+/// Tags a fallback to bytes, so that it never equals a parsed value.
 const UNFIT: u8 = 2;
 
 impl Hashing {
@@ -236,7 +234,7 @@ impl Hashing {
         Self { hasher, length: 0 }
     }
 
-    /// Returns the body's value, or why it has none, if that counts.
+    /// Hashes a chunk. Returns the parse result if the recipe compares values.
     fn update_body(
         &mut self,
         part: &BodyPart,
@@ -276,15 +274,15 @@ impl Hashing {
             self.hasher.update([UNFIT]);
         }
         if recipe.body != BodyPart::Ignored {
-            // The body's length isn't known before its end, so it follows: all before the body frames itself.
+            // The length comes last because it is only known now. Everything before the body is
+            // self-delimiting.
             self.hasher.update(self.length.to_le_bytes());
         }
         Plain { hash: self.hasher.finalize().into(), mark: mark_of(recipe) }
     }
 }
 
-/// What the fingerprints by a recipe end with, so that a record tells by which one it was made. Recipes that version 0.1.0 had leave no
-/// mark: their fingerprints are as they were.
+/// Returns the fingerprint suffix that identifies a recipe. Recipes from version 0.1.0 have none, so their fingerprints are unchanged.
 fn mark_of(recipe: &Recipe) -> Option<[u8; 8]> {
     let mut hasher = Sha256::new();
     match (&recipe.body, recipe.authority) {
@@ -307,7 +305,7 @@ fn mark_of(recipe: &Recipe) -> Option<[u8; 8]> {
     hasher.finalize().first_chunk().copied()
 }
 
-/// The path, then the query: no query is not the empty one (RFC 3986 section 6.2.3).
+/// Hashes path and query. An absent query differs from an empty one (RFC 3986 section 6.2.3).
 fn update_target(hasher: &mut Sha256, target: &[u8]) {
     let mut parts = target.splitn(2, |byte| *byte == b'?');
     update_framed(hasher, parts.next().unwrap_or_default());
@@ -320,7 +318,7 @@ fn update_target(hasher: &mut Sha256, target: &[u8]) {
     }
 }
 
-/// The pairs between `&`, sorted by name. The sort is stable: the order of equal names has a meaning.
+/// Hashes the pairs sorted by name. The sort is stable, because the order of repeated names matters.
 ///
 /// An empty pair, as in `a&&b`, is one with an empty name, and counts.
 fn update_query(hasher: &mut Sha256, query: &[u8]) {
@@ -340,13 +338,13 @@ fn update_query(hasher: &mut Sha256, query: &[u8]) {
     }
 }
 
-/// Name and value; `a` has none, `a=` an empty one.
+/// Splits name and value. `a` has no value; `a=` has an empty one.
 fn split_pair(pair: &[u8]) -> (&[u8], Option<&[u8]>) {
     let mut parts = pair.splitn(2, |byte| *byte == b'=');
     (parts.next().unwrap_or_default(), parts.next())
 }
 
-/// The listed headers, each with the number of its lines: an absent header is not an empty one.
+/// Hashes the listed headers with their counts, so that absent and empty headers differ.
 fn update_headers(hasher: &mut Sha256, names: &[String], head: &RequestHead<'_>) {
     hasher.update(frame_length(names.len()));
     for name in names {

@@ -1,9 +1,7 @@
-//! How pieces are framed before they are hashed: each after its length, so that no two sequences of pieces hash the
-//! same bytes.
+//! Length-prefixes hash inputs, so that different sequences never hash the same bytes.
 
 use sha2::{Digest, Sha256};
 
-/// Hashes a piece after its length.
 pub(crate) fn update_framed(hasher: &mut Sha256, piece: &[u8]) {
     hasher.update(frame_length(piece.len()));
     hasher.update(piece);

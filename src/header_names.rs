@@ -1,10 +1,10 @@
-//! The headers that this filter treats in a way of their own: one table, from which every list of names is taken.
+//! The table of specially handled headers, from which all name lists derive.
 //!
-//! The lists are taken when the crate is compiled. The module that Envoy loads has them, and not the sources.
+//! The lists are built at compile time, so the Wasm module omits the source references.
 
 use Trait::{Copies, HopByHop, NewEachAttempt, NotExecuted, NotKept, NotKeptPrefix, Removed};
 
-/// The number of this attempt, from the second on, for the upstream.
+/// Tells the upstream the attempt number, from the second attempt on.
 pub const ATTEMPT_HEADER: &str = "x-idempotency-attempt";
 /// Marks requests and responses that went through without protection.
 pub const PROTECTION_HEADER: &str = "idempotency-protection";
@@ -15,14 +15,14 @@ pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 /// `%REQ(x-envoy-original-url)%` of the execution listener: present after an internal redirect.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
 
-/// What this filter does with a header, or knows of it.
+/// How the filter treats a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trait {
     /// It ends at the next hop: no record keeps it, and the execution listener doesn't get it.
     HopByHop,
     /// No record keeps it, unless `keep_response_headers` names it.
     NotKept,
-    /// The same for every name that begins so.
+    /// Like `NotKept`, for all names with this prefix.
     NotKeptPrefix,
     /// The execution listener doesn't get it.
     NotExecuted,
@@ -40,7 +40,6 @@ pub enum Trait {
 pub struct Row {
     /// In lower case.
     pub names: &'static [&'static str],
-    /// All that applies to them.
     pub traits: &'static [Trait],
     /// Where they are defined: a specification, or a file of Envoy or of this repository.
     pub source: &'static str,
@@ -50,7 +49,6 @@ const fn row(names: &'static [&'static str], traits: &'static [Trait], source: &
     Row { names, traits, source }
 }
 
-/// Every header with a treatment of its own.
 pub const TABLE: &[Row] = &[
     row(
         &["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"],
@@ -113,7 +111,7 @@ pub const TABLE: &[Row] = &[
         &[NotExecuted, Copies],
         "Envoy, `source/common/router/retry_state_impl.cc`",
     ),
-    // It chooses a host, and sends nothing twice.
+    // This header selects a host and causes no retries.
     row(
         &["x-envoy-original-dst-host"],
         &[],

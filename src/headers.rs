@@ -1,7 +1,7 @@
-//! A copy of the host's header map, read in place, and the view of a request's head that decisions take.
+//! A zero-copy parser for the host's header map, and a view of a request's head.
 //!
 //! Values are bytes: field values may hold obs-text (RFC 9110 section 5.5) and need not be UTF-8. Repeated
-//! lines stay apart and in order, so a caller decides itself what a second line means.
+//! headers stay separate and in order.
 
 use std::fmt;
 use std::iter::FusedIterator;
@@ -32,7 +32,7 @@ impl fmt::Display for MalformedHeaders {
 impl std::error::Error for MalformedHeaders {}
 
 impl HeaderBlock {
-    /// Takes over a serialized header map. No bytes at all are the empty map, which the host writes so.
+    /// Parses a serialized header map. The host encodes an empty map as zero bytes.
     ///
     /// # Errors
     ///
@@ -43,7 +43,7 @@ impl HeaderBlock {
         Ok(HeaderBlock { bytes, len })
     }
 
-    /// A map of these lines, in this order.
+    /// Builds a map, preserving order.
     pub fn from_pairs<N, V>(pairs: impl IntoIterator<Item = (N, V)>) -> HeaderBlock
     where
         N: AsRef<[u8]>,
@@ -53,26 +53,26 @@ impl HeaderBlock {
         HeaderBlock { bytes: serialize_pairs(&pairs), len: pairs.len() }
     }
 
-    /// Every line, in order.
+    /// Iterates over headers in order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let (sizes, data) = split_tables(&self.bytes).unwrap_or_default();
         Pairs { sizes, data }.map_while(|pair| pair)
     }
 
-    /// The values of every line of this name, in order; names compare without case (RFC 9110 section 5.1).
+    /// Returns all values of a header in order. Names are case-insensitive (RFC 9110 section 5.1).
     pub fn lines(&self, name: &str) -> impl Iterator<Item = &[u8]> {
         self.iter()
             .filter(move |(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))
             .map(|(_, value)| value)
     }
 
-    /// The value of the first line of this name.
+    /// Returns the header's first value.
     #[must_use]
     pub fn first(&self, name: &str) -> Option<&[u8]> {
         let (sizes, mut data) = split_tables(&self.bytes)?;
         for sizes in sizes.as_chunks::<4>().0.as_chunks::<2>().0 {
             let [name_len, value_len] = sizes.map(|size| u32::from_le_bytes(size) as usize);
-            // Most names have another length: their lines are passed over by their sizes.
+            // Comparing lengths first skips most headers.
             let is_found = name_len == name.len()
                 && data.get(..name_len).is_some_and(|found| found.eq_ignore_ascii_case(name.as_bytes()));
             let value = data.get(name_len + 1..)?;
@@ -84,12 +84,12 @@ impl HeaderBlock {
         None
     }
 
-    /// The names of a list that are here, in lower case; once for each line.
+    /// Returns the lower-case names in `list` that are present, once per occurrence.
     pub fn found<'a>(&'a self, list: &'a [&'static str]) -> impl Iterator<Item = &'static str> + 'a {
         self.iter().filter_map(|(name, _)| list.iter().copied().find(|listed| listed.as_bytes() == name))
     }
 
-    /// How many lines there are, pseudo-headers included.
+    /// Returns the number of headers, including pseudo-headers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -100,7 +100,7 @@ impl HeaderBlock {
         self.len == 0
     }
 
-    /// The map as the host reads it.
+    /// Returns the serialized map.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
@@ -114,7 +114,7 @@ impl fmt::Debug for HeaderBlock {
     }
 }
 
-/// Writes header lines the way the host reads them; [`HeaderBlock::parse`] is the inverse.
+/// Serializes headers for the host; [`HeaderBlock::parse`] is the inverse.
 #[must_use]
 pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<u8> {
     let data: usize = pairs.iter().map(|(name, value)| name.as_ref().len() + value.as_ref().len() + 2).sum();
@@ -133,9 +133,9 @@ pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<
     bytes
 }
 
-/// A field value without the optional whitespace around it (RFC 9110 section 5.5), and where it begins.
+/// Trims optional whitespace (RFC 9110 section 5.5); returns the offset and the value.
 ///
-/// Envoy's HTTP/1 codec removes that whitespace; elsewhere it may arrive, and means nothing there either.
+/// Envoy's HTTP/1 codec already trims it, but other codecs may not.
 #[must_use]
 pub fn trim_ows(value: &[u8]) -> (usize, &[u8]) {
     let is_ows = |byte: &u8| matches!(byte, b' ' | b'\t');
@@ -145,19 +145,18 @@ pub fn trim_ows(value: &[u8]) -> (usize, &[u8]) {
     (begin, rest.get(..end).unwrap_or_default())
 }
 
-/// What the host knows about a request beside its headers.
+/// Access to a request's Envoy attributes.
 pub trait Attributes {
     /// The Envoy attribute at this path as the host serializes it (strings raw, numbers 8 bytes little endian,
     /// booleans one byte); `None` if it is absent or empty.
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>>;
 }
 
-/// A request's head, as decisions see it.
+/// A request's headers and attributes.
 #[derive(Clone, Copy)]
 pub struct RequestHead<'a> {
-    /// All header lines, pseudo-headers first.
+    /// All headers, pseudo-headers first.
     pub headers: &'a HeaderBlock,
-    /// Where attributes are looked up.
     pub attributes: &'a dyn Attributes,
 }
 

@@ -1,4 +1,4 @@
-//! The client's key, from header lines to [`IdempotencyKey`], and the [`StoreKey`] that stands for it in a store.
+//! Parses the client's [`IdempotencyKey`] and derives its [`StoreKey`].
 //!
 //! A key is a String Item (RFC 9651 sections 3.3 and 3.3.3, as draft-ietf-httpapi-idempotency-key-header
 //! section 2.1 has it) or, leniently, a bare token that means the same. It is opaque: compared byte for byte,
@@ -17,29 +17,28 @@ use crate::payload::hex_digits;
 use crate::scope::ScopeValues;
 use crate::share::Caller;
 
-/// Names what a store key is the hash of; a change of the framing changes it.
+/// The domain separator for store keys. It must change with the framing.
 const STORE_KEY_DOMAIN: &[u8] = b"envoy-idempotency store key 1";
 
 const REDIRECT_DOMAIN: &[u8] = b"envoy-idempotency redirect 1";
 
-/// No configured namespace has a control character, so no enforced store key is a shadow's.
+/// Configured namespaces have no control characters, so shadow keys can't collide with them.
 const SHADOW_NAMESPACE: &str = "\u{1}shadow:";
 
-/// A key as the client meant it: decoded, never empty, visible ASCII only.
+/// A decoded client key: non-empty, visible ASCII.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct IdempotencyKey(Box<[u8]>);
 
 impl IdempotencyKey {
-    /// The decoded value.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The key that a whole value is, as if it stood between the quotes of a String.
+    /// Validates an already decoded value as a key.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// Returns the first violation found.
     pub fn from_value(value: &[u8], policy: &KeyPolicy) -> Result<Self, KeyError> {
         let mut key = Vec::with_capacity(value.len().min(policy.max_length));
         for (index, byte) in value.iter().enumerate() {
@@ -58,7 +57,7 @@ impl IdempotencyKey {
         Ok(Self(key.into_boxed_slice()))
     }
 
-    /// The key that several values are together: each after its length, unless there is only one.
+    /// Joins values into one key, with length prefixes if there are several.
     #[must_use]
     pub fn join(mut values: Vec<Self>) -> Option<Self> {
         if values.len() < 2 {
@@ -68,12 +67,12 @@ impl IdempotencyKey {
         Some(Self(values.iter().map(framed).collect::<Vec<_>>().concat().into_boxed_slice()))
     }
 
-    /// Stands for a key that is yet to be read.
+    /// Returns a placeholder for an unread key.
     pub(crate) fn unread() -> Self {
         Self(Box::default())
     }
 
-    /// Digits that name the key to another hop of this filter, whose store key is another.
+    /// Returns a short hash that identifies the key across hops, whose store keys differ.
     #[must_use]
     pub fn digits(&self) -> ShortHex {
         ShortHex::of(&Sha256::digest(&self.0).into())
@@ -89,23 +88,23 @@ impl fmt::Debug for IdempotencyKey {
 /// Which rule a key header broke. Indexes count bytes of the field line's value from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyError {
-    /// The header comes on more than one line.
+    /// The header occurs more than once.
     SeveralLines,
     /// A comma outside quotes: a list, or lines that a proxy joined (RFC 9110 section 5.3).
     List {
-        /// Where the comma is.
+        /// The comma's offset.
         index: usize,
     },
     /// No value, or the empty String.
     Empty,
-    /// Strict syntax, and no String.
+    /// Strict syntax requires a quoted String.
     NotAString {
-        /// Where the value begins.
+        /// The value's offset.
         index: usize,
     },
     /// It begins like another structured type: a Boolean or a Byte Sequence (RFC 9651 sections 3.3.5, 3.3.6).
     OtherType {
-        /// Where the value begins.
+        /// The value's offset.
         index: usize,
     },
     /// A character that a bare token can't have: `"`, `;`, `\`, `(` or `)`.
@@ -118,22 +117,22 @@ pub enum KeyError {
     NonAscii { index: usize },
     /// A backslash before something other than `"` or `\` (RFC 9651 section 4.2.5).
     InvalidEscape {
-        /// Where the backslash is.
+        /// The backslash's offset.
         index: usize,
     },
     /// A String without its closing quote.
     Unterminated {
-        /// Where the String begins.
+        /// The opening quote's offset.
         index: usize,
     },
     /// Parameters that RFC 9651 section 4.2.3.2 can't parse.
     InvalidParameter {
-        /// Where parsing failed.
+        /// The error's offset.
         index: usize,
     },
     /// Something other than parameters after the String.
     TrailingCharacters {
-        /// Where it begins.
+        /// The first extra byte's offset.
         index: usize,
     },
     /// The decoded value is over `max_length`.
@@ -210,11 +209,11 @@ impl fmt::Display for KeyError {
 
 impl std::error::Error for KeyError {}
 
-/// Reads the key out of all lines of the key header; no line is no key.
+/// Parses the key header's values. Returns `None` if the header is absent.
 ///
 /// # Errors
 ///
-/// The first rule that the header breaks, reading from the left.
+/// Returns the first violation found.
 pub fn parse_key<'a>(
     lines: impl IntoIterator<Item = &'a [u8]>,
     policy: &KeyPolicy,
@@ -243,7 +242,7 @@ fn parse_line(line: &[u8], policy: &KeyPolicy) -> Result<Vec<u8>, KeyError> {
     })
 }
 
-/// A String (RFC 9651 section 4.2.5) whose content is fit for a key.
+/// Parses a String (RFC 9651 section 4.2.5) as a key.
 fn parse_string(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, KeyError> {
     let begin = cursor.at();
     cursor.bump();
@@ -295,7 +294,7 @@ fn push(key: &mut Vec<u8>, byte: u8, max_length: usize) -> Result<(), KeyError> 
     Ok(())
 }
 
-/// Everything after the String: parameters (RFC 9651 section 4.2.3.2), which mean nothing here, and the end.
+/// Skips parameters (RFC 9651 section 4.2.3.2) and rejects trailing input.
 fn skip_parameters(cursor: &mut Cursor<'_>) -> Result<(), KeyError> {
     while cursor.eat(b';') {
         cursor.skip(|byte| byte == b' ');
@@ -318,7 +317,7 @@ fn skip_parameters(cursor: &mut Cursor<'_>) -> Result<(), KeyError> {
     }
 }
 
-/// A Bare Item (RFC 9651 section 4.2.3.1); `None` if it isn't one, with the cursor near the reason.
+/// Skips a Bare Item (RFC 9651 section 4.2.3.1). On failure the cursor is near the error.
 fn skip_bare_item(cursor: &mut Cursor<'_>) -> Option<()> {
     match cursor.peek()? {
         b'-' | b'0'..=b'9' => skip_number(cursor).map(|_| ()),
@@ -406,7 +405,7 @@ fn is_uuid(key: &[u8]) -> bool {
         })
 }
 
-/// Reads a field line's value from the left; the whitespace around it is no part of it.
+/// A cursor over a trimmed header value.
 struct Cursor<'a> {
     rest: &'a [u8],
     /// Index just past the value.
@@ -441,7 +440,7 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// Skips as long as `wanted` holds; returns how many bytes that were.
+    /// Skips bytes that match `wanted` and returns their count.
     fn skip(&mut self, wanted: impl Fn(u8) -> bool) -> usize {
         let mut skipped = 0;
         while self.peek().is_some_and(&wanted) {
@@ -452,18 +451,18 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// What a store sees of a key: SHA-256 over length-prefixed namespace, scope parts and key.
+/// A record's key: SHA-256 over length-prefixed namespace, scope parts and key.
 ///
-/// Raw text never gets there: it could carry a store's own syntax, and a caller's name or key would rest in it.
+/// Hashing prevents injection and keeps caller names and keys out of the store.
 #[derive(Clone, Copy)]
 pub struct StoreKey {
     hash: [u8; 32],
-    /// Follows from the hash, but is unknown of a key that was read back: it doesn't count in comparisons.
+    /// Ignored in comparisons, because it is unknown for keys read from a store.
     caller: Caller,
 }
 
 impl StoreKey {
-    /// The one store key of this key, for this caller, under this namespace.
+    /// Derives the store key from namespace, scope and key.
     #[must_use]
     pub fn derive(namespace: &str, scope: &ScopeValues, key: &IdempotencyKey) -> StoreKey {
         let mut hasher = Sha256::new();
@@ -474,7 +473,7 @@ impl StoreKey {
         StoreKey { hash: hasher.finalize().into(), caller: Caller::of(scope) }
     }
 
-    /// The store key of this key, for this caller, under this rule. What `shadow` keeps, `enforce` never obeys.
+    /// Derives the store key under a rule. Shadow mode uses a separate namespace.
     #[must_use]
     pub fn under(rule: &Rule, scope: &ScopeValues, key: &IdempotencyKey) -> StoreKey {
         match rule.mode {
@@ -483,8 +482,7 @@ impl StoreKey {
         }
     }
 
-    /// Under which a redirect is kept that sent this request (its fingerprint) to another target. The key itself is the redirected
-    /// request's.
+    /// Derives the key that stores the redirect for the fingerprint `request`. The redirected request uses the original key.
     #[must_use]
     pub fn of_redirect(&self, request: &[u8; 32]) -> StoreKey {
         let mut hasher = Sha256::new();
@@ -494,25 +492,23 @@ impl StoreKey {
         StoreKey { hash: hasher.finalize().into(), ..*self }
     }
 
-    /// A store key that was derived earlier, or elsewhere.
+    /// Wraps an existing hash, with an unknown caller.
     #[must_use]
     pub fn from_bytes(hash: [u8; 32]) -> StoreKey {
         StoreKey { hash, caller: Caller::UNKNOWN }
     }
 
-    /// The same store key as this caller's.
+    /// Attributes the key to `caller`.
     #[must_use]
     pub fn of_caller(self, caller: Caller) -> StoreKey {
         StoreKey { caller, ..self }
     }
 
-    /// Whose it is.
     #[must_use]
     pub fn caller(&self) -> Caller {
         self.caller
     }
 
-    /// The whole hash.
     #[must_use]
     pub fn bytes(&self) -> &[u8; 32] {
         &self.hash
@@ -530,7 +526,7 @@ impl StoreKey {
         ShortHex::of(&self.hash)
     }
 
-    /// The first 16 bytes: a tag within a table that holds fingerprints beside it.
+    /// Returns the first 16 bytes, which identify a table entry.
     #[must_use]
     pub fn tag(&self) -> [u8; 16] {
         self.hash.first_chunk().copied().unwrap_or_default()
@@ -608,7 +604,7 @@ pub fn hex(bytes: &[u8]) -> String {
     String::from_utf8(digits.into_flattened()).unwrap_or_default()
 }
 
-/// 32 bytes as [`hex`] writes them; `None` for anything else.
+/// Parses 32 bytes in the format of [`hex`].
 #[must_use]
 pub fn parse_hex(digits: &[u8]) -> Option<[u8; 32]> {
     let (pairs, []) = digits.as_chunks::<2>() else { return None };

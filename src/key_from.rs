@@ -1,18 +1,18 @@
-//! The key of a request whose rule has `key.from`: it may stand in several places, and consist of several values.
+//! Extracts a key from the sources in `key.from`, each of which may combine several values.
 
 use crate::config::{KeyPart, Rule};
 use crate::headers::RequestHead;
 use crate::key::{IdempotencyKey, KeyError, parse_key};
 use crate::payload::decode_form;
 
-/// What the key's places in the head have, in their order. Those in the body are yet to be read.
+/// The values of all key parts outside the body, in order.
 #[derive(Debug)]
 pub struct HeadValues(Vec<Option<IdempotencyKey>>);
 
-/// Reads the places in the head.
+/// Reads the key parts outside the body.
 ///
 /// # Errors
-/// A value that can't be a key.
+/// Fails if a value is not a valid key.
 pub fn read_head(rule: &Rule, head: &RequestHead<'_>) -> Result<HeadValues, KeyError> {
     let mut values = Vec::new();
     for part in rule.key_from.iter().flat_map(|source| &source.0) {
@@ -33,10 +33,10 @@ pub fn read_head(rule: &Rule, head: &RequestHead<'_>) -> Result<HeadValues, KeyE
 }
 
 impl HeadValues {
-    /// The key. `body`: the JSON at each of the rule's pointers, none if there is no such body.
+    /// Assembles the key. `body` has the JSON at each of the rule's pointers, and may be empty.
     ///
     /// # Errors
-    /// A value that can't be a key, or two keys.
+    /// Fails if a value is invalid or sources disagree.
     pub fn key(&self, rule: &Rule, body: &[Option<Vec<u8>>]) -> Result<Option<IdempotencyKey>, KeyError> {
         let (mut in_head, mut in_body) = (self.0.iter().cloned(), body.iter());
         let mut key = None;
@@ -61,7 +61,7 @@ impl HeadValues {
     }
 }
 
-/// Where the key may be, for people.
+/// Describes the key's sources for messages.
 #[must_use]
 pub fn places(rule: &Rule) -> String {
     let mut text = String::new();
@@ -120,7 +120,7 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
     Ok(value)
 }
 
-/// Envoy gives a number of its metadata as the 8 bytes of a double.
+/// Envoy encodes metadata numbers as 8-byte doubles.
 fn as_text(value: Vec<u8>) -> Vec<u8> {
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
     let is_text = value.iter().all(u8::is_ascii_graphic);

@@ -1,4 +1,4 @@
-//! The names under which the filter counts; Envoy shows them as `wasmcustom.idempotency.<name>`.
+//! Metric names; Envoy shows them as `wasmcustom.idempotency.<name>`.
 //!
 //! A name never carries a key, a scope or anything else of a request: the configuration fixes the set.
 
@@ -14,16 +14,14 @@ macro_rules! metrics {
         pub enum $enum { $($(#[$variant_doc])* $variant,)* }
 
         impl $enum {
-            /// Every one, in the order of [`Self::index`].
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// The name below `idempotency.`.
+            /// Returns the name without the `idempotency.` prefix.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// Its place in [`Self::ALL`].
             #[must_use]
             pub const fn index(self) -> usize {
                 self as usize
@@ -213,7 +211,7 @@ const BY_RULE: [&str; 14] = [
     "unprotected",
 ];
 
-/// The names of the counters by rule below `idempotency.`, in the order of [`Counter::index_by_rule`].
+/// Returns the per-rule counter names without `idempotency.`, in the order of [`Counter::index_by_rule`].
 #[must_use]
 pub fn names_by_rule(config: &Config) -> Vec<String> {
     let mut names = Vec::new();
@@ -226,7 +224,7 @@ pub fn names_by_rule(config: &Config) -> Vec<String> {
 }
 
 impl Counter {
-    /// Its place in [`names_by_rule`] for the rule at this position, if it is kept by rule.
+    /// Returns the index in [`names_by_rule`] for `rule`, if this counter is kept per rule.
     #[must_use]
     pub fn index_by_rule(self, rule: usize) -> Option<usize> {
         let family = self.name().split_inclusive('.').next()?;
@@ -234,7 +232,7 @@ impl Counter {
         rule.checked_mul(BY_RULE.len())?.checked_add(outcome)
     }
 
-    /// Counts a claim given back.
+    /// Returns the counter for a release.
     #[must_use]
     pub const fn released(released: Released) -> Self {
         match released {
@@ -244,7 +242,7 @@ impl Counter {
         }
     }
 
-    /// Counts a failed record.
+    /// Returns the counter for a failure.
     #[must_use]
     pub const fn retained(reason: Reason) -> Self {
         match reason {
@@ -259,7 +257,7 @@ impl Counter {
         }
     }
 
-    /// Counts a bypass worth counting by itself: safe methods and uncovered requests are not.
+    /// Returns the counter for a bypass, if it has one.
     #[must_use]
     pub const fn bypassed(bypass: Bypass) -> Option<Self> {
         match bypass {

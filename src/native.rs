@@ -13,13 +13,14 @@ pub const CLAIMS_STATE: &str = "idempotency.jwt_authn";
 /// What Envoy's filter `set_filter_state` has to write there.
 pub const CLAIMS_FORMAT: &str = "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn)%";
 
-/// A setting of the rule with an attribute that the native module can't read, and that attribute.
+/// Finds an attribute that the native module can't read; returns its setting and path.
 #[must_use]
 pub fn unreadable(rule: &Rule) -> Option<(&'static str, String)> {
     if let Some(path) = scope_paths(rule).find(|path| !is_readable(path) && !is_claim(path)) {
         return Some(("scope", path.join(".")));
     }
-    // No claims here: without their filter state a request would seem to have no key, and might run unprotected.
+    // JWT claims are not allowed: without their filter state a request would seem to have no key, and might run
+    // unprotected.
     rule.key_from.iter().flat_map(|source| &source.0).find_map(|part| {
         let KeyPart::Property(path) = part else { return None };
         let path: Vec<_> = path.iter().map(String::as_str).collect();
@@ -36,7 +37,7 @@ pub fn needs_claims(rule: &Rule) -> bool {
 /// The attribute `metadata`, or a claim in it, as Envoy serializes it. `claims`: the value of [`CLAIMS_STATE`].
 #[must_use]
 pub fn metadata_attribute(claims: &[u8], path: &[&str]) -> Option<Vec<u8>> {
-    // Without a token Envoy writes a hyphen, which is no JSON.
+    // Without a token Envoy writes a hyphen, which is not JSON.
     let claims: Value = serde_json::from_slice(claims).ok()?;
     match path {
         ["metadata"] => Some(map_entry(JWT_AUTHN, &protobuf_struct(claims.as_object()?))),
@@ -46,7 +47,7 @@ pub fn metadata_attribute(claims: &[u8], path: &[&str]) -> Option<Vec<u8>> {
                 Value::String(text) => Some(text.clone().into_bytes()),
                 Value::Bool(is_true) => Some(vec![u8::from(*is_true)]),
                 Value::Number(number) => Some(number.as_f64()?.to_le_bytes().to_vec()),
-                // As if it had no members: a scope refuses it by its type.
+                // Encode it as empty, since a scope rejects this type anyway.
                 Value::Array(_) | Value::Object(_) => Some(vec![0; 4]),
             }
         }
@@ -96,12 +97,12 @@ fn protobuf_struct(members: &Map<String, Value>) -> Vec<u8> {
     entries.flatten().collect()
 }
 
-/// An entry of the map that is a message's first field.
+/// Encodes an entry of the map in field 1.
 fn map_entry(name: &str, value: &[u8]) -> Vec<u8> {
     field(1, &[field(1, name.as_bytes()), field(2, value)].concat())
 }
 
-/// A field with a length.
+/// Encodes a length-delimited field.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let (mut bytes, mut length) = (vec![number << 3 | 2], content.len());
     loop {

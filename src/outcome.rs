@@ -8,7 +8,7 @@ use crate::config::{OnFailure, Rule, StatusMeaning};
 use crate::headers::HeaderBlock;
 use crate::record::Reason;
 
-/// What Envoy says when response headers reach the filter.
+/// Envoy's attributes when response headers arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseFacts<'a> {
     /// `response.code_details`; empty when Envoy has none.
@@ -18,7 +18,7 @@ pub struct ResponseFacts<'a> {
     pub status: u16,
 }
 
-/// What Envoy says when the stream is gone.
+/// Envoy's attributes when the stream closes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClosingFacts<'a> {
     /// `response.code_details`; empty when Envoy has none.
@@ -27,18 +27,18 @@ pub struct ClosingFacts<'a> {
     pub flags: u64,
 }
 
-/// What is known of a whole answer of a detached execution.
+/// The attributes of a detached execution's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExecutionFacts<'a> {
-    /// `response.code_details` in the execution listener; `None` when the answer was made on the way there.
+    /// `response.code_details` in the execution listener; `None` if the listener reported none.
     pub code_details: Option<&'a [u8]>,
-    /// `upstream.request_attempt_count` there.
+    /// `upstream.request_attempt_count` in the execution listener.
     pub attempts: Option<u64>,
     pub status: u16,
     pub body: &'a [u8],
 }
 
-/// Who made a response.
+/// The origin of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseSource {
     /// The upstream, as far as this Envoy can tell.
@@ -64,14 +64,13 @@ pub enum Outcome {
     Failed(Reason),
 }
 
-/// What becomes of the claim.
+/// How a claim ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimEnd {
     /// A completed record.
     Complete,
     /// A failed record.
     Fail(Reason),
-    /// The claim is released.
     Release(Released),
 }
 
@@ -103,10 +102,10 @@ const NEVER_PROCESSED: [&[u8]; 5] = [
     b"remote_refused_stream_reset",
 ];
 
-/// How the details of this filter's own replies begin.
+/// The prefix of this filter's response code details.
 const OWN_DETAILS: &[u8] = b"idempotency_";
 
-/// The refusals after which this filter has surely forwarded nothing.
+/// Refusals that guarantee nothing was forwarded.
 const NOTHING_RAN: [&[u8]; 15] = [
     b"missing_key",
     b"invalid_key",
@@ -152,10 +151,10 @@ const TIMEOUTS: [&[u8]; 8] = [
 /// connection that closed, one that Envoy closed because of what came on it, and a stream that was reset.
 const FLAGS_CLIENT_GONE: u64 = 1 << 14 | 1 << 18 | 1 << 28;
 
-/// What an HTTP/2 or HTTP/3 codec says of a stream that the client reset.
+/// HTTP/2 and HTTP/3 codec details for a client reset.
 const RESETS_BY_CLIENT: [&[u8]; 2] = [b"http2.remote_reset", b"http3.remote_reset"];
 
-/// Tells who made a response.
+/// Determines a response's origin.
 ///
 /// `trust_route_retries`: the operator vouches that retries below resend only what never reached the upstream, so
 /// that a connect failure after several attempts still proves that nothing ran.
@@ -168,7 +167,7 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     let attempts = facts.attempts.unwrap_or(0);
     let earlier_attempts_excluded = attempts <= 1 || trust_route_retries;
     if let Some(reason) = braced(details, EARLY_RESET) {
-        // Without an attempt count this Envoy proves nothing about a reset.
+        // Without an attempt count, a reset proves nothing.
         let proven =
             facts.attempts.is_some() && earlier_attempts_excluded && NEVER_PROCESSED.contains(&reason);
         return if proven { ResponseSource::NotSent } else { ResponseSource::Failed(Reason::Reset) };
@@ -196,11 +195,11 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     ResponseSource::Failed(Reason::Replaced)
 }
 
-/// Tells who made the answer of a detached execution.
+/// Determines the origin of a detached execution's response.
 ///
-/// The execution listener says how an execution ended. What comes without that was made by the callout's own router
-/// on the way there (`source/common/router/router.cc`), or the listener does not say it; either way only a
-/// connection that was never made or a refused stream proves that nothing ran.
+/// A response without the execution listener's report comes from the callout's router
+/// (`source/common/router/router.cc`) or a misconfigured listener. Then only a failed connection or a refused
+/// stream proves that nothing ran.
 #[must_use]
 pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -> ResponseSource {
     let Some(code_details) = facts.code_details else {
@@ -214,14 +213,14 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
         };
     };
     if let Some(kind) = code_details.strip_prefix(OWN_DETAILS) {
-        // A hop of this filter in the execution listener's chain: it refused, or it says what became of the request.
+        // An instance of this filter in the execution listener refused the request or reported its outcome.
         return if NOTHING_RAN.contains(&kind) { ResponseSource::NotSent } else { ResponseSource::Upstream };
     }
     let facts = ResponseFacts { code_details, attempts: facts.attempts, status: facts.status };
     response_source(&facts, trust_route_retries)
 }
 
-/// Tells why a forwarded request's stream closed before the end of a response was seen.
+/// Determines why a forwarded request's stream closed before the end of a response was seen.
 #[must_use]
 pub fn closed_reason(facts: &ClosingFacts<'_>, response_started: bool) -> Reason {
     let details = facts.code_details;
@@ -253,11 +252,11 @@ pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
     matches!(status, 307 | 308) && !rule.statuses.replay.contains(&status)
 }
 
-/// What a whole upstream response means. `body` is its beginning, at least [`TELLTALE_BYTES`] where it has as many.
+/// Classifies an upstream response. `body` is the whole body or at least its first [`TELLTALE_BYTES`].
 #[must_use]
 pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
     match refusal {
-        // The mark of another hop of this filter behind this one.
+        // An upstream instance of this filter refused the request.
         Some(
             b"in-flight" | b"store-unavailable" | b"store-full" | b"over-share" | b"execution-unavailable",
         ) => {
@@ -280,7 +279,7 @@ pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: 
     }
 }
 
-/// What becomes of the claim under the rule.
+/// Decides how the claim ends under the rule.
 #[must_use]
 pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
     match outcome {
@@ -326,7 +325,7 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
     b"remote refused stream reset",
 ];
 
-/// Whether a body is the text of an Envoy behind this one that lost a request which may have run
+/// Whether a body is an upstream Envoy's error for a request which may have run
 /// (`source/common/router/router.cc`): a reset for a reason that proves nothing, a retried one, or a timeout.
 fn is_intermediary_failure(body: &[u8]) -> bool {
     if ENVOY_TIMEOUT_TEXTS.iter().any(|text| body.starts_with(text)) {
@@ -337,7 +336,7 @@ fn is_intermediary_failure(body: &[u8]) -> bool {
     !proves_no_processing(rest)
 }
 
-/// Whether a body is the text of an Envoy's router whose upstream has surely not processed the request.
+/// Whether a body is an Envoy router error that proves the request was not processed.
 fn is_never_processed(body: &[u8]) -> bool {
     body == b"no healthy upstream" || body.strip_prefix(ENVOY_RESET_TEXT).is_some_and(proves_no_processing)
 }
@@ -349,7 +348,7 @@ fn proves_no_processing(rest: &[u8]) -> bool {
     })
 }
 
-/// Whether a head leaves open who made the response: `server` as Envoy writes it (Istio: `istio-envoy`).
+/// Whether the headers could belong to another Envoy's local reply.
 #[must_use]
 pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -> bool {
     // A mesh's proxies call themselves "istio-envoy".
@@ -357,10 +356,10 @@ pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -
         && content_type.is_some_and(|value| value.starts_with(b"text/plain"))
 }
 
-/// The mark of a response that an Envoy behind this one may have made, and whose body can't be read to find out: it is encoded.
+/// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
 pub const UNREADABLE: &[u8] = b"unreadable";
 
-/// Whether this is the head of what an Envoy says of a lost request, in an encoding such as gzip.
+/// Whether the headers suggest an Envoy error with an encoded body, such as gzip.
 #[must_use]
 pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
     let first = |name| headers.first(name);
@@ -369,7 +368,7 @@ pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
         && may_be_intermediary(first("server"), first("content-type"))
 }
 
-/// Whether the beginning of a body may still become the text of an Envoy.
+/// Whether `body` is a prefix of an Envoy error message.
 #[must_use]
 pub fn may_become_intermediary(body: &[u8]) -> bool {
     std::iter::once(&ENVOY_RESET_TEXT).chain(&ENVOY_TIMEOUT_TEXTS).any(|text| text.starts_with(body))

@@ -1,4 +1,4 @@
-//! Which rule covers a request, and why a request passes without one.
+//! Matches requests to rules.
 //!
 //! Services read paths in different ways: many ignore case, decode escapes or drop parameters. So a rule covers every spelling of its paths.
 
@@ -15,7 +15,7 @@ use crate::headers::{HeaderBlock, RequestHead, trim_ows};
 #[derive(Debug, Clone)]
 pub enum Coverage<'c> {
     Covered(&'c Rc<Rule>),
-    /// No: it passes untouched.
+    /// The request passes unchanged.
     Bypass(Bypass),
     /// The route names a rule that doesn't exist. The request is refused: passing it would drop the protection
     /// that the operator configured.
@@ -27,7 +27,7 @@ pub enum Coverage<'c> {
 pub enum Bypass {
     /// A safe method (RFC 9110 section 9.2.1).
     SafeMethod,
-    /// A tunnel or another protocol: there is no one response to keep.
+    /// A tunnel or upgrade, which has no single response to store.
     Upgrade,
     /// No rule matches.
     NotCovered,
@@ -35,7 +35,7 @@ pub enum Bypass {
     Method,
     /// The rule that matches is off.
     RuleOff,
-    /// The route's metadata says so.
+    /// Route metadata disables the filter.
     RouteOff,
     /// gRPC carries its outcome in trailers.
     Grpc,
@@ -66,14 +66,14 @@ impl Bypass {
     }
 }
 
-/// What the route's metadata says.
+/// An override from route metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RouteOverride {
-    /// Nothing: the rules' own matchers decide.
+    /// The rules' matchers decide.
     None,
-    /// No rule.
+    /// No rule applies.
     Off,
-    /// The rule of this name, whatever its matcher says.
+    /// The named rule applies, regardless of its matcher.
     Rule(Vec<u8>),
 }
 
@@ -145,7 +145,7 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     enforced.next().is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
 }
 
-/// The ways in which services read a path.
+/// Returns the interpretations a service might give a path.
 fn readings(path: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
     let ways = if is_plain(path) { AS_SENT } else { 0 }..AS_SENT + 1;
     ways.map(move |way| if way == AS_SENT { Cow::Borrowed(path) } else { Cow::Owned(read_path(path, way)) })
@@ -171,7 +171,7 @@ pub fn why_not_covered(rules: &[Rc<Rule>], authority: &Authority<'_>, path_and_q
     if rules.iter().any(is_place) { Bypass::Method } else { Bypass::NotCovered }
 }
 
-/// The method that a rule covers and that a request spells in another case. Methods are case-sensitive (RFC 9110 section
+/// Returns the covered method that differs from `method` only in case. Methods are case-sensitive (RFC 9110 section
 /// 9.1), but not every service compares them so.
 #[must_use]
 pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
@@ -179,7 +179,7 @@ pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
     (meant.as_bytes() != method).then_some(meant)
 }
 
-/// Why a request can't be protected, although a rule covers it: there is no one response to keep.
+/// Detects upgrades and gRPC, which have no single response to store.
 #[must_use]
 pub fn protocol_bypass(headers: &HeaderBlock) -> Option<Bypass> {
     if is_upgrade(headers) {
@@ -215,17 +215,17 @@ fn path_of(path_and_query: &[u8]) -> &[u8] {
     path_and_query.split(|byte| *byte == b'?').next().unwrap_or_default()
 }
 
-/// Whether a path has nothing that services read in different ways.
+/// Whether a path is unambiguous.
 fn is_plain(path: &[u8]) -> bool {
     let is_odd = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\' | 0x80..] | [b'/', b'/' | b'.']);
     !path.windows(2).any(is_odd)
 }
 
-/// The last way to read a path. Each way before it is a sum: 1 keeps an escaped slash within its segment, 2 keeps dot segments, and 4
-/// lets `..` remove an empty segment (RFC 3986 section 5.2.4).
+/// Leaves the path as sent. Lower values are bit flags: 1 keeps escaped slashes, 2 keeps dot segments, and 4 lets `..` remove an
+/// empty segment (RFC 3986 section 5.2.4).
 const AS_SENT: u8 = 6;
 
-/// The path without needless escapes, parameters (`;a=b`) and empty segments.
+/// Normalizes escapes, and removes parameters (`;a=b`) and empty segments.
 fn read_path(path: &[u8], way: u8) -> Vec<u8> {
     let [keeps_slashes, keeps_dots, counts_empty] = [1, 2, 4].map(|bit| way & bit != 0);
     let text = unescape(path, keeps_slashes);
@@ -257,14 +257,14 @@ fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path: &[u8]) ->
 
 fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
     let hosts = &rule.matcher.hosts;
-    // The path first: it tells most rules apart by a few bytes.
+    // Check the path first: it rules out most rules quickly.
     path_matches(&rule.matcher.path, path, rule.mode != Mode::Off)
         && (hosts.is_empty() || hosts.iter().any(|pattern| host_matches(pattern, authority)))
 }
 
 fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     let (HostPattern::Exact(text) | HostPattern::Suffix(text)) = pattern else { return true };
-    // Then the request is refused.
+    // Match, so that the request is refused later.
     if authority.is_ambiguous {
         return true;
     }
@@ -282,7 +282,7 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     matches && port.is_none_or(|port| port == authority.port)
 }
 
-/// `is_wide`: in any case, and with or without the final slash. A rule that is off is an exception from others, and no wider than it is written.
+/// `is_wide` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
 fn path_matches(matcher: &PathMatcher, path: &[u8], is_wide: bool) -> bool {
     let beginning = matcher.beginning().as_bytes();
     let Some((begin, rest)) = path.split_at_checked(beginning.len()) else { return false };

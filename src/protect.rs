@@ -1,7 +1,7 @@
 //! Protects records from readers of the store: it encrypts stored responses, and computes fingerprints with a secret key.
 //!
-//! A sealed response is bound to its record: one that was moved to another key, or to another request, does not open. Records without
-//! a seal are read as well, and a fingerprint is known in both of its forms, so the settings may change while requests run.
+//! A sealed response is bound to its key and request, and fails to decrypt elsewhere. Unsealed records and both fingerprint forms are
+//! accepted, so settings can change while requests run.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ const NONCE: usize = 24;
 #[derive(Default)]
 pub struct Protection {
     keys: Vec<(String, XChaCha20Poly1305)>,
-    /// Which of them seals. Without one, nothing new is sealed, and new fingerprints have no key.
+    /// The index of the encryption key. If `None`, new records are unsealed and fingerprints unkeyed.
     seals_with: Option<usize>,
     hashing: Option<Hmac<Sha256>>,
 }
@@ -33,9 +33,9 @@ pub struct Protection {
 /// Why a kept response can't be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenError {
-    /// It is marked as sealed, and no encoded response.
+    /// The response is marked as sealed but is malformed.
     Unreadable(DecodeError),
-    /// It is sealed with a key that is not there, or for another record.
+    /// The key is missing, or the seal belongs to another record.
     Sealed {
         /// The response's status, which is not sealed.
         status: u16,
@@ -46,7 +46,7 @@ impl Protection {
     /// Takes the keys from the environment variables that the configuration names.
     ///
     /// # Errors
-    /// Which variable has no key.
+    /// Names the variable that lacks a valid key.
     pub fn load(config: &ProtectConfig, variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let read = |name: &str| {
             variable(name).and_then(|text| parse_hex(text.trim_ascii().as_bytes())).ok_or_else(|| {
@@ -65,13 +65,13 @@ impl Protection {
         Ok(Self { keys, seals_with, hashing })
     }
 
-    /// The fingerprint as new records have it.
+    /// Returns the fingerprint for a new record.
     #[must_use]
     pub fn fingerprint(&self, plain: Plain) -> Fingerprint {
         if self.seals_with.is_some() { self.keyed(plain) } else { plain.as_hashed(*plain.bytes()) }
     }
 
-    /// Whether a record with the fingerprint `found` is of the request that was hashed to `plain`.
+    /// Whether `found` is the keyed or unkeyed fingerprint of `plain`.
     #[must_use]
     pub fn is_of(&self, found: Fingerprint, plain: Plain) -> bool {
         found == plain.as_hashed(*plain.bytes()) || found == self.keyed(plain)
@@ -89,7 +89,7 @@ impl Protection {
     #[must_use]
     pub fn seal(&self, claim: &ClaimRef, mut response: Vec<u8>, now: Timestamp) -> Vec<u8> {
         let Some((id, key)) = self.seals_with.and_then(|at| self.keys.get(at)) else { return response };
-        // Nothing but a status.
+        // A bare status needs no encryption.
         if response.len() <= EMPTY {
             return response;
         }
@@ -106,7 +106,7 @@ impl Protection {
         sealed.unwrap_or_default()
     }
 
-    /// The encoded response of the record with this key and fingerprint, without its seal. One that has none is given back as it is.
+    /// Decrypts a record's response. An unsealed response is returned unchanged.
     ///
     /// # Errors
     /// [`OpenError`]: its seal can't be opened.
@@ -144,7 +144,7 @@ pub fn sealed_with(response: &StoredResponse<'_>) -> Option<String> {
     Some(String::from_utf8_lossy(id).into_owned())
 }
 
-/// What a seal is bound to.
+/// Returns the associated data that binds a seal to its record.
 fn record(key: &StoreKey, fingerprint: &Fingerprint, status: u16) -> Vec<u8> {
     [&[FORMAT_VERSION], &status.to_le_bytes()[..], key.bytes(), fingerprint.bytes()].concat()
 }

@@ -1,4 +1,4 @@
-//! Who the caller is: the parts of a rule's scope, taken from one request and framed for hashing.
+//! Extracts the caller's scope from a request and frames it for hashing.
 //!
 //! There is no fallback: a missing part is an error, never a scope that callers share. No error
 //! and no `Debug` output holds a part's value. How far a source can be trusted is the operator's choice.
@@ -15,10 +15,10 @@ use crate::headers::{RequestHead, trim_ows};
 /// Longest Authorization value, in bytes; `max_scope_length` is meant for identifiers, and tokens are longer.
 pub const MAX_AUTHORIZATION_LENGTH: usize = 16 * 1024;
 
-/// 2^53: from here on, several integers are one double.
+/// 2^53, from which a double can't distinguish adjacent integers.
 const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
 
-/// Room for the framing of most scopes, in bytes.
+/// The initial buffer capacity, in bytes.
 const USUAL_LENGTH: usize = 128;
 
 pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
@@ -32,7 +32,7 @@ pub struct ScopeValues {
 }
 
 impl ScopeValues {
-    /// What a store key is hashed over: raw values, never to be logged or stored. No framing begins another.
+    /// Returns the prefix-free input of the store key hash. Never log or store these raw values.
     pub(crate) fn framed(&self) -> &[u8] {
         &self.framed
     }
@@ -68,15 +68,15 @@ pub struct ScopeError {
 pub enum ScopeFault {
     /// The request doesn't have it. The host doesn't tell an absent attribute from an empty one.
     Missing,
-    /// It is there, without a value.
+    /// The value is empty.
     Empty,
-    /// An object, a list, a fraction, or a number that stands for several integers.
+    /// An object, a list, a fraction, or a number too large to be exact.
     NotAScalar,
-    /// The header comes on more than one line.
+    /// The header occurs more than once.
     SeveralLines,
     /// A comma: a list, or lines that Envoy or a proxy joined (RFC 9110 section 5.3).
     List {
-        /// Where the comma is.
+        /// The comma's offset.
         index: usize,
     },
     Space {
@@ -85,7 +85,6 @@ pub enum ScopeFault {
     ControlCharacter {
         index: usize,
     },
-    /// Longer than allowed.
     TooLong {
         max_length: usize,
     },
@@ -132,7 +131,7 @@ impl std::error::Error for ScopeError {}
 ///
 /// # Errors
 ///
-/// The first part that is missing or broken.
+/// Returns the first missing or invalid part.
 pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues, ScopeError> {
     let parts = match &rule.scope {
         Scope::Shared => return Ok(ScopeValues { framed: vec![0], caller: 1 }),
@@ -160,7 +159,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
     Ok(values)
 }
 
-/// Which attribute of the host a part is; empty if the part is no attribute.
+/// Returns the part's attribute path, which is empty for other sources.
 #[must_use]
 pub fn attribute_path(part: &ScopePart) -> Vec<&str> {
     match part {
@@ -202,7 +201,7 @@ fn push_part(
         }
         ScopePart::Constant(value) => {
             push_source(values, 6, &[]);
-            // Its length was bounded at load: `max_scope_length` is about what a request brings.
+            // Its length was bounded at load: `max_scope_length` limits only request values.
             values.push_piece(check_length(value.as_bytes(), usize::MAX)?);
         }
     }
@@ -277,12 +276,12 @@ fn attribute_value(
 /// Whether a value tells callers apart, and is the same in each attempt: a string, a boolean, or an integer that a double
 /// holds exactly. The host gives the members of an object in any order.
 fn is_scalar(value: &[u8], path: &[&str], head: &RequestHead<'_>) -> bool {
-    // What is no string is binary: 8 bytes of a number, 1 of a boolean, or the sizes of an object's members, with zeros.
+    // Non-strings are binary: 8 bytes for a number, 1 for a boolean, or an object's size table with zero bytes.
     let is_visible = !value.iter().any(u8::is_ascii_control);
     if is_visible && value.len() != 8 {
         return true;
     }
-    // Values of metadata have any type, and only the whole of it says which. Every other attribute has one type.
+    // Only the full metadata reveals a value's type. Other attributes have fixed types.
     let mut split = path.splitn(2, |name| *name == "filter_metadata");
     let (Some(root), Some(below)) = (split.next(), split.next()) else { return matches!(value.len(), 1 | 8) };
     let Some(metadata) = head.attributes.attribute(root) else { return is_visible };

@@ -6,7 +6,7 @@
 
 use crate::scope::ScopeValues;
 
-/// How many times what is free one caller may hold.
+/// A caller may hold this multiple of the free capacity.
 const TIMES_FREE: u64 = 3;
 
 /// Whether a refusal is due to the caller's own usage. Otherwise there are too many callers, and the operator has to know.
@@ -15,22 +15,20 @@ pub const fn is_heavy(held: u64, whole: u64) -> bool {
     held > whole / 4
 }
 
-/// The caller of a request: a hash of its scope. Callers with the same hash share what one may hold; it takes 2^64 tries to become
-/// another one's double.
+/// A caller, identified by its scope's hash. Colliding callers have one share; targeting another caller takes 2^64 tries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Caller(u64);
 
 impl Caller {
-    /// Of a key that was read back from a store: no share is counted.
+    /// The caller of a key read from a store. No share limit applies.
     pub const UNKNOWN: Self = Self(0);
 
-    /// The caller with this scope.
     #[must_use]
     pub const fn of(scope: &ScopeValues) -> Self {
         Self(scope.caller())
     }
 
-    /// A caller that was written down as its [`number`](Self::number).
+    /// Restores a caller from its [`number`](Self::number).
     #[must_use]
     pub const fn from_number(number: u64) -> Self {
         Self(number)
@@ -41,7 +39,7 @@ impl Caller {
         self.0
     }
 
-    /// How much this caller would have to give back before it gets more, if it holds `held` while `free` is free.
+    /// Returns how much the caller must release before it can reserve more.
     #[must_use]
     pub fn excess(self, held: u64, free: u64) -> u64 {
         if self == Self::UNKNOWN {

@@ -5,10 +5,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
-/// Values by the number of their id.
+/// A map keyed by numeric ids.
 #[derive(Debug)]
 pub struct IdMap<K, V> {
-    /// Where the value of each id is. A tree of its own for every type takes 6 KB each.
+    /// Maps ids to indexes in `values`. A generic tree would cost 6 KB per type.
     places: BTreeMap<u64, u64>,
     values: Vec<Option<V>>,
     free: Vec<u64>,
@@ -22,7 +22,7 @@ impl<K, V> Default for IdMap<K, V> {
 }
 
 impl<K: Into<u64>, V> IdMap<K, V> {
-    /// Puts a value in, in place of an earlier one with its id.
+    /// Inserts or replaces a value.
     pub fn insert(&mut self, id: K, value: V) {
         let id = id.into();
         let place = self.places.get(&id).copied().or_else(|| self.free.pop());
@@ -45,12 +45,12 @@ impl<K: Into<u64>, V> IdMap<K, V> {
         self.values.get_mut(*self.places.get(&id.into())? as usize)?.as_mut()
     }
 
-    /// Every value with its id's number, in the order of the ids.
+    /// Iterates in id order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &V)> {
         self.places.iter().filter_map(|(id, place)| Some((*id, self.values.get(*place as usize)?.as_ref()?)))
     }
 
-    /// Every value, in any order.
+    /// Iterates in arbitrary order.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.values.iter_mut().flatten()
     }
@@ -66,9 +66,9 @@ impl<K: Into<u64>, V> IdMap<K, V> {
     }
 }
 
-/// The positions `0..len` in the order of what stands there; equal things keep their order.
+/// Returns the indexes `0..len`, stably sorted by `compare`.
 ///
-/// A merge sort by hand: the one of the standard library takes 11 KiB of the module.
+/// The merge sort is hand-written, because the standard sort adds 11 KiB.
 #[must_use]
 pub fn sorted_positions(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {
     let mut runs: Vec<usize> = (0..len).collect();
@@ -93,7 +93,7 @@ pub fn sorted_positions(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ord
     runs
 }
 
-/// The positions of those that equal one before them, in order, each with the first that it equals.
+/// Returns each duplicate's index with that of its first occurrence, in order.
 #[must_use]
 pub fn repeats(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<(usize, usize)> {
     let sorted = sorted_positions(len, compare);
@@ -121,7 +121,6 @@ impl<'a> NameSet<'a> {
         Self(sorted.into_iter().map(at).collect())
     }
 
-    /// Whether `name` is one of them.
     #[must_use]
     pub fn has(&self, name: &[u8]) -> bool {
         self.0.binary_search_by(|probe| compare_names(probe, name)).is_ok()

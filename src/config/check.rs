@@ -24,17 +24,17 @@ use super::{
 };
 use crate::sorted::{NameSet, repeats};
 
-/// What a detached execution takes of a worker's memory at least, in bytes: its header lines, its state.
+/// Minimum bytes reserved for a detached execution's headers and state.
 pub const LEAST_EXECUTION_BYTES: u64 = 1024;
 
-/// What one record takes at least: an index entry of 112 bytes, as much room again so that the table doesn't refuse
-/// early, and some for its response.
+/// Minimum bytes per record: an index entry, equal headroom so that buckets don't fill early, and some space for
+/// the response.
 pub const LEAST_BYTES_PER_RECORD: u64 = 320;
 
 /// Envoy never frees the counters of a rule.
 const MOST_COUNTED_RULES: usize = 64;
 
-/// `None` where a setting was refused.
+/// Returns `None` if a setting is invalid.
 pub(super) fn check(settings: PluginSettings, problems: &mut Problems) -> Option<Config> {
     if let Some((defaults, _)) = settings.defaults.known() {
         // Without built-in defaults: a rule may still set the other half of a pair.
@@ -255,7 +255,7 @@ fn check_path(path: PathSettings) -> Option<PathMatcher> {
     exact.or(prefix).or_else(|| path.regex.value().map(PathMatcher::Regex))
 }
 
-/// Whether a rule says so itself, or through `defaults`.
+/// Whether the rule is detached, directly or through `defaults`.
 pub(super) fn is_detached(rule: &SharedSettings) -> bool {
     matches!(rule.execution.known(), Some((ExecutionKind::Detached, _)))
 }
@@ -305,7 +305,7 @@ fn check_detached(
     }
 }
 
-/// A request of the largest size must have room on a worker that does nothing else.
+/// Checks that the largest request fits on an otherwise idle worker.
 fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut Problems) {
     let (Some((room, room_at)), Some((request, request_at)), Some((response, response_at))) =
         (detached_bytes.known(), rule.max_request_body_bytes.known(), rule.max_response_body_bytes.known())
@@ -388,7 +388,7 @@ fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// `key.from` takes the place of `header`.
+/// Rejects `key.from` together with `header`.
 fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
     let Some((_, header)) = rule.header.given() else { return };
     if let Some((key, _)) = rule.key.known()
@@ -438,7 +438,7 @@ fn compare_store(store: &StoreSettings, rules: &[RuleSettings], problems: &mut P
     }
 }
 
-/// The index of so many records must fit.
+/// Checks that the index fits in `max_bytes`.
 fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mut Problems) {
     let Some((records, records_at)) = max_records.known() else { return };
     let Some((bytes, bytes_at)) = max_bytes.known() else { return };
@@ -461,8 +461,8 @@ fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mu
 }
 
 fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &mut Problems) {
-    // A lease is renewed a third of it after the claim was sent, and at two thirds where that failed. With a quarter
-    // as the timeout, that second renewal has its whole time before the lease ends.
+    // A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter lets the retry
+    // finish before the lease expires.
     refuse_short(
         &rule.lock_ttl,
         &redis.timeout,
@@ -476,7 +476,7 @@ fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &m
     }
 }
 
-/// Refuses a duration that is less than `times` the store's timeout; `relations` say so from either side.
+/// Rejects a duration below `times` the store timeout. `more` and `less` word the error.
 fn refuse_short(
     duration: &Field<Duration>,
     timeout: &Field<Duration>,
@@ -505,7 +505,7 @@ fn refuse_short(
     }
 }
 
-/// The error names the rule's own setting rather than one of `defaults`, and the first rather than the second.
+/// Picks the path to report: a rule's setting before one in `defaults`, then `first` before `second`.
 fn most_specific<'a>(first: Option<&'a str>, second: Option<&'a str>) -> Option<&'a str> {
     [first, second].into_iter().flatten().find(|path| in_rule(path)).or(first).or(second)
 }

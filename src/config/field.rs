@@ -16,7 +16,7 @@ const REMOVED: [(&str, &str, &str); 3] = [
     ("store.redis", "near_cache", "every replay is read from Redis; leave it out"),
 ];
 
-/// A setting as far as it is known.
+/// The parse state of a setting.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Field<T> {
     /// Not given, and without a default.
@@ -29,7 +29,7 @@ pub(super) enum Field<T> {
 }
 
 impl<T: Value> Field<T> {
-    /// This setting, or `fallback` where it was not given; an object takes from there what it leaves out.
+    /// Uses `fallback` if the setting is absent. Objects inherit their missing members.
     #[inline(never)]
     pub(super) fn or(self, fallback: &Self) -> Self {
         match self {
@@ -42,7 +42,7 @@ impl<T: Value> Field<T> {
         }
     }
 
-    /// This setting, or the built-in default: `default` is read as if it had been given.
+    /// Parses and uses `default` if the setting is absent.
     #[inline(never)]
     pub(super) fn or_built_in(self, default: Option<&str>, allowed: &T::Allowed) -> Self {
         let read = |text| {
@@ -71,7 +71,7 @@ impl<T> Field<T> {
         matches!(self, Self::Absent)
     }
 
-    /// The value, and where it was given.
+    /// Returns the value and its path.
     pub(super) fn known(&self) -> Option<(&T, Option<&str>)> {
         match self {
             Self::Known { value, path } => Some((value, path.as_deref())),
@@ -79,20 +79,20 @@ impl<T> Field<T> {
         }
     }
 
-    /// The same for a value that was given.
+    /// Returns the value and its path, unless it is a built-in default.
     pub(super) fn given(&self) -> Option<(&T, &str)> {
         self.known().and_then(|(value, path)| Some((value, path?)))
     }
 }
 
-/// One object being read. Every name asked for is an allowed one; [`Object::finish`] refuses the others.
+/// An object being parsed. [`Object::finish`] rejects members that were never read.
 pub(super) struct Object<'a> {
     path: String,
     members: &'a [(String, Json)],
     allowed: Vec<&'static str>,
-    /// Names that are refused with a reason of their own.
+    /// Names rejected with a specific message.
     refused: Vec<&'static str>,
-    /// Allowed names that are there.
+    /// Allowed names that are present.
     given: Vec<&'static str>,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Object<'a> {
         None
     }
 
-    /// Reads a setting. One copy for each type of value, not for each setting.
+    /// Reads a setting. Compiled once per value type.
     #[inline(never)]
     pub(super) fn read<T: Value>(
         &mut self,
@@ -128,8 +128,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The member of that name, in either spelling. Not generic, and never inlined: every setting is read through it,
-    /// and the module that Envoy loads should be small.
+    /// Looks up a member in snake or camel case. Neither generic nor inlined, to keep the Wasm module small.
     #[inline(never)]
     fn member(&mut self, name: &'static str, problems: &mut Problems) -> Field<&'a Json> {
         self.allowed.push(name);
@@ -157,7 +156,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Refuses every member that was not asked for, and names those that were and are there.
+    /// Rejects unknown members and returns the known names that are present.
     #[inline(never)]
     pub(super) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
         for spelling in self.others() {
@@ -174,7 +173,7 @@ impl<'a> Object<'a> {
         self.given
     }
 
-    /// The members that were not asked for.
+    /// Returns the unknown members.
     fn others(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let known: Vec<_> =
             self.allowed.iter().chain(&self.refused).map(|name| (*name, camel_case(name))).collect();
@@ -238,7 +237,7 @@ fn bare(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | '.' | ' ')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// Levenshtein's distance.
+/// Returns the Levenshtein distance.
 fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (index, x) in a.chars().enumerate() {

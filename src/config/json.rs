@@ -43,7 +43,7 @@ impl Json {
     /// The value as JSON on one line, cut off after [`EXCERPT`] characters.
     pub(super) fn excerpt(&self) -> String {
         let mut excerpt = Excerpt::default();
-        // A full excerpt stops the rendering; that is its only error.
+        // Rendering fails only when the excerpt is full.
         let _ = self.render(&mut excerpt);
         excerpt.text
     }
@@ -81,13 +81,13 @@ impl Json {
     }
 }
 
-/// The common form of a refusal.
+/// Formats a "got …, expected …" error.
 #[inline(never)]
 pub(super) fn got(json: &Json, expected: &str) -> String {
     format!("got {}, expected {expected}", json.excerpt())
 }
 
-/// A number as an operator recognizes it: up to fifteen digits before and six behind the point.
+/// Writes a number with up to fifteen integer and six fractional digits.
 fn render_float(value: f64, out: &mut Excerpt) -> fmt::Result {
     const EXACT: f64 = 1e15;
     const MILLIONTHS: f64 = 1e6;

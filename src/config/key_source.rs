@@ -1,4 +1,4 @@
-//! Where the key is: `key.from`, with the table of its sources.
+//! The `key.from` setting and its sources.
 
 use super::field::{Field, Object};
 use super::json::Json;
@@ -10,18 +10,18 @@ use super::value::{Items, Kind, Members, Setting, Value, description};
 use crate::header_names::{HOP_BY_HOP, REMOVED};
 use crate::payload::Pointer;
 
-/// One place of the key; never empty.
+/// One source of the key; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeySource(pub Vec<KeyPart>);
 
 /// One value of a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyPart {
-    /// Of a request header, in lower case.
+    /// A request header, by lower-case name.
     Header(String),
-    /// Of a parameter of the query.
+    /// A query parameter.
     Query(String),
-    /// Of the body.
+    /// A value in the body.
     Body(Pointer),
     /// An Envoy attribute.
     Property(Vec<String>),
@@ -43,7 +43,7 @@ const PARTS: Items<KeyPart> = Items {
     expected: "a list of 2 to 4 sources such as [{\"body\": \"/type\"}, {\"body\": \"/id\"}]",
 };
 
-/// The sources of one value, and what else the object may have.
+/// Defines the key source settings, plus any extra members.
 macro_rules! key_settings {
     ($(#[doc = $about:literal])+ $name:ident: $expected:literal { $($more:tt)* }) => {
         settings! {
@@ -78,7 +78,7 @@ key_settings! {
     KeyPartSettings: "an object with exactly one of: header, query, body, form, property, such as {\"body\": \"/id\"}" {}
 }
 
-/// The one that is given.
+/// Extracts the configured source.
 macro_rules! key_part {
     ($settings:expr) => {{
         let settings = $settings;

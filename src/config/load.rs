@@ -29,7 +29,7 @@ fn single_error(path: &str, message: &str) -> ConfigErrors {
     ConfigErrors(vec![ConfigError { path: path.to_owned(), message: message.to_owned() }])
 }
 
-/// A field tag of a protobuf Struct is a line feed, so JSON is tried first where both could be meant.
+/// A protobuf Struct starts with a line feed, which JSON also allows, so JSON is tried first.
 fn parse(bytes: &[u8]) -> Result<Json, String> {
     let json = Json::parse(bytes);
     if json.is_err()

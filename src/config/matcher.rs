@@ -1,4 +1,4 @@
-//! Which requests a rule covers: `match`.
+//! The `match` setting.
 
 use regex_lite::Regex;
 
@@ -13,7 +13,6 @@ pub struct Matcher {
     pub methods: Vec<String>,
     /// Host patterns; empty means every host.
     pub hosts: Vec<HostPattern>,
-    /// The path, without its query.
     pub path: PathMatcher,
 }
 
@@ -24,11 +23,11 @@ pub enum HostPattern {
     Any,
     /// `api.example.com`: compared without the port unless the pattern has one.
     Exact(String),
-    /// `*.example.com`, kept as `.example.com`: any host that ends so and has something before it.
+    /// `*.example.com`, stored as `.example.com`: matches any subdomain.
     Suffix(String),
 }
 
-/// How the path (without its query) must look.
+/// Matches a path without its query.
 #[derive(Debug, Clone)]
 pub enum PathMatcher {
     Any,
@@ -124,13 +123,13 @@ fn is_port(text: &str) -> bool {
 
 /// Longest pattern, in bytes.
 const LONGEST_PATTERN: usize = 4096;
-/// Bound of a compiled pattern, in bytes of the worker's memory.
+/// Size limit of a compiled pattern, in bytes.
 const COMPILED_SIZE: usize = 1024 * 1024;
 
-/// What stands around a pattern: it matches whole paths, in any case and with or without a final slash.
+/// Wraps a pattern to match whole paths, ignoring case and a trailing slash.
 const BEGIN: &str = "^(?i:";
 const END: &str = ")/?$";
-/// Follows the final slash of a pattern.
+/// Makes a pattern's trailing slash optional.
 const OPTIONAL: &str = "{0,1}?";
 
 fn compile(pattern: &str) -> Result<Regex, regex_lite::Error> {
@@ -147,7 +146,7 @@ impl Value for Regex {
             return None;
         };
         let optional = if pattern.ends_with('/') { OPTIONAL } else { "" };
-        // By itself first: `a)|(?:b` would be well-formed between the anchors, and escape them.
+        // Compile it alone first: `a)|(?:b` would be well-formed between the anchors, and escape them.
         match compile(pattern).and_then(|_| compile(&format!("{BEGIN}{pattern}{optional}{END}"))) {
             Ok(regex) => {
                 if pattern.starts_with(|c: char| c.is_alphanumeric() || c == '-') && !pattern.contains('|') {

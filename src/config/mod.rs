@@ -1,8 +1,8 @@
-//! The typed plugin configuration: what the rest of the crate may rely on once it is loaded.
+//! The typed, validated plugin configuration.
 //!
-//! [`load()`] turns the JSON an operator wrote into a [`Config`], or into every mistake in it at once. `settings` is the
-//! table of all settings: it says what each may be, and the loader, the JSON Schema and the reference in
-//! `docs/configuration.md` all go by it. `check` compares settings with each other. Nothing here knows the host.
+//! [`load()`] parses JSON into a [`Config`], or reports all errors at once. `settings` defines every setting for the
+//! loader, the JSON Schema and `docs/configuration.md`. `check` validates combinations of settings. This module does not
+//! depend on the host.
 
 #[macro_use]
 mod table;
@@ -47,23 +47,22 @@ pub use value::{Kind, Members, Setting, parse_duration};
 /// The filter's whole configuration, which passed every check.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where records live.
     pub store: StoreConfig,
     /// What happens to a request whose claim the store could not answer.
     pub on_store_error: OnStoreError,
     /// The rules, in the order written: the first match wins.
     pub rules: Vec<Rc<Rule>>,
-    /// The Envoy cluster that detached executions go to; given where a rule has any.
+    /// The Envoy cluster for detached executions; set if any rule is detached.
     pub execute_cluster: Option<String>,
     /// The HTTP statuses of the filter's own refusals.
     pub statuses: Statuses,
     /// Prefix of the `type` member of every problem detail (RFC 9457 section 3.1.1); ends with `/` or `#`.
     pub problem_type_base: String,
-    /// Bounds of one worker's memory.
+    /// Per-worker memory limits.
     pub limits: Limits,
     /// `None`: responses are stored in plain text.
     pub protect: Option<ProtectConfig>,
-    /// Each part of the access log's line is a filter state of its own, too.
+    /// Whether each access log field also gets its own filter state.
     pub log_fields: bool,
     /// Routes can choose their rule.
     pub route_metadata: bool,
@@ -76,7 +75,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Logs what the operator should know of this configuration.
+    /// Logs warnings and capacity notes.
     pub fn log_remarks(&self) {
         for warning in &self.warnings {
             log::warn!("{warning}");
@@ -92,8 +91,8 @@ impl Config {
         }
     }
 
-    /// How many new keys in 100 seconds the embedded store accepts continuously without becoming full: `max_records` over the
-    /// longest `record_ttl` of the rules that keep records. `None` where none does, and for another store.
+    /// Returns how many new keys per 100 seconds the embedded store sustains: `max_records` over the longest `record_ttl` of
+    /// the active rules. `None` for Redis, or if all rules are off.
     #[must_use]
     pub fn sustained_keys_per_100_seconds(&self) -> Option<u128> {
         let StoreConfig::SharedData(store) = &self.store else { return None };
@@ -103,7 +102,6 @@ impl Config {
     }
 }
 
-/// Exactly one store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreConfig {
     /// Records in this Envoy process's shared data: lost on restart, shared by its workers.
@@ -112,22 +110,22 @@ pub enum StoreConfig {
     Redis(RedisConfig),
 }
 
-/// Settings of the embedded store, each as the reference describes it.
+/// Settings of the embedded store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedDataConfig {
-    /// `None` means a table of this plugin's own, by its name and root id.
+    /// `None` derives the namespace from the plugin's name and root id.
     pub namespace: Option<String>,
     pub max_records: u32,
     pub max_bytes: u64,
     pub when_full: WhenFull,
 }
 
-/// Settings of the store in Redis, each as the reference describes it.
+/// Settings of the Redis store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisConfig {
-    /// Empty if there is a server.
+    /// Empty if `server` is set.
     pub cluster: String,
-    /// Redis itself, for a host that has a client of its own.
+    /// Connection settings for a host with its own Redis client.
     pub server: Option<ServerConfig>,
     pub timeout: Duration,
     /// Has no hash tag.
@@ -142,12 +140,12 @@ pub struct RedisConfig {
     pub gateway: Option<GatewayConfig>,
 }
 
-/// Redis, for a host that has a client of its own.
+/// Connection settings for a host with its own Redis client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerConfig {
     /// One server, several nodes of a cluster, or Sentinels.
     pub urls: Vec<String>,
-    /// The primary's name, if they are Sentinels.
+    /// The primary's name, if `urls` lists Sentinels.
     pub sentinel: Option<String>,
     /// `None` for no password.
     pub password_env: Option<String>,
@@ -162,16 +160,16 @@ pub struct GatewayConfig {
     pub token_env: Option<String>,
 }
 
-/// Where the keys are that protect records, each as the reference describes it.
+/// The keys that protect records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProtectConfig {
     pub keys: Vec<SealKey>,
-    /// The id of one of `keys`; `None` if they only open.
+    /// The id of the encryption key; `None` if `keys` only decrypt.
     pub seal_with: Option<String>,
     pub hash_key_env: String,
 }
 
-/// One rule: the settings of these names, as the reference describes them, with those of `defaults`.
+/// A rule's settings, merged with `defaults`.
 #[derive(Debug, Clone)]
 pub struct Rule {
     pub name: String,
@@ -182,7 +180,7 @@ pub struct Rule {
     pub key: KeyPolicy,
     /// `key.from`; without it, the key is in `header`.
     pub key_from: Vec<KeySource>,
-    /// Those that are in the body, in their order.
+    /// The body pointers of `key_from`, in order.
     pub key_pointers: Vec<Pointer>,
     pub missing_key: MissingKey,
     pub grpc: Unprotectable,
@@ -224,7 +222,7 @@ pub struct Rule {
 pub enum Execution {
     /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the upstream request.
     Inline,
-    /// The filter, by a callout that goes on when the client disconnects.
+    /// The filter, in a callout that survives a client disconnect.
     Detached {
         /// How long the upstream may take, with all retries of the execution listener.
         timeout: Duration,

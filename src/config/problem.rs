@@ -4,7 +4,6 @@ use std::fmt;
 
 use crate::sorted::repeats;
 
-/// One mistake in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigError {
     /// Where it is, as in `rules[0].lock_ttl`; `configuration` for the whole.
@@ -39,8 +38,8 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// Gathers errors and warnings while a configuration is read. The same one twice is one: what is wrong in
-/// `defaults` is found again in every rule that takes it from there.
+/// Collects errors and warnings. It drops duplicates, because an error in `defaults` recurs in every rule
+/// that inherits it.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     errors: Vec<ConfigError>,

@@ -1,4 +1,4 @@
-//! A `google.protobuf.Struct` as Envoy hands it over: serialized, not as JSON (seen on 1.40.0). And one value of metadata.
+//! Decodes metadata values and `google.protobuf.Struct`, which Envoy passes in binary form (seen on 1.40.0).
 
 use super::json::Json;
 
@@ -23,7 +23,7 @@ pub(crate) fn metadata_value(metadata: &[u8], path: &[&str]) -> Option<Json> {
     read_value(map_value(members, name)?, MAX_DEPTH)
 }
 
-/// A value of the map that is field 1 of a message: each entry has its key in field 1 and its value in field 2.
+/// Looks up `key` in the map in field 1. Each entry has its key in field 1 and its value in field 2.
 fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let mut rest = message;
     while !rest.is_empty() {

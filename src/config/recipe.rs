@@ -1,4 +1,4 @@
-//! What makes two requests the same request: `fingerprint`.
+//! The `fingerprint` setting.
 
 use super::field::{Field, Object};
 use super::json::{Json, got};
@@ -10,28 +10,26 @@ use crate::header_names::{HOP_BY_HOP, REMOVED};
 use crate::payload::{MOST_POINTERS, Pointer, Selection};
 use crate::sorted::sorted_positions;
 
-/// What counts of a request beside its method, path and query.
+/// The request parts that are hashed besides method, path and query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Recipe {
-    /// Of the host.
     pub authority: AuthorityPart,
     /// Request headers, in lower case.
     pub headers: Vec<String>,
-    /// Of the body.
     pub body: BodyPart,
 }
 
-/// What counts of the host.
+/// How the authority is fingerprinted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuthorityPart {
     Ignored,
-    /// The host and its port, unless that is the scheme's own.
+    /// The host and any non-default port.
     Whole,
     /// The host without its port.
     Host,
 }
 
-/// What counts of the body.
+/// How the body is fingerprinted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BodyPart {
     Ignored,
@@ -109,7 +107,7 @@ settings! {
 }
 
 impl FingerprintSettings {
-    /// The recipe, and the older ones. `None` where a value was refused.
+    /// Returns the current and previous recipes, or `None` if a value is invalid.
     pub(super) fn checked(self) -> Option<(Recipe, Vec<Recipe>)> {
         let Self { authority, headers, body, previous } = self;
         Some((Recipe::of(authority, headers, body)?, previous.value()?))
@@ -218,7 +216,7 @@ impl Value for BodyPart {
     }
 }
 
-/// Their order must not change the recipe.
+/// Sorts pointers so that their order doesn't affect the recipe.
 fn sorted(pointers: &[Pointer]) -> Vec<Pointer> {
     let at = |at: usize| pointers.get(at);
     let order = sorted_positions(pointers.len(), &mut |a, b| at(a).cmp(&at(b)));

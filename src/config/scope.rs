@@ -1,4 +1,4 @@
-//! Who the caller is: `scope`, with the table of its sources.
+//! The `scope` setting, which identifies the caller.
 
 use super::field::{Field, Object};
 use super::json::{Json, got};
@@ -8,7 +8,6 @@ use super::text::Text;
 use super::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
 use crate::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 
-/// Who the caller is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     /// All callers share their keys, by the operator's explicit choice.
@@ -20,7 +19,7 @@ pub enum Scope {
 /// One source of a caller's identity.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScopePart {
-    /// The one line of this request header (lower-case name).
+    /// A request header that must occur once, by lower-case name.
     Header(String),
     /// The Authorization header.
     Authorization,
@@ -86,8 +85,7 @@ settings! {
     }
 }
 
-/// Attributes that can differ between two attempts of one request: why, and what to take instead. With each, everything below
-/// it. Envoy's page "Attributes" has the list.
+/// Attribute prefixes that can differ between retries, each with a reason and an alternative. See Envoy's "Attributes" page.
 const UNSTABLE: &[(&[&str], &str, &str)] = &[
     (
         &["source.address", "source.port"],

@@ -7,7 +7,6 @@ use super::problem::Problems;
 use super::value::{Kind, Value, one_of};
 use crate::sorted::sorted_positions;
 
-/// What a response status means for the claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusMeaning {
     /// Kept and replayed.
@@ -70,9 +69,8 @@ pub(super) enum ListedStatus {
 /// Which items a list takes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Listed {
-    /// Single statuses.
     Singles,
-    /// Classes, too.
+    /// Single statuses and classes.
     Classes,
 }
 

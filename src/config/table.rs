@@ -1,4 +1,4 @@
-//! The two macros that the table of settings is written in. What a comment in them says is in the reference, too.
+//! Macros that define settings. Doc comments in their invocations appear in the reference.
 
 use super::field::{Object, member_path};
 use super::json::{Json, got};
@@ -7,7 +7,7 @@ use super::value::{Members, Setting};
 
 /// Settings that belong to one object.
 pub(super) trait Group: Default {
-    /// What they are for.
+    /// The group's description.
     const ABOUT: &'static str;
 
     /// Reads these settings out of an object, which may have others.
@@ -16,13 +16,12 @@ pub(super) trait Group: Default {
     /// Refuses the object at `path` for every required setting that it lacks.
     fn refuse_missing(&self, path: &str, problems: &mut Problems);
 
-    /// These settings, with what they leave out taken from `fallback`.
+    /// Fills missing settings from `fallback`.
     fn merge(self, fallback: &Self) -> Self;
 
-    /// These settings, with the built-in defaults for what they leave out.
+    /// Fills missing settings with built-in defaults.
     fn complete(self) -> Self;
 
-    /// Their part of the table.
     fn settings() -> Vec<Setting>;
 }
 
@@ -91,8 +90,8 @@ macro_rules! words {
 /// type.
 ///
 /// With `: Any "…"` or `: One "…"`, the struct is the type of a setting, too: an object with any of them, or with
-/// exactly one. The text is what a refusal expects. `Written => Checked` also defines the struct of the values alone,
-/// for an object whose settings all have defaults.
+/// exactly one. The text describes valid values in errors. `Written => Checked` also defines a struct of plain
+/// values, for an object whose settings all have defaults.
 macro_rules! settings {
     ($(#[doc = $about:literal])+ $name:ident => $checked:ident: $members:ident $expected:literal {
         $($(#[doc = $description:literal])* $setting:ident: $type:ty $([$allowed:expr])? = $default:tt;)+
@@ -108,7 +107,7 @@ macro_rules! settings {
         }
 
         impl $name {
-            /// `None` where a value was refused.
+            /// Returns `None` if a setting is invalid.
             pub(super) fn checked(self) -> Option<$checked> {
                 Some($checked { $($setting: self.$setting.value()?,)+ })
             }

@@ -1,5 +1,4 @@
-//! The texts that settings take: the rule for each, what a refusal expects, and the regular expression that says the
-//! same in the JSON Schema.
+//! String settings: their validation, error messages and JSON Schema patterns.
 
 use super::json::{Json, got, quoted};
 use super::problem::Problems;
@@ -9,10 +8,10 @@ use crate::payload::hex_digits;
 /// Methods that change nothing (RFC 9110 section 9.2.1).
 pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
-/// What a text may be.
+/// The format of a string setting.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Text {
-    /// A name that may stand in filter state, metadata and table names.
+    /// A name that may appear in filter state, metadata and table names.
     Name,
     /// The name of an Envoy cluster.
     Cluster,
@@ -20,21 +19,22 @@ pub(super) enum Text {
     Authority,
     /// The prefix of every key in Redis.
     KeyPrefix,
-    /// So many bytes, from the first number to the second, without control characters.
+    /// A string without control characters, with minimum and maximum byte length.
     Printable(usize, usize),
     /// An upper-case method that this filter can protect.
     Method,
-    /// A path without its query, read into its plainest spelling.
+    /// A path without its query, normalized when parsed.
     Path,
-    /// The name of a header, but none of these; read into lower case.
+    /// A header name other than these, converted to lower case.
     Header(Refused),
-    /// The same, kept as written.
+    /// Like `Header`, but preserves case.
     HeaderAsWritten(Refused),
-    /// Prefix of the problem types' URIs. It stands between `<` and `>` in a `Link` header (RFC 8288 section 3).
+    /// Prefix of the problem types' URIs. It appears between `<` and `>` in a `Link` header (RFC 8288 section
+    /// 3).
     ProblemTypeBase,
 }
 
-/// Lists of headers, and what is expected instead of those. A `*` at the end of a name stands for any end.
+/// Forbidden headers, each list with its error hint. A trailing `*` matches any suffix.
 pub(super) type Refused = &'static [(&'static [&'static [&'static str]], &'static str)];
 
 pub(super) const fn headers(of: Text) -> Items<String> {
@@ -94,7 +94,7 @@ impl Text {
         expected.to_owned()
     }
 
-    /// In the syntax that ECMA-262, Rust and Python share.
+    /// Returns a regex that is valid in ECMA-262, Rust and Python.
     fn pattern(self) -> String {
         let pattern = match self {
             Self::Name => "^[A-Za-z0-9_.-]{1,64}$",
@@ -113,7 +113,7 @@ impl Text {
         pattern.to_owned()
     }
 
-    /// The text as it is kept, or what is expected instead.
+    /// Returns the normalized text, or a description of the expected format.
     fn parse(self, text: &str) -> Result<String, String> {
         let (length, is_visible) = (text.len(), text.bytes().all(|byte| byte.is_ascii_graphic()));
         let is_valid = match self {
@@ -216,8 +216,7 @@ fn is_problem_type_base(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte))
 }
 
-/// A path without needless escapes: those of visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Bytes
-/// beyond ASCII become escapes.
+/// Decodes escaped visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Escapes non-ASCII bytes.
 pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
     let mut text = Vec::with_capacity(path.len());
     for byte in path {

@@ -1,4 +1,4 @@
-//! The types of settings: how each is read, what a refusal expects, and how the command describes it.
+//! Setting types: their parsing, error messages and descriptions for the CLI.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
@@ -10,39 +10,37 @@ use crate::sorted::repeats;
 
 /// A type of setting.
 pub(super) trait Value: Clone {
-    /// What one setting allows where its type doesn't say it all.
+    /// Per-setting constraints, such as a range.
     type Allowed;
 
-    /// What settings of this type are for, unless they say so themselves.
+    /// The default description for settings of this type.
     const ABOUT: &'static str = "";
 
     /// Reads a value, or reports every mistake in it.
     fn read(json: &Json, allowed: &Self::Allowed, path: &str, problems: &mut Problems) -> Option<Self>;
 
-    /// What a refusal asks for.
+    /// Describes valid values in errors.
     fn expected(allowed: &Self::Allowed) -> String;
 
-    /// The same for the command.
+    /// Describes valid values for the CLI.
     fn kind(allowed: &Self::Allowed) -> Kind;
 
-    /// This value with what it leaves out taken from `fallback`.
+    /// Fills missing settings from `fallback`.
     fn or(self, _fallback: &Self) -> Self {
         self
     }
 
-    /// This value with the built-in defaults for what it leaves out.
+    /// Fills missing settings with built-in defaults.
     fn or_built_in(self) -> Self {
         self
     }
 }
 
-/// One setting, as the command describes it.
+/// A setting's description for the CLI.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// Its name in the object that it belongs to.
     pub name: &'static str,
     pub kind: Kind,
-    /// Whether its object is refused without it.
     pub is_required: bool,
     /// The built-in default, as JSON.
     pub default: Option<&'static str>,
@@ -55,7 +53,7 @@ pub(super) const fn description(own: &'static str, about: &'static str) -> &'sta
     if own.is_empty() { about } else { own }
 }
 
-/// What a setting may be.
+/// The values a setting accepts.
 #[derive(Debug, Clone)]
 pub enum Kind {
     Boolean,
@@ -75,11 +73,8 @@ pub enum Kind {
         refused: Vec<&'static str>,
     },
     List {
-        /// What each item may be.
         items: Box<Kind>,
-        /// The minimum number of items.
         least: usize,
-        /// The maximum number of items.
         most: usize,
         /// Whether the items must be unique.
         distinct: bool,
@@ -90,7 +85,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The settings of the object that it is, or of the objects in its list.
+    /// Returns the settings of this object, or of this list's items.
     #[must_use]
     pub fn settings(&self) -> &[Setting] {
         match self {
@@ -116,7 +111,7 @@ pub enum Members {
     OneOrPair(&'static str, &'static str),
 }
 
-/// A value that is right or wrong as a whole.
+/// Reports an error if `value` is `None`.
 fn whole<T: Value>(
     value: Option<T>,
     json: &Json,
@@ -189,10 +184,10 @@ fn whole_number(json: &Json) -> Option<u64> {
     }
 }
 
-/// The shortest and the longest duration of a setting, and one to name as an example.
+/// A duration setting's minimum, maximum and example.
 pub(super) struct Span(pub &'static str, pub &'static str, pub &'static str);
 
-/// The longest duration of all: what is longer is a mistake, and sums of shorter ones can't overflow.
+/// The maximum of any duration, which keeps sums from overflowing.
 pub(super) const LONGEST: &str = "8760h";
 
 impl Value for Duration {
@@ -208,7 +203,7 @@ impl Value for Duration {
                 return whole(None, json, span, path, problems);
             }
         };
-        // The unit that was probably meant is one that fits.
+        // Suggest a unit that puts the number in range.
         let units = [format!("{number}s"), format!("{number}ms")];
         let write = units.iter().find(|text| parse(text).is_some()).map_or(span.2, String::as_str);
         let unit = if write.ends_with("ms") { "milliseconds" } else { "seconds" };
@@ -231,7 +226,7 @@ impl Value for Duration {
     }
 }
 
-/// A duration as settings are written, such as `"60s"`; `None` for anything else.
+/// Parses a duration such as `"60s"`.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let end = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -246,7 +241,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// A duration as it is written in a configuration, in the largest unit that is exact.
+/// Formats a duration in the largest exact unit.
 pub(super) fn shown(duration: Duration) -> String {
     let millis = duration.as_millis();
     for (unit, length) in [("h", 3_600_000), ("m", 60_000), ("s", 1000)] {
@@ -267,7 +262,7 @@ pub(super) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut 
     at
 }
 
-/// Words as a refusal lists them.
+/// Formats alternatives for an error.
 pub(super) fn one_of(words: &[&str]) -> String {
     match words {
         [first @ .., last] if !first.is_empty() => format!("\"{}\" or \"{last}\"", first.join("\", \"")),
@@ -275,17 +270,14 @@ pub(super) fn one_of(words: &[&str]) -> String {
     }
 }
 
-/// What a list holds.
+/// Constraints on a list.
 pub(super) struct Items<T: Value> {
-    /// What each item may be.
     pub(super) of: T::Allowed,
-    /// The minimum number of items.
     pub(super) least: usize,
-    /// The maximum number of items.
     pub(super) most: usize,
     /// Whether the items must be unique.
     pub(super) distinct: bool,
-    /// What a refusal asks for.
+    /// Describes valid values in errors.
     pub(super) expected: &'static str,
 }
 
@@ -322,9 +314,9 @@ impl<T: Value + Ord> Value for Vec<T> {
     }
 }
 
-/// Reads the items of a list: `read` says how many are valid so far. Returns the indexes of those, and whether nothing was refused.
+/// Reads a list; `read` returns the number of valid items so far. Returns their indexes, and whether the whole list is valid.
 ///
-/// Like the next one, it is the same code for every type: the module that Envoy loads should be small.
+/// This function is not generic, to keep the Wasm module small.
 #[inline(never)]
 fn read_items(
     json: &Json,
@@ -349,7 +341,7 @@ fn read_items(
     (indexes, is_whole)
 }
 
-/// Refuses items that equal one before them. `indexes`: those of the items that `compare` knows.
+/// Rejects duplicates. `indexes` maps the positions that `compare` takes to list indexes.
 #[inline(never)]
 fn refuse_repeats(
     json: &Json,

@@ -14,7 +14,7 @@ use super::{
 use crate::header_names::NEW_EACH_ATTEMPT;
 use crate::payload::Selection;
 
-/// What Envoy holds of a request by default, in bytes.
+/// Envoy's default request buffer size, in bytes.
 const ENVOYS_BUFFER: u64 = 1024 * 1024;
 
 /// Common field names for amounts and recipients.
@@ -244,7 +244,7 @@ fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-/// A body that has no room among all others is never kept, or never read.
+/// Warns if a body limit exceeds the worker's whole budget.
 pub(super) fn warn_about_limits(limits: &LimitSettings, rules: &[RuleSettings], problems: &mut Problems) {
     for rule in rules {
         let shared = &rule.shared;

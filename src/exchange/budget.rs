@@ -1,4 +1,4 @@
-//! Bounds of one worker's memory, shared fairly by the callers of its exchanges.
+//! Per-worker memory budgets, shared fairly among callers.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -11,27 +11,25 @@ use crate::share::{Caller, is_heavy};
 pub struct Budget {
     limit: u64,
     taken: Cell<u64>,
-    /// What each caller holds. One that holds nothing has no entry, so there are never more than reservations.
+    /// Bytes reserved per caller. Zero entries are removed, which bounds the map.
     held: Cell<BTreeMap<u64, u64>>,
 }
 
 /// Why a reservation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoRoom {
-    /// Too little is free for all callers.
+    /// The budget is exhausted.
     Full,
     /// The caller holds more than its share.
     OverShare,
 }
 
 impl Budget {
-    /// A budget of `limit` bytes, none taken.
     #[must_use]
     pub fn new(limit: u64) -> Rc<Self> {
         Rc::new(Self { limit, taken: Cell::new(0), held: Cell::default() })
     }
 
-    /// Bytes in use.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken.get()
@@ -43,10 +41,10 @@ impl Budget {
         Reservation { budget: Rc::clone(self), caller, bytes: 0 }
     }
 
-    /// Takes `bytes` for a caller.
+    /// Reserves `bytes` for a caller.
     ///
     /// # Errors
-    /// When there is no room.
+    /// Fails if the limit or the caller's share is exceeded.
     pub fn reserve(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
         let mut reservation = self.begin(caller);
         reservation.grow(bytes)?;
@@ -60,7 +58,7 @@ impl fmt::Debug for Budget {
     }
 }
 
-/// A part of a budget; given back when dropped.
+/// A part of a budget, released on drop.
 #[derive(Debug)]
 pub struct Reservation {
     budget: Rc<Budget>,
@@ -69,16 +67,15 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Bytes that it holds.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Takes `bytes` more.
+    /// Reserves `bytes` more.
     ///
     /// # Errors
-    /// When there is no room: nothing is taken.
+    /// Fails if the limit or the caller's share is exceeded.
     pub fn grow(&mut self, bytes: u64) -> Result<(), NoRoom> {
         let Budget { limit, taken, held } = &*self.budget;
         let free = limit.saturating_sub(taken.get());

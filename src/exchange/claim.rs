@@ -34,25 +34,25 @@ pub(super) struct Request {
     pub provenance: Rc<Provenance>,
     pub origin: Option<Vec<u8>>,
     pub marks: Marks,
-    /// Room for the body as far as it is held.
+    /// The reservation for the buffered body.
     pub held: Reservation,
-    /// A part of the body was held while its head was, and its end is still to come.
+    /// Part of the body is buffered, and more is expected.
     pub is_body_open: bool,
-    /// A callout can't carry it: it has trailers, or header lines that don't fit one.
+    /// The request has trailers or headers that a callout can't carry.
     pub is_inline_only: bool,
 }
 
-/// Header lines of the request that its upstream must not get.
+/// Request headers to strip before forwarding.
 #[derive(Debug)]
 pub(super) struct Marks(Vec<&'static str>);
 
 impl Marks {
-    /// Those that only this filter may set.
+    /// Finds the headers that only this filter may set.
     pub fn own(headers: &HeaderBlock) -> Self {
         Self(headers.found(&REMOVED).collect())
     }
 
-    /// Those, and the lines by which a client makes Envoy send a request more than once.
+    /// Also finds the headers that make Envoy retry or hedge a request.
     pub fn of_covered(rule: &Rule, headers: &HeaderBlock) -> Self {
         let mut marks = Self::own(headers);
         if !rule.trust_route_retries {
@@ -61,35 +61,35 @@ impl Marks {
         marks
     }
 
-    /// Without those that only a covered request loses.
+    /// Keeps only the filter's own headers.
     pub fn into_own(mut self) -> Self {
         self.0.retain(|name| REMOVED.contains(name));
         self
     }
 
-    /// A changed request header makes Envoy pick the route anew, so nothing is touched without need.
+    /// Removes only headers that are present, because any change makes Envoy recompute the route.
     pub fn remove(self, cx: &mut Cx<'_>) {
         self.0.into_iter().for_each(|name| cx.push(Effect::RemoveRequestHeader(name)));
     }
 }
 
-/// The store was asked for the claim.
+/// The claim is pending at the store.
 #[derive(Debug)]
 pub(super) struct Claiming {
     pub request: Request,
     taken: Taken,
-    /// As the record has it.
+    /// The fingerprint in its stored form.
     fingerprint: Fingerprint,
     /// The lease is assumed to start no later.
     asked_at: Timestamp,
     /// The client disconnected, or another filter answered it.
     pub is_closed: bool,
     wait: Option<Wait>,
-    /// The request's key, while the store is asked for the redirect that the request may have been answered with.
+    /// The request's own key, while its stored redirect is being fetched.
     redirect_of: Option<StoreKey>,
 }
 
-/// A duplicate that waits for the first execution: it asks again, and may become the one that executes.
+/// A duplicate that polls while the first execution runs, and may acquire the claim.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub request: Request,
@@ -105,14 +105,14 @@ pub(super) struct Wait {
     _place: Reservation,
 }
 
-/// Asks for the claim.
+/// Requests the claim.
 pub(super) fn ask(request: Request, taken: Taken, wait: Option<Wait>, cx: &mut Cx<'_>) -> State {
     let fingerprint = cx.common.protection.fingerprint(taken.current);
     State::Claiming(ask_as(request, taken, fingerprint, wait, cx))
 }
 
-/// The key is another request's. If a redirect led to that one, this one gets the redirect again: see [`Lease::end`](lease::Lease::end).
-/// First the store is asked whether there is one, by a release: it leaves alone what another owner wrote.
+/// After a mismatch, looks for a stored redirect to replay: see [`Lease::end`](lease::Lease::end). The lookup uses a release, which
+/// never changes another owner's record.
 fn look_for_redirect(request: Request, taken: Taken, fingerprint: Fingerprint, cx: &mut Cx<'_>) -> State {
     let key = request.key.of_redirect(fingerprint.bytes());
     let claim = ClaimRef { key, owner: request.owner, fingerprint, attempt: 1 };
@@ -165,7 +165,7 @@ impl Claiming {
         Self { request, taken, fingerprint, asked_at, is_closed, wait, redirect_of }
     }
 
-    /// The store said whether there is a redirect that this request was answered with.
+    /// Handles the result of the redirect lookup.
     pub fn on_redirect_found(self, answer: Result<WriteReply, StoreError>, cx: &mut Cx<'_>) -> State {
         let Self { mut request, taken, fingerprint, is_closed, .. } = self;
         if is_closed {
@@ -210,7 +210,7 @@ impl Claiming {
             if let Ok(ClaimReply::Completed { response, .. }) = answer {
                 return request.answer_completed(&fingerprint, response, cx);
             }
-            // It has expired just now.
+            // The redirect has just expired.
             cx.push(Effect::Outbox { claim: claim(1), write: Write::Release, rule: request.rule.clone() });
             return request.refuse_mismatch(&key, answer.err(), cx);
         }
@@ -288,7 +288,7 @@ impl Claiming {
         cx.refuse_key(problem, &request.client_key, &request.key)
     }
 
-    /// Nothing was forwarded, so nothing may stay claimed.
+    /// Releases the claim, since nothing was forwarded.
     fn give_back(self, answer: &Result<ClaimReply, StoreError>, cx: &mut Cx<'_>) -> State {
         let Self { request, fingerprint, .. } = self;
         let attempt = match answer {
@@ -324,7 +324,7 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &Cx<'_>) -> Opti
 }
 
 impl Request {
-    /// `error`: of the search for a redirect. Without its answer, a 422 could make the client pay again under a new key.
+    /// `error` comes from the redirect lookup. If that failed, a 422 could make the client pay again under a new key.
     fn refuse_mismatch(&self, key: &StoreKey, error: Option<StoreError>, cx: &mut Cx<'_>) -> State {
         let (outcome, problem, counter) = if error == Some(StoreError::Unavailable) {
             ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
@@ -344,7 +344,7 @@ impl Request {
                 cx.count(Counter::Unreadable);
                 return self.answer_not_kept(status, Vec::new(), cx);
             }
-            // Decoded again, and answered below.
+            // Decoding fails below, which reports the error.
             Err(OpenError::Unreadable(_)) => Vec::new(),
         };
         let Ok(stored) = StoredResponse::decode(&encoded) else {

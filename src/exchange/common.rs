@@ -1,4 +1,4 @@
-//! What the exchanges of one worker share: the configuration, byte budgets, and what they learned about time.
+//! State shared by a worker's exchanges: configuration, budgets and execution time estimates.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,11 +8,10 @@ use super::records::Records;
 use crate::config::{Config, Rule};
 use crate::protect::Protection;
 
-/// Shared by every exchange of a worker.
 #[derive(Debug)]
 pub struct Common {
     pub config: Config,
-    /// What seals and opens kept responses.
+    /// Encrypts and decrypts stored responses.
     pub(super) protection: Protection,
     /// Records in a remote store.
     pub records: Records,
@@ -28,7 +27,7 @@ pub struct Common {
     pub(super) has_seen_body: bool,
     /// The time of day at the last tick, for logs only.
     pub unix_seconds: u64,
-    /// By rule: how long an execution usually takes, in milliseconds.
+    /// Mean execution time per rule, in milliseconds.
     usual_millis: Vec<u64>,
 }
 
@@ -36,7 +35,6 @@ const LONGEST_SAMPLE: Duration = Duration::from_secs(30);
 const FIRST_USUAL_MILLIS: u64 = 1000;
 
 impl Common {
-    /// For a worker that has seen nothing yet.
     #[must_use]
     pub fn new(config: Config, protection: Protection) -> Self {
         Self {
@@ -59,11 +57,11 @@ impl Common {
         Duration::from_millis(usual.copied().unwrap_or(FIRST_USUAL_MILLIS))
     }
 
-    /// Learns from an execution that took `elapsed`: a smoothed mean of weight 1/8.
+    /// Adds `elapsed` to the rule's moving average, with weight 1/8.
     pub(super) fn learn_time(&mut self, rule: &Rule, elapsed: Duration) {
         let usual = self.index_of(rule).and_then(|index| self.usual_millis.get_mut(index));
         if let Some(usual) = usual {
-            // One response that streams for an hour says nothing about the next.
+            // Cap the sample so that one long stream doesn't skew the mean.
             let sample = u64::try_from(elapsed.min(LONGEST_SAMPLE).as_millis()).unwrap_or(0);
             *usual = usual.saturating_mul(7).saturating_add(sample) / 8;
         }

@@ -1,9 +1,9 @@
 //! Detached execution: the filter sends the claimed request itself, so that it runs to its end whether or not the
 //! client stays.
 //!
-//! The request goes to the execution listener, an internal listener of the same Envoy with the same routes. What that
-//! listener knows of the answer comes as header lines ([`DETAILS_HEADER`] and the others), which it adds and this
-//! module removes; an answer without them was made on the way there.
+//! The request goes to the execution listener, an internal listener of the same Envoy with the same routes. That
+//! listener reports the outcome in headers ([`DETAILS_HEADER`] and the others), which this module removes. A response
+//! without them was generated before the listener.
 
 use std::time::Duration;
 
@@ -34,17 +34,17 @@ use crate::store::{ClaimRef, Write};
 /// Tolerance for callout timeouts that fire early.
 const TIMER_SLACK: Duration = Duration::from_millis(50);
 
-/// How a detached execution ended, as its callout tells.
+/// The result of a detached execution's callout.
 #[derive(Debug)]
 pub enum ExecutionAnswer<'a> {
     /// The request was never sent.
     NotDispatched(NotDispatched),
-    /// No answer, or one that was cut off.
+    /// The response is missing or truncated.
     Unanswered,
-    /// A whole answer.
+    /// A complete response.
     Answered {
         headers: &'a HeaderBlock,
-        /// Its body; `None` when there was no room for it, or the host could not give it.
+        /// `None` if the body exceeded the budget or could not be read.
         body: Option<Vec<u8>>,
         /// Trailers followed.
         has_trailers: bool,
@@ -70,7 +70,7 @@ pub(super) struct Executing {
     pub lease: Lease,
     request_origin: Option<Vec<u8>>,
     pub started: Timestamp,
-    /// The upstream has no more time than this.
+    /// The upstream's deadline.
     until: Timestamp,
     protected: bool,
     /// The client is connected and has no response yet.
@@ -123,14 +123,14 @@ impl Request {
 }
 
 impl Executing {
-    /// Renews the lease while the upstream may still work. An execution that hangs for longer is not kept alive.
+    /// Renews the lease until the execution deadline.
     pub fn on_ticked(&mut self, cx: &mut Cx<'_>) {
         if cx.now < self.until {
             self.lease.renew_if_due(cx);
         }
     }
 
-    /// Takes room for an answer's body of `bytes`.
+    /// Reserves memory for a detached response body; returns `false` on failure.
     pub fn make_room(&mut self, bytes: u64) -> bool {
         let granted = self.lease.rule.max_response_body_bytes;
         self.room.grow(bytes.saturating_sub(granted)).is_ok()
@@ -152,7 +152,7 @@ impl Executing {
                 )
             }
             ExecutionAnswer::Unanswered => {
-                // Envoy's timers count from the beginning of a round of its loop: they may end a little early.
+                // Envoy's timers count from the start of an event loop iteration, so they may fire early.
                 let reason = if until.since(cx.now) > TIMER_SLACK { Reason::Reset } else { Reason::Timeout };
                 (
                     Outcome::Failed(reason),
@@ -177,13 +177,13 @@ impl Executing {
             saving.delivery =
                 if waits_for_record { Delivery::After(reply) } else { Delivery::Before(cx.deliver(reply)) };
         }
-        // What was read stays in memory until the store has it.
+        // The response stays in memory until it is stored.
         saving.room = Some(room);
         State::Saving(Box::new(saving))
     }
 }
 
-/// What a whole answer means, and what of it is kept.
+/// Returns a response's outcome and the encoding to store.
 fn judge(
     lease: &mut Lease,
     headers: &HeaderBlock,
@@ -222,7 +222,7 @@ fn judge(
         cx.push(Effect::Warn(warning));
     }
     match source {
-        // A redirect of a route.
+        // The route itself redirected.
         ResponseSource::NotSent if is_sent_elsewhere(&lease.rule, status) => {}
         ResponseSource::NotSent => return (Outcome::NotSent, None),
         ResponseSource::Failed(reason) => return (Outcome::Failed(reason), None),
@@ -243,7 +243,7 @@ fn judge(
     (outcome, keep_whole(lease, status, headers, body, request_origin, cx.common))
 }
 
-/// What the client gets.
+/// Builds the client's response.
 fn reply_for(
     outcome: Outcome,
     headers: &HeaderBlock,
@@ -276,10 +276,10 @@ fn reply_for(
     }
 }
 
-/// The lines that go to the execution listener, in order; `None` when the map is no request's, or not text.
+/// Returns the headers for the execution listener, or `None` if they lack `:path` or are not UTF-8.
 ///
-/// Hop-by-hop lines end here (RFC 9110 section 7.6.1). The callout sets the length of a body; of a request without
-/// one, the client's own stays. `attempt` is given from the second on.
+/// Drops hop-by-hop headers (RFC 9110 section 7.6.1). The callout sets `content-length` if there is a body;
+/// otherwise the client's is kept. `attempt` is set from the second attempt on.
 #[must_use]
 pub fn execution_lines<'a>(
     headers: &'a HeaderBlock,
@@ -304,7 +304,7 @@ pub fn execution_lines<'a>(
     Some(lines)
 }
 
-/// The upstream's answer as the client gets it; `None` when its lines don't fit a reply.
+/// Converts the upstream response to a local reply; `None` if its headers don't fit.
 fn deliver(headers: &HeaderBlock, body: Vec<u8>, protected: bool) -> Option<LocalReply> {
     let hop_by_hop = HopByHop::of(headers);
     let mut lines: Vec<_> = headers
@@ -340,7 +340,7 @@ fn status_of(headers: &HeaderBlock) -> u16 {
         .unwrap_or(502)
 }
 
-/// The execution listener has this filter in it, which answered: most likely, it met the claim of this very request.
+/// Whether this filter also runs in the execution listener and replied there, probably to this request's own claim.
 fn is_refused_by_a_hop(headers: &HeaderBlock) -> bool {
     headers.first(DETAILS_HEADER).is_some_and(|details| details.starts_with(b"idempotency_"))
 }

@@ -1,4 +1,4 @@
-//! What an exchange asks for.
+//! The effects that an exchange emits.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,17 +10,16 @@ use crate::metrics::Counter;
 use crate::reply::LocalReply;
 use crate::store::{Claim, ClaimRef, Write};
 
-/// Something to be done, in the order given. Names are imperative.
+/// An action for the worker. Effects are applied in order.
 #[derive(Debug)]
 pub enum Effect {
     /// Ask the store, and answer with [`super::Event::StoreAnswered`].
     Store(StoreOp),
-    /// Keep trying this write until it is applied or stale, whatever becomes of the exchange.
+    /// Retry this write until it is applied or stale, even after the exchange ends.
     Outbox {
-        /// Whose claim.
         claim: ClaimRef,
         write: Write,
-        /// How long it may matter, and how its lease is renewed meanwhile.
+        /// Supplies the retry deadline and the lease TTL.
         rule: Rc<Rule>,
     },
     /// Send the held request to the execution listener, and answer with [`super::Event::Executed`].
@@ -35,15 +34,15 @@ pub enum Effect {
         /// The length of the held body.
         body_bytes: u64,
     },
-    /// Send this to the client in place of anything else.
+    /// Send this local reply to the client.
     Reply(LocalReply),
     RemoveRequestHeader(&'static str),
     SetRequestHeader(&'static str, String),
     SetResponseHeader(&'static str, Vec<u8>),
-    /// Replace the whole head of the response, `:status` included, by these serialized lines.
+    /// Replace all response headers, including `:status`, with this serialized map.
     ReplaceResponseHead(Vec<u8>),
     Count(Counter),
-    /// Count at this place of [`crate::metrics::names_by_rule`].
+    /// Increment the counter at this index of [`crate::metrics::names_by_rule`].
     CountByRule(usize),
     /// The claim is held from here on.
     ClaimHeld,
@@ -53,11 +52,11 @@ pub enum Effect {
     Publish(String),
     /// Set the filter state of this name, for loggers and tracers.
     PublishField(&'static str, String),
-    /// A further pass of this request (an internal redirect) owns the claim: let it find that.
+    /// Pass the claim to the next pass of an internal redirect.
     HandOver(Handover),
-    /// Tell the operator.
+    /// Log a warning.
     Warn(Warning),
-    /// Tell the operator what is wrong with which rule.
+    /// Log a warning about a rule.
     WarnOfRule(Warning, String),
 }
 
@@ -70,20 +69,20 @@ pub enum StoreOp {
     End(ClaimRef, Write),
 }
 
-/// What the operator should read in the log.
+/// A warning for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Warning {
     /// `allow_on_headers_stop_iteration` is probably missing.
     StopIterationMissing,
     /// A record can't be read.
     UnreadableRecord,
-    /// A record was sealed with a key that is not there.
+    /// A record's encryption key is missing.
     SealedRecord,
     /// A claim was lost while its exchange lived.
     LeaseLost,
     /// `limits.detached_bytes` is used up.
     NoRoomToExecute,
-    /// The host could not give a held request.
+    /// The host could not return a held request.
     RequestUnreadable,
     /// `execute_cluster` names no cluster.
     ExecuteClusterUnknown,
@@ -105,7 +104,6 @@ pub enum Warning {
 pub const ROUTE_MISCONFIGURED: &str = "requests are refused, because their route's metadata names no rule";
 
 impl Warning {
-    /// Why a detached request was never sent.
     #[must_use]
     pub const fn of(why: NotDispatched) -> Self {
         match why {

@@ -9,73 +9,71 @@ use crate::outcome::{ClosingFacts, ResponseFacts};
 use crate::record::Owner;
 use crate::store::{ClaimReply, StoreError, WriteReply};
 
-/// Something that happened. Names are in the past tense.
+/// An input to an exchange.
 #[derive(Debug)]
 pub enum Event<'a> {
     /// The head of a request that `rule` covers arrived.
     RequestHead {
         rule: Rc<Rule>,
         head: &'a RequestHead<'a>,
-        /// The request ends with it.
+        /// Whether this ends the request.
         end: bool,
         /// 16 random bytes, for this claim alone.
         owner: Owner,
     },
     /// The route names an unknown rule.
     RouteMisconfigured,
-    /// The host could not give the head or a part of the body of a covered request.
+    /// The host could not return the head or a part of the body of a covered request.
     RequestUnreadable,
-    /// The head of the further pass of an internal redirect arrived; the earlier pass handed its claim over.
+    /// The next pass of an internal redirect began and inherited the claim.
     Adopted(Handover),
-    /// Body bytes arrived (not those of an earlier callback again).
+    /// New request body bytes arrived.
     RequestBody {
-        /// The bytes, as far as [`super::Needs`] asks for them.
+        /// The bytes, if [`super::Needs`] requests them.
         chunk: &'a [u8],
         /// How many bytes arrived.
         arrived: usize,
-        /// The request ends with them.
+        /// Whether this ends the request.
         end: bool,
     },
-    /// The request's trailers arrived: its end.
+    /// Trailers ended the request.
     RequestTrailers {
         /// All of the body, where [`super::Body::Whole`] is needed.
         body: &'a [u8],
     },
     /// The store answered the operation that is pending.
     StoreAnswered(StoreAnswer),
-    /// The head of a response arrived, of the service or of Envoy.
+    /// Response headers arrived from the service or Envoy.
     ResponseHead {
-        /// What Envoy says of it.
         facts: ResponseFacts<'a>,
-        /// Its header lines; `None` when the host could not give them.
+        /// `None` if the host could not return the headers.
         headers: Option<&'a HeaderBlock>,
-        /// The response ends with it.
+        /// Whether this ends the response.
         end: bool,
     },
-    /// Body bytes of the response arrived (not those of an earlier callback again).
+    /// New response body bytes arrived.
     ResponseBody {
         chunk: &'a [u8],
-        /// Bytes that arrived as well and are not passed on: they are not needed, or the host could not return them.
+        /// The number of bytes omitted from `chunk` as unneeded or unreadable.
         skipped: usize,
-        /// The response ends with them.
+        /// Whether this ends the response.
         end: bool,
     },
     /// The detached execution ended.
     Executed(ExecutionAnswer<'a>),
-    /// The response's trailers arrived: its end.
+    /// Trailers ended the response.
     ResponseTrailers,
     Ticked,
     /// The stream is gone.
     StreamClosed(ClosingFacts<'a>),
 }
 
-/// A store's answer to the operation an exchange had out.
+/// The store's reply to a pending operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum StoreAnswer {
     Claim(Result<ClaimReply, StoreError>),
-    /// To a renewal.
     Renew(Result<WriteReply, StoreError>),
-    /// To the write that ends the claim.
+    /// The reply to the claim's final write.
     End(Result<WriteReply, StoreError>),
 }
 

@@ -19,14 +19,14 @@ pub(super) enum Unclaimed {
     Refused(Problem, Counter),
 }
 
-/// The key that a covered request brings, and that of its record.
+/// A request's idempotency key and store key.
 #[derive(Debug, Clone)]
 pub(super) struct Identity {
     pub client_key: IdempotencyKey,
     pub key: StoreKey,
 }
 
-/// What is known of a request whose key may be in its body.
+/// The partial identity of a request whose key may be in its body.
 #[derive(Debug)]
 pub(super) struct Unread {
     scope: ScopeValues,
@@ -34,7 +34,7 @@ pub(super) struct Unread {
 }
 
 impl Unread {
-    /// Finds the key. `found`: what the body has at its places.
+    /// Resolves the key, given the values `found` in the body.
     pub fn identify(&self, rule: &Rule, found: &Found) -> Result<Identity, Unclaimed> {
         let key = match (self.head.key(rule, found.as_deref().unwrap_or_default()), found) {
             // The service may read such a body, and its client relies on the key in it.
@@ -105,7 +105,7 @@ fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
     Unclaimed::Refused(Problem::InvalidKey { why: format!("{place}: {error}") }, Counter::RejectedInvalidKey)
 }
 
-/// Nothing that a client writes in the head takes a covered request out of its rule.
+/// Checks for gRPC, upgrades and ambiguous requests, which could evade the rule.
 fn check_protocol(rule: &Rule, head: &RequestHead<'_>, cx: &Cx<'_>) -> Result<(), Unclaimed> {
     if let Some(bypass) = protocol_bypass(head.headers) {
         let (policy, problem, counter) = if bypass == Bypass::Grpc {

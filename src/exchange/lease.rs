@@ -1,8 +1,8 @@
 //! The lease of a claim that an exchange owns: how long it holds, when it is renewed, and how it moves to the next pass of an internal
 //! redirect.
 //!
-//! The owner judges its lease by its own clock, from the moment at which it asked: the store's lease can't end earlier. After that end
-//! another request may have taken over. The owner goes on trying to renew: the store decides, by the owner's token.
+//! The owner measures its lease on its own clock, from when it sent the request, so the store's lease can't expire earlier. After
+//! expiry another request may take over. The owner keeps trying to renew, and the store decides by its token.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,12 +16,11 @@ use crate::outcome::{ClaimEnd, Outcome, claim_end};
 use crate::record::{Provenance, Reason};
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
-/// A renewal that failed is tried again no sooner than after this part of the lease, and within [`LONGEST_PAUSE`] once that has ended.
+/// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`LONGEST_PAUSE`].
 const SHORTEST_PAUSE: u32 = 64;
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Until when a lease that was asked for at `asked_at` holds. An eighth of it is left out: clocks differ in speed, and what is based on the
-/// lease takes time, too.
+/// Returns when a lease requested at `asked_at` expires, less an eighth as a margin for clock drift and processing time.
 pub(super) fn end(asked_at: Timestamp, rule: &Rule) -> Timestamp {
     asked_at.after(rule.lock_ttl - rule.lock_ttl / 8)
 }
@@ -39,8 +38,8 @@ pub(super) struct Lease {
     /// When the pending renewal was requested.
     renewal: Option<Timestamp>,
     is_lost: bool,
-    /// Why the upstream may have executed before the answer that ends this: a redirect that Envoy followed, or an earlier attempt of
-    /// the route's retries. Such a claim is never released as not processed.
+    /// Why the upstream may have executed before the final response: a redirect that Envoy followed, or an earlier attempt of the
+    /// route's retries. Such a claim is never released as not processed.
     pub ran_before: Option<Reason>,
 }
 
@@ -95,7 +94,7 @@ impl Lease {
             }
             Err(_) => {
                 cx.count(Counter::StoreErrors);
-                // Each try takes a quarter of what is left, so several fit in.
+                // Wait a quarter of the remaining lease, so that several retries fit.
                 let left = self.asked_at.after(self.rule.lock_ttl).since(cx.now);
                 self.renew_at =
                     cx.now.after((left / 4).max((self.rule.lock_ttl / SHORTEST_PAUSE).min(LONGEST_PAUSE)));
@@ -119,13 +118,12 @@ impl Handover {
         &self.lease.claim
     }
 
-    /// The rule it was made under.
     #[must_use]
     pub const fn rule(&self) -> &Rc<Rule> {
         &self.lease.rule
     }
 
-    /// How the claim ends when no further pass adopts it, and what counts that.
+    /// Returns the final write and the counter for a claim that no pass adopts.
     #[must_use]
     pub fn end_unadopted(&self) -> (Write, Counter) {
         let rule = self.rule();
@@ -138,7 +136,7 @@ impl Handover {
         }
     }
 
-    /// The next pass goes on with the claim.
+    /// Continues the claim in the next pass.
     pub(super) fn adopt(self, cx: &mut Cx<'_>) -> State {
         let Self { mut lease, request_origin, started, protected } = self;
         lease.ran_before = Some(Reason::Redirected);

@@ -1,4 +1,4 @@
-//! How many records and bytes each caller of this Envoy has in a store that it shares with others.
+//! Tracks each caller's records and bytes in a remote store, per Envoy.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use crate::reply::replay::tombstone_of;
 use crate::store::usage::Usage;
 use crate::store::{Claim, ClaimRef, Store, StoreError, Write};
 
-/// The counts that the configuration asks for.
+/// The configured usage counters.
 #[derive(Default)]
 pub struct Records {
-    /// An embedded table with an entry for each record, whose rules for shares apply.
+    /// An embedded table with one entry per record, which enforces fair shares.
     pub table: Option<Box<dyn Store>>,
     /// The bytes of the responses.
     pub usage: Option<Usage>,
@@ -27,7 +27,7 @@ impl fmt::Debug for Records {
 }
 
 impl Records {
-    /// Counts and returns as much of a response as has room: all of it, a tombstone, or its status.
+    /// Counts and returns the largest form that fits: the response, a tombstone or the status.
     pub(super) fn fit(
         &mut self,
         claim: &ClaimRef,
@@ -55,7 +55,7 @@ impl Records {
     /// Counts the record of a new claim.
     ///
     /// # Errors
-    /// When there is no room for it.
+    /// Fails if the limit or the caller's share is exceeded.
     pub(super) fn add(&mut self, claim: &ClaimRef, rule: &Rule, now: Timestamp) -> Result<(), NoRoom> {
         let Some(table) = &mut self.table else { return Ok(()) };
         let terms = ClaimTerms {
@@ -73,7 +73,7 @@ impl Records {
         }
     }
 
-    /// The record is gone.
+    /// Stops counting a record.
     pub(super) fn remove(&mut self, claim: &ClaimRef, now: Timestamp) {
         if let Some(table) = &mut self.table {
             let _ = table.write(claim, &Write::Release, now);

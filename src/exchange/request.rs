@@ -1,4 +1,4 @@
-//! The request side of an exchange: its head and its body, as far as the claim.
+//! Handles a request's headers and body up to the claim.
 
 use std::rc::Rc;
 
@@ -16,16 +16,15 @@ use crate::record::{Owner, Provenance};
 use crate::reply::fit_a_reply;
 use crate::reply::problem::Problem;
 
-/// No browser sends a longer one. It is kept until the request ends.
+/// The longest `Origin` that is retained. Browsers send shorter ones.
 const LONGEST_ORIGIN: usize = 1024;
 
 /// A request that is hashed as it arrives.
 #[derive(Debug)]
 pub(super) struct Reading {
-    /// What is needed of the body.
     pub body: Body,
     request: Request,
-    /// Where the key may be in the body.
+    /// Set if the key may be in the body.
     unread: Option<Unread>,
     hasher: FingerprintHasher,
     progress_at: Timestamp,
@@ -33,7 +32,7 @@ pub(super) struct Reading {
     until: Timestamp,
 }
 
-/// The head of a request that `rule` covers. `end`: the request ends with it.
+/// Handles a covered request's headers. `end` means there is no body.
 pub(super) fn on_head(
     rule: Rc<Rule>,
     head: &RequestHead<'_>,
@@ -81,7 +80,7 @@ pub(super) fn on_head(
     State::Reading(Box::new(Reading { body, request, unread, hasher, progress_at: cx.now, until }))
 }
 
-/// A request that isn't claimed.
+/// Refuses or bypasses an unclaimed request.
 fn leave(why: Unclaimed, rule: &Rule, marks: Marks, cx: &mut Cx<'_>) -> State {
     match why {
         Unclaimed::Refused(problem, counter) => cx.refuse(problem, counter, Some(rule)),
@@ -110,7 +109,7 @@ fn claim(mut request: Request, unread: Option<Unread>, hasher: FingerprintHasher
     ask(request, taken, None, cx)
 }
 
-/// Takes room for a part of a body that the proxy holds. `Err`: why the request is refused.
+/// Reserves memory for a buffered body chunk, or returns the refusal.
 pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Result<(), (Problem, Counter)> {
     if held.bytes().saturating_add(arrived as u64) > rule.max_request_body_bytes {
         return Err((too_large(rule), Counter::RejectedTooLarge));
@@ -119,10 +118,11 @@ pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Resul
 }
 
 impl Request {
-    /// A part of a body that is not compared arrives while the claim is open. Returns the next state if the request is refused.
+    /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if the request is refused.
     pub fn on_body(&mut self, arrived: usize, end: bool, cx: &mut Cx<'_>) -> Option<State> {
         self.is_body_open = !end;
-        // No 413 yet: that says that nothing ran, and an earlier attempt may have been forwarded without being held.
+        // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been forwarded
+        // unbuffered.
         let (problem, counter) = Cx::no_room(self.held.grow(arrived as u64).err()?);
         Some(cx.refuse(problem, counter, Some(&self.rule)))
     }
@@ -160,7 +160,7 @@ impl Reading {
     }
 }
 
-/// Whether a callout can carry these lines: they are text, and the host takes as many.
+/// Whether the headers are UTF-8 and within the host's limits.
 fn fits_a_callout(headers: &HeaderBlock) -> bool {
     headers.iter().all(|(_, value)| std::str::from_utf8(value).is_ok()) && fit_a_reply(headers.iter())
 }

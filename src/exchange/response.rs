@@ -1,4 +1,4 @@
-//! The response side of an exchange: who made the response, what of it is kept, and how the claim ends.
+//! Classifies and captures the response, and ends the claim.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::reply::replay::{
 use crate::reply::{LocalReply, fit_a_reply, put_right};
 use crate::store::{ClaimRef, StoreError, Write, WriteReply, count_stale};
 
-/// How long the last frame waits for the end that must follow it.
+/// How long the last frame is held for the end of the stream.
 const LAST_FRAME_HELD: Duration = Duration::from_secs(1);
 
 /// The upstream has the request.
@@ -37,8 +37,8 @@ pub(super) struct Forwarded {
     pub request_origin: Option<Vec<u8>>,
     pub started: Timestamp,
     pub protected: bool,
-    /// Room for the body while no part of the request has been forwarded: Envoy below 1.37.6 and 1.38.4 loses a part of a body that was held and is
-    /// let go before its end (envoy#46842).
+    /// The body's reservation while no part of the request has been forwarded: Envoy below 1.37.6 and 1.38.4 loses a part of a body that was held
+    /// and is resumed before its end (envoy#46842).
     pub held_back: Option<Reservation>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Responding {
     pub started: Timestamp,
     status: u16,
     refusal: Option<Vec<u8>>,
-    /// Nothing of the body was seen yet, and its head may be an Envoy's behind this one.
+    /// No body has arrived yet, and the headers may come from an upstream Envoy.
     is_head_undecided: bool,
     capture: Capture,
     announced: Option<u64>,
@@ -67,15 +67,15 @@ enum LastFrame {
 
 #[derive(Debug)]
 enum Capture {
-    /// Kept as it arrives.
+    /// The response is encoded as it arrives.
     Keeping { encoder: ResponseEncoder, reservation: Reservation },
     /// A tombstone's encoding.
     Tombstone(Vec<u8>),
-    /// Only the beginning, to find out who answered.
+    /// A body prefix that identifies the sender.
     Telltale(Vec<u8>),
 }
 
-/// The write that ends the claim is out.
+/// The claim's final write is pending.
 #[derive(Debug)]
 pub(super) struct Saving {
     claim: ClaimRef,
@@ -89,11 +89,11 @@ pub(super) struct Saving {
 /// How the client gets the answer whose record is being written.
 #[derive(Debug)]
 pub(super) enum Delivery {
-    /// Envoy passes it on; its end waits for the record, or not.
+    /// Envoy streams it, optionally holding its end until the record is written.
     Stream { holds_response: bool },
     /// The filter sends it once the record is written.
     After(LocalReply),
-    /// The filter sent it: its own lines, until Envoy has made a head of them.
+    /// The filter replied, and keeps its headers until Envoy builds the response.
     Before(Option<HeaderBlock>),
     /// The client is gone.
     NoClient,
@@ -117,7 +117,7 @@ impl Delivery {
         }
     }
 
-    /// The response doesn't wait for its record.
+    /// Releases the response before it is stored.
     pub const fn let_go(&mut self) {
         if let Self::Stream { holds_response } = self {
             *holds_response = false;
@@ -133,7 +133,7 @@ impl Delivery {
 }
 
 impl Request {
-    /// Lets the request go on to the upstream.
+    /// Forwards the request upstream.
     pub fn forward(self, claim: ClaimRef, protected: bool, asked_at: Timestamp, cx: &mut Cx<'_>) -> State {
         self.marks.remove(cx);
         cx.announce(&claim);
@@ -167,7 +167,7 @@ impl Forwarded {
         if self.held_back.take_if(|_| end).is_some() { self.go_on(cx) } else { State::Forwarded(self) }
     }
 
-    /// Lets the request go on, unless another Envoy may have taken over by now.
+    /// Resumes the request, unless another Envoy may have taken over by now.
     pub fn go_on(self: Box<Self>, cx: &mut Cx<'_>) -> State {
         if self.protected && !self.lease.holds(cx.now) {
             return self.give_back(Problem::StoreUnavailable, Counter::StoreErrors, cx);
@@ -208,7 +208,7 @@ impl Forwarded {
         }
         match response_source(facts, lease.rule.trust_route_retries) {
             ResponseSource::Upstream => {}
-            // A redirect of a route.
+            // The route itself redirected.
             ResponseSource::NotSent if is_sent_elsewhere(&lease.rule, facts.status) => {}
             ResponseSource::NotSent => return lease.end_stream(Outcome::NotSent, None, true, cx),
             ResponseSource::Failed(reason) => {
@@ -314,7 +314,7 @@ impl Capture {
         }
     }
 
-    /// What the record keeps.
+    /// Returns the encoding to store.
     fn finish(self) -> Option<Vec<u8>> {
         match self {
             Self::Keeping { encoder, .. } => Some(encoder.finish()),
@@ -329,14 +329,13 @@ impl Responding {
         matches!(self.last_frame, LastFrame::Held(_))
     }
 
-    /// The last frame doesn't wait for the end that follows it.
+    /// Releases the held last frame.
     pub const fn let_go(&mut self) {
         if self.is_holding() {
             self.last_frame = LastFrame::LetGo;
         }
     }
 
-    /// What it needs to see of the body.
     pub const fn needs(&self) -> Body {
         match &self.capture {
             Capture::Keeping { .. } => Body::Bytes,
@@ -375,7 +374,7 @@ impl Responding {
         if end {
             return self.finish(cx);
         }
-        // With this frame the client could see the whole response. It waits for the end, which says whether trailers follow.
+        // This frame completes the body. Hold it until the end of the stream shows whether trailers follow.
         if self.announced == Some(self.received)
             && self.lease.rule.commit == Commit::BeforeResponseEnd
             && self.last_frame == LastFrame::Expected
@@ -403,7 +402,7 @@ impl Responding {
     pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut Cx<'_>) -> State {
         let meaning = self.lease.rule.statuses.meaning(self.status);
         if self.announced == Some(self.received) && self.received > 0 {
-            // Every byte was there: what happened after that does not change it.
+            // The body was complete, so the close doesn't affect the outcome.
             return self.finish(cx);
         }
         // Envoy never reports a lost request with a status that is replayed.
@@ -411,7 +410,7 @@ impl Responding {
             return self.lease.end_stream(Outcome::Failed(Reason::Intermediary), None, false, cx);
         }
         let outcome = match meaning {
-            // The status froze the outcome.
+            // The status decides the outcome.
             StatusMeaning::Release => return self.finish(cx),
             StatusMeaning::Failure => Outcome::Failed(closed_reason(facts, true)),
             StatusMeaning::Replay => {
@@ -435,7 +434,7 @@ impl Responding {
         self.lease.end_stream(outcome, None, false, cx)
     }
 
-    /// The upstream's response ended: its outcome is frozen.
+    /// Ends the claim after the upstream response has ended.
     fn finish(mut self, cx: &mut Cx<'_>) -> State {
         cx.common.learn_time(&self.lease.rule, cx.now.since(self.started));
         let outcome = upstream_outcome(
@@ -445,7 +444,7 @@ impl Responding {
             self.capture.begin_of_body(),
         );
         if self.announced.is_some_and(|length| length != self.received) {
-            // The length disagrees with what was delivered: what was captured may not be what was sent.
+            // The length differs from `content-length`, so the capture is unreliable.
             self.capture.drop_body();
         }
         self.lease.end_stream(outcome, self.capture.finish(), true, cx)
@@ -481,8 +480,7 @@ pub(super) fn keep_whole(
 }
 
 impl Lease {
-    /// Ends the claim of a request that Envoy forwarded, as the outcome and the rule say. `has_response`: there is a response whose end
-    /// can wait for it.
+    /// Ends a forwarded request's claim. `has_response` means that a response can be held until the write completes.
     pub fn end_stream(
         self,
         outcome: Outcome,
@@ -494,7 +492,7 @@ impl Lease {
         State::Saving(Box::new(self.end(outcome, response, Delivery::Stream { holds_response }, cx)))
     }
 
-    /// Asks the store for what the outcome and the rule say.
+    /// Sends the claim's final write, based on outcome and rule.
     pub fn end(
         self,
         outcome: Outcome,
@@ -504,14 +502,14 @@ impl Lease {
     ) -> Saving {
         let Self { claim, rule, ran_before, .. } = self;
         let outcome = match (outcome, ran_before) {
-            // True of the last pass or attempt only: giving the claim back would run the first again.
+            // The outcome covers only the last pass or attempt. A release would let the first run again.
             (Outcome::SentElsewhere, Some(_)) if response.is_some() => Outcome::Completed,
             (Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere, Some(reason)) => {
                 Outcome::Failed(reason)
             }
             (outcome, None) | (outcome @ (Outcome::Completed | Outcome::Failed(_)), Some(_)) => outcome,
         };
-        // A client that retries from the beginning gets the redirect again, though the redirected request has the key by then.
+        // Store the redirect separately for retries, because the redirected request will take the key.
         if let (Outcome::SentElsewhere, Some(redirect)) = (outcome, &response)
             && let claim = claim.of_redirect()
             && cx.common.records.add(&claim, &rule, cx.now).is_ok()
@@ -553,7 +551,7 @@ impl Saving {
         match &mut self.delivery {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
             Delivery::Before(own) => replace_head(own.take(), headers, cx),
-            // Envoy's own reply: the client is answered.
+            // Envoy has already replied to the client.
             Delivery::After(_) | Delivery::NoClient => self.delivery.lose_client(),
         }
     }

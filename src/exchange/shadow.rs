@@ -1,8 +1,8 @@
-//! An exchange under `mode: shadow`: works out and counts what `enforce` would have done, holds nothing, refuses
-//! nothing, and changes nothing but forged headers of the filter's own, which it removes.
+//! Shadow mode: counts what `enforce` would have done. It never pauses or refuses a request, and only removes
+//! forged copies of the filter's headers.
 //!
-//! Its records live under store keys of their own, so that `enforce` never obeys them. They keep no headers and no
-//! body: only whether there would have been something to replay, and a hash that tells how the request's body was written. Store errors are counted and otherwise ignored.
+//! Shadow records use separate store keys, so `enforce` never reads them. They store only whether a replay would have been possible, and a hash of the raw request body.
+//! Store errors are counted and otherwise ignored.
 //!
 //! ```text
 //! Hashing ──end of the request──> Asking ──claimed──> Holding ──response ended, or closed──> Ending ──answered──> Done
@@ -39,10 +39,10 @@ pub(super) struct Shadow {
     client_key: IdempotencyKey,
     key: StoreKey,
     provenance: Rc<Provenance>,
-    /// Where the key may be in the body.
+    /// Set if the key may be in the body.
     unread: Option<Unread>,
     phase: Phase,
-    /// Tells apart bodies that are written differently, where the rule compares values. Empty elsewhere.
+    /// A hash of the raw body if the rule compares values; otherwise empty.
     spelling: Vec<u8>,
     response: Option<Response>,
 }
@@ -153,7 +153,7 @@ impl Shadow {
             return;
         }
         if hasher.takes_whole_body() {
-            // Nothing is held back, so it can't be read at the end.
+            // Envoy doesn't buffer the body in this mode, so copy it.
             body.extend_from_slice(chunk);
         } else {
             hasher.update_body(chunk);

@@ -7,7 +7,6 @@ use super::response::{Forwarded, Responding, Saving};
 use super::shadow::Shadow;
 use crate::headers::HeaderBlock;
 
-/// Where an exchange stands.
 #[derive(Debug)]
 pub(super) enum State {
     /// Nothing has arrived.
@@ -16,7 +15,7 @@ pub(super) enum State {
     Bypassed,
     /// The request is hashed as it arrives.
     Reading(Box<Reading>),
-    /// The store was asked for the claim.
+    /// The claim is pending at the store.
     Claiming(Box<Claiming>),
     /// A duplicate waits for the first execution.
     Waiting(Box<Waiting>),
@@ -26,19 +25,19 @@ pub(super) enum State {
     Responding(Box<Responding>),
     /// The filter sent the request itself.
     Executing(Box<Executing>),
-    /// The write that ends the claim is out.
+    /// The claim's final write is pending.
     Saving(Box<Saving>),
-    /// The filter answered: its own lines, until Envoy has made a head of them.
+    /// The filter replied, and keeps its headers until Envoy builds the response.
     Replying(Option<HeaderBlock>),
     /// `mode: shadow`.
     Shadow(Box<Shadow>),
-    /// The request was executed detached, and its client is gone: the held request goes nowhere.
+    /// The client left during a detached execution. Its held request is never forwarded.
     Spent,
     /// Nothing is left to do.
     Done,
 }
 
-/// What is held.
+/// Which direction is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Gate {
     Pass,
@@ -50,11 +49,11 @@ pub enum Gate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Body {
     Unseen,
-    /// How many bytes arrive, and the end.
+    /// Chunk sizes and the end of the stream.
     Frames,
-    /// The bytes, too.
+    /// Chunk contents as well.
     Bytes,
-    /// The number of bytes as they arrive, and all of them at the end.
+    /// Chunk sizes, then the whole body at the end.
     Whole,
 }
 
@@ -62,30 +61,25 @@ pub enum Body {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Head {
     Unseen,
-    /// That it arrives.
+    /// Only its arrival.
     Arrival,
     Lines,
-    /// Its lines, and who made it.
+    /// Its headers and their source.
     Source,
 }
 
-/// What an exchange needs to see, and what it holds.
+/// The events an exchange needs and the direction it pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Needs {
-    /// Of the request's body.
     pub request: Body,
-    /// Of the response's head.
     pub response_head: Head,
-    /// Of the response's body.
     pub response: Body,
-    /// Why the stream ended.
+    /// Whether it needs the reason the stream closed.
     pub end: bool,
-    /// What is held.
     pub gate: Gate,
 }
 
 impl State {
-    /// One row a state.
     #[rustfmt::skip]
     pub const fn needs(&self) -> Needs {
         use Body::{Frames, Unseen};

@@ -23,25 +23,24 @@ use crate::worker::host::{
 /// The host returned data that violates its ABI.
 const MALFORMED: HostError = HostError(u32::MAX);
 
-/// Envoy, seen from one root.
+/// The host interface of one root context.
 pub struct Envoy {
     root: u32,
     /// The context that host calls act on. Envoy sets it to the callback's own with each callback.
     current: Cell<u32>,
     metrics: Metrics,
-    /// Filter state that leads the next pass of an internal redirect to its claim. Its name is random: another filter of this kind in
-    /// the chain has another.
+    /// The filter state that passes a claim across an internal redirect. Its name is random, so that filter instances don't collide.
     handover_state: String,
-    /// A queue of the root's own. Its items call the root on its own thread, outside any stream's callback.
+    /// The root's wake-up queue. Items trigger a callback on its thread, outside stream callbacks.
     queue: u32,
     is_woken: bool,
 }
 
 impl Envoy {
-    /// For the root whose callback runs.
+    /// Creates the host for the current root context.
     ///
     /// # Errors
-    /// When the host gives no random bytes or no queue.
+    /// Fails if the host provides no random bytes or no queue.
     pub fn new(root: u32, config: &Config) -> Result<Self, String> {
         let mut random = [0; 16];
         if !hostcalls::fill_random(&mut random) {
@@ -63,12 +62,12 @@ impl Envoy {
         })
     }
 
-    /// A callback of this context begins.
+    /// Records the context of the current callback.
     pub fn enter(&self, context: u32) {
         self.current.set(context);
     }
 
-    /// An item of a queue arrived; `false` when it is another root's.
+    /// Drains the queue; returns `false` if it belongs to another root.
     pub fn on_queue(&mut self, queue: u32) -> bool {
         if queue != self.queue {
             return false;
@@ -170,7 +169,7 @@ impl Host for Envoy {
         block(Map::CalloutResponseTrailers).ok()
     }
 
-    /// A gRPC stream. Its messages are any bytes; the listener at its other end takes gRPC's framing off.
+    /// Opens a gRPC stream of raw bytes. The receiving listener strips the gRPC framing.
     fn open_pipe(&mut self, cluster: &str) -> Result<PipeId, CalloutError> {
         self.act_on(self.root).map_err(|_| CalloutError::Unreachable)?;
         sdk::open_grpc_stream(cluster, "idempotency", "redis", Vec::new()).map(PipeId).map_err(|status| {

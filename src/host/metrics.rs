@@ -5,7 +5,7 @@ use proxy_wasm::types::MetricType;
 
 use crate::metrics::{Counter, Gauge, Histogram};
 
-/// The ids of the metrics of one root. A metric that can't be defined or counted is no reason to fail a request.
+/// The metric ids of one root. Metric errors never fail a request.
 #[derive(Debug)]
 pub struct Metrics {
     counters: Vec<Option<u32>>,

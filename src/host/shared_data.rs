@@ -9,8 +9,8 @@ use crate::store::shared_data::cas::{Cas, CasError, Seen, Slot};
 #[derive(Debug, Clone, Copy)]
 pub struct HostCas;
 
-/// On a name never written the host ignores the version and inserts. With a version that no value can plausibly have, this is an
-/// atomic create-if-absent: the second one meets a mismatch.
+/// The host ignores the version of an absent key. An implausible version therefore makes an atomic create-if-absent: a second
+/// writer gets a mismatch.
 const CREATE: u32 = u32::MAX;
 
 impl Cas for HostCas {

@@ -1,4 +1,4 @@
-//! `application/x-www-form-urlencoded` (WHATWG URL, section 5.1), and what a form is as JSON.
+//! Converts `application/x-www-form-urlencoded` (WHATWG URL, section 5.1) to JSON.
 
 use super::json::prefix;
 use super::text::{bytes_equal, first_special, push_byte, push_part};
@@ -10,21 +10,21 @@ const ALWAYS_FITS: usize = 1 << 20;
 
 /// The fields of a form in their order.
 pub(super) struct Fields {
-    /// The name of each as the content of a JSON string, and then its value as JSON.
+    /// Each field's JSON-escaped name, followed by its JSON value.
     pub text: Vec<u8>,
     fields: Vec<Field>,
-    /// How long the text may become.
+    /// The maximum length of `text`.
     longest: usize,
 }
 
 #[derive(Clone, Copy)]
 struct Field {
-    /// Of its name.
+    /// The name's sort prefix.
     prefix: u64,
     start: usize,
     name_end: usize,
     end: usize,
-    /// From 1 where the order of all fields counts; otherwise 0.
+    /// The 1-based position if field order matters; otherwise 0.
     position: u32,
 }
 
@@ -45,12 +45,12 @@ pub(super) fn fields(body: &[u8]) -> Option<Fields> {
         fields.text.push(b'"');
         fields.add(start, name_end)?;
     }
-    // No character goes on from one text to the next: there is a quote between them.
+    // Quotes separate the strings, so no UTF-8 sequence can span two.
     std::str::from_utf8(&fields.text).ok()?;
     Some(fields)
 }
 
-/// One half of a pair; `None` for a percent sign that begins no escape.
+/// Decodes a name or value; `None` for an invalid escape.
 #[must_use]
 pub fn decode_form(mut text: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len());
@@ -71,16 +71,15 @@ fn take_byte(text: &mut &[u8]) -> Option<u8> {
 }
 
 impl Fields {
-    /// None of this body yet.
     pub fn of(body: &[u8]) -> Self {
         let longest = body.len().saturating_mul(2).max(ALWAYS_FITS);
         Self { text: Vec::with_capacity(body.len()), fields: Vec::new(), longest }
     }
 
-    /// Decodes a text up to `end` or `&`, and gives the rest.
+    /// Decodes a text up to `end` or `&`, and returns the rest.
     fn push_until<'a>(&mut self, mut rest: &'a [u8], end: u8) -> Option<&'a [u8]> {
         loop {
-            // Eight bytes at a time, as far as they need no more than a space for each plus.
+            // Fast path: copy eight bytes at a time, replacing `+` with a space.
             while let Some(word) = rest.first_chunk().copied().map(u64::from_le_bytes) {
                 let stops = first_special(word)
                     | bytes_equal(word, b'%')
@@ -106,20 +105,20 @@ impl Fields {
         }
     }
 
-    /// Makes a field of what [`Self::text`] has from `start` on. `None` if the fields would take too much memory.
+    /// Adds [`Self::text`] from `start` on as a field. `None` if the fields would take too much memory.
     pub fn add(&mut self, start: usize, name_end: usize) -> Option<()> {
         let prefix = prefix(self.text.get(start..)?, name_end - start);
         self.fields.push(Field { prefix, start, name_end, end: self.text.len(), position: 0 });
-        // A field takes many times the two bytes that it may have in the body, and a control character takes six.
+        // Limit expansion: a two-byte field needs far more memory, and a control character needs six bytes.
         (self.fields.len() <= MOST_FIELDS && self.text.len() <= self.longest).then_some(())
     }
 
-    /// A JSON object in canonical form that has a list of the values of each name, in their order.
+    /// Returns a canonical JSON object that maps each name to its ordered values.
     pub fn into_object(self) -> Vec<u8> {
         let Self { text, mut fields, .. } = self;
         let name = |field: &Field| text.get(field.start..field.name_end).unwrap_or_default();
-        // Many services take `item[][sku]=a&item[][quantity]=1` for parts of one item. Then the order of all names counts,
-        // and their positions follow their values.
+        // Many services group `item[][sku]=a&item[][quantity]=1` into one item. Field order then matters, so positions are
+        // appended to the values.
         if fields.iter().any(|field| name(field).windows(2).any(|pair| pair == b"[]")) {
             fields.iter_mut().zip(1..).for_each(|(field, position)| field.position = position);
         }

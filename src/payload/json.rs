@@ -1,12 +1,11 @@
-//! JSON (RFC 8259) in a canonical form: two texts have the same one exactly if they are the same value.
+//! Canonical JSON (RFC 8259): two texts have the same form if and only if their values are equal.
 //!
 //! The form is JSON without white space, its members sorted by name, and each character and number written in one way. A
-//! number is its exact decimal value: unlike in RFC 8785, it never goes through a double, which would make one of
-//! 9007199254740993 and 9007199254740992. A member that does not count is left out, and an item that does not is `_`.
+//! number is its exact decimal value: unlike in RFC 8785, it never goes through a double, which would conflate
+//! 9007199254740993 and 9007199254740992. Unselected members are omitted, and unselected items become `_`.
 //!
-//! The text is read once, from the beginning to the end, without recursion. What is kept of it is the canonical text in the order of the
-//! source, and where objects begin whose members are in another order. [`Canonical::write`] puts those in order as it writes.
-//! The canonical text has up to 5 bytes for each byte of the source, and the objects take up to 8 MB.
+//! The parser makes one pass without recursion. It keeps the canonical text in source order and records unsorted objects, which
+//! [`Canonical::write`] reorders. The text takes up to 5 bytes per source byte, and the objects up to 8 MB.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -20,30 +19,30 @@ use crate::sorted::sorted_positions;
 const DEEPEST: usize = 127;
 /// How many members all objects may have together.
 const MOST_MEMBERS: usize = 100_000;
-/// A number with up to so many digits before the point, and behind it, is written without an exponent.
+/// The maximum digits on either side of the point before an exponent is used.
 const PLAIN_DIGITS: usize = 20;
-/// An exponent of so many digits can't overflow when the length of a text is added.
+/// An exponent of this many digits can't overflow when the length of a text is added.
 const MOST_EXPONENT_DIGITS: usize = 18;
 
-/// An object of up to so many bytes is put in order at once. Those within it are as short, and not many.
+/// Objects up to this size in bytes are reordered immediately, which is cheap.
 const SHORT: usize = 512;
-/// Up to so many members are sorted where they are.
+/// Up to this many members are sorted in place.
 const FEW: usize = 16;
-/// The bits of a sort key that say which member it is. The others are the beginning of its name.
+/// The sort key bits that hold the member index. The rest hold its name prefix.
 const WHICH: u64 = MOST_MEMBERS.next_power_of_two() as u64 - 1;
 
-/// How much of the canonical form is written at once, in bytes.
+/// The output chunk size, in bytes.
 const PIECE: usize = 4096;
 
 /// How many pointers a selection may have, and how many values may be sought.
 pub const MOST_POINTERS: usize = 32;
 
-/// A JSON text, read.
+/// A parsed JSON text.
 #[derive(Debug)]
 pub struct Canonical {
     /// In the order of the source.
     text: Vec<u8>,
-    /// Those that [`Self::write`] puts in order, by where they start.
+    /// Objects that [`Self::write`] reorders, sorted by offset.
     objects: Vec<Object>,
     /// The value for each pointer that was sought: a string with its quotes, a number or a word; empty for a container.
     pub found: Vec<Option<Vec<u8>>>,
@@ -51,7 +50,7 @@ pub struct Canonical {
 
 #[derive(Debug)]
 struct Object {
-    /// After the `{`, and at the `}`.
+    /// The offsets after `{` and at `}`.
     start: usize,
     end: usize,
     /// The positions of the selected members, sorted by name.
@@ -60,14 +59,14 @@ struct Object {
 
 #[derive(Debug, Clone, Copy)]
 struct Member {
-    /// At the two quotes of its name.
+    /// The offsets of the name's quotes.
     start: usize,
     name_end: usize,
     is_kept: bool,
 }
 
 impl Canonical {
-    /// A text that is in canonical form as it stands.
+    /// Wraps text that is already canonical.
     pub(super) const fn of(text: Vec<u8>) -> Self {
         Self { text, objects: Vec::new(), found: Vec::new() }
     }
@@ -80,7 +79,7 @@ impl Canonical {
 
     /// Writes the canonical form, piece by piece.
     pub fn write(&self, out: &mut dyn FnMut(&[u8])) {
-        // Most parts are small. To hash each by itself would take longer than to put them together.
+        // Batch small parts, which is faster than hashing each one.
         let mut piece = Vec::with_capacity(PIECE);
         let mut open = vec![(0..self.text.len(), false)];
         while let Some((part, follows_another)) = open.pop() {
@@ -114,7 +113,7 @@ impl Canonical {
 /// Reads a JSON text.
 ///
 /// # Errors
-/// Why it has no canonical form.
+/// Fails if the text has no canonical form.
 pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, Unfit> {
     std::str::from_utf8(text).map_err(|_| Unfit::NotUtf8)?;
     let (selected, is_wanted) = match selection {
@@ -150,9 +149,9 @@ pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Ca
 
 struct Reader<'a> {
     text: &'a [u8],
-    /// What is read next.
+    /// The read offset.
     at: usize,
-    /// How far the canonical text has what was read. From there on to `at`, it is the source as it stands.
+    /// The source offset copied to `out` so far. Bytes from here to `at` are already canonical.
     copied: usize,
     out: Vec<u8>,
     selected: &'a [Pointer],
@@ -160,13 +159,13 @@ struct Reader<'a> {
     found: Vec<Option<Vec<u8>>>,
     /// Whether a selected value is kept, or left out.
     is_hit_wanted: bool,
-    /// The value that is being read, where the container around it selects.
+    /// The current value, if pointers lead into its container.
     value: Place,
     /// The innermost container.
     around: Container,
-    /// Those around it.
+    /// The enclosing containers.
     outer: Vec<Container>,
-    /// Of the open containers that are within one that selects.
+    /// The places of open containers whose parent has `selects` set.
     places: Vec<Place>,
     objects: Vec<Object>,
     /// Members of open objects.
@@ -179,10 +178,10 @@ struct Reader<'a> {
     count: usize,
 }
 
-/// Where a value begins in the canonical text, and what is wanted of it.
+/// A value's offset in the canonical text and its selection state.
 #[derive(Clone, Copy)]
 struct Place {
-    /// The pointers that lead to it or through it: the selected from bit 0 on, the sought from bit 32 on.
+    /// A bit mask of matching pointers: `selected` from bit 0, `sought` from bit 32.
     paths: u64,
     is_wanted: bool,
     start: usize,
@@ -195,19 +194,18 @@ const WHOLE: Place = Place { paths: 0, is_wanted: true, start: 0 };
 struct Container {
     /// Pointers lead into it.
     selects: bool,
-    /// 0 around the whole text.
+    /// The closing bracket; 0 at top level.
     closes: u8,
     /// Where its members begin in [`Reader::pending`], or which item comes next.
     position: usize,
-    /// Something that was selected is in it.
+    /// It contains a selected value.
     has_kept: bool,
 }
 
 impl<'a> Reader<'a> {
     #[inline(never)]
     fn read(&mut self) -> Result<(), Unfit> {
-        // What is called for each few bytes takes the text and this place, and gives the next place, so that both stay in
-        // registers. All others have them in `self`.
+        // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
         let (text, mut at) = (self.text, 0);
         loop {
             at = self.skip_space(text, at);
@@ -254,7 +252,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Passes over a byte if it comes next.
+    /// Consumes `byte` if it is next.
     fn skip(&mut self, byte: u8) -> bool {
         let is_next = byte_at(self.text, self.at) == byte;
         self.at += usize::from(is_next);
@@ -268,13 +266,13 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Puts what stands before `at` into the canonical text.
+    /// Copies the source up to `at` to the output.
     fn copy(&mut self, at: usize) {
         push_part(self.text, self.copied, at, &mut self.out);
         self.copied = at;
     }
 
-    /// How long the canonical text is before `at`.
+    /// Maps a source offset to an output offset.
     #[inline(always)]
     const fn length(&self, at: usize) -> usize {
         self.out.len() + (at - self.copied)
@@ -294,7 +292,6 @@ impl<'a> Reader<'a> {
         at
     }
 
-    /// Opens a container.
     fn open(&mut self, closes: u8) -> Result<(), Unfit> {
         if self.outer.len() >= DEEPEST {
             return Err(Unfit::TooDeep);
@@ -335,7 +332,6 @@ impl<'a> Reader<'a> {
         Ok(at + 1)
     }
 
-    /// Begins an item.
     #[inline(always)]
     fn item(&mut self, at: usize) -> usize {
         if self.around.selects {
@@ -347,7 +343,7 @@ impl<'a> Reader<'a> {
         at
     }
 
-    /// The place of a value that begins here, where all before it is copied. `leads`: whether a pointer goes on to it below so many others.
+    /// Returns the place of the next value; all earlier input must be copied. `leads` tests whether a pointer matches it at a given depth.
     fn place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> Place {
         let mut place = Place { start: self.out.len(), ..*self.places.last().unwrap_or(&WHOLE) };
         let depth = self.outer.len();
@@ -367,7 +363,7 @@ impl<'a> Reader<'a> {
         place
     }
 
-    /// The value at [`Self::value`] has ended.
+    /// Finishes [`Self::value`].
     fn end_value(&mut self) {
         self.copy(self.at);
         let Place { start, is_wanted, paths } = self.value;
@@ -387,14 +383,13 @@ impl<'a> Reader<'a> {
             self.objects.pop();
         }
         if self.around.closes == b']' {
-            // The others keep their index.
+            // A placeholder preserves later indexes.
             self.out.push(b'_');
         } else if let Some(member) = self.pending.last_mut() {
             member.is_kept = false;
         }
     }
 
-    /// Closes the innermost container.
     #[inline(always)]
     fn close(&mut self, at: usize) -> Result<usize, Unfit> {
         let Container { closes, position, has_kept, .. } = self.around;
@@ -410,12 +405,12 @@ impl<'a> Reader<'a> {
         Ok(at + 1)
     }
 
-    /// Sorts the members from `first` on, whose object ends at `at`. A short object is written again at once, and a long one by
-    /// [`Canonical::write`]: it could be within many others, and each of them would move it.
+    /// Sorts the members from `first` on, whose object ends at `at`. Short objects are rewritten now. Long ones are left to
+    /// [`Canonical::write`], to avoid a copy per nesting level.
     fn put_in_order(&mut self, first: usize, at: usize) -> Result<(), Unfit> {
         let Some(&Member { start, .. }) = self.pending.get(first) else { return Ok(()) };
         let end = self.length(at);
-        // An object that is still as it was written is taken from the source.
+        // Read an unmodified object directly from the source.
         let is_in_source = start >= self.out.len();
         self.copy(if is_in_source { at - (end - start) } else { at });
         let Self { text, copied, out, pending, objects, order, short, around, .. } = self;
@@ -428,7 +423,7 @@ impl<'a> Reader<'a> {
         }
         let kept = order.iter().filter_map(|key| {
             let (member, later) = members.get((key & WHICH) as usize..)?.split_first()?;
-            // There is a comma between two of them.
+            // Exclude the separating comma.
             member.is_kept.then(|| member.start..later.first().map_or(end, |next| next.start - 1))
         });
         if end - start > SHORT {
@@ -439,7 +434,7 @@ impl<'a> Reader<'a> {
         if !is_in_source {
             short.clear();
             short.extend_from_slice(object);
-            // Room behind the last member lets it be copied like the others.
+            // Padding after the last member lets it be copied like the others.
             short.extend_from_slice(&[0; SHORT_PART]);
             out.truncate(start);
             source = short;
@@ -470,7 +465,7 @@ impl<'a> Reader<'a> {
         Ok(self.at)
     }
 
-    /// The rest of a string, from an escape on.
+    /// Reads the rest of a string from its first escape.
     fn escapes(&mut self) -> Result<(), Unfit> {
         while !self.skip(b'"') {
             self.copy(self.at);
@@ -483,12 +478,12 @@ impl<'a> Reader<'a> {
             self.copied = self.at;
             self.at = plain_end(self.text, self.at);
         }
-        // What is written of it already and the rest stay together.
+        // Keep the string contiguous in the output.
         self.copy(self.at);
         Ok(())
     }
 
-    /// The character that the rest of an escape stands for.
+    /// Decodes the escape after a backslash.
     fn escaped(&mut self) -> Result<char, Unfit> {
         Ok(match self.take(1)? {
             b"b" => '\x08',
@@ -512,7 +507,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Four hexadecimal digits.
+    /// Reads four hex digits.
     fn code_unit(&mut self) -> Result<u32, Unfit> {
         let add = |code: u32, digit: &u8| Some(code << 4 | char::from(*digit).to_digit(16)?);
         self.take(4)?.iter().try_fold(0, add).ok_or(Unfit::Syntax)
@@ -550,7 +545,7 @@ impl<'a> Reader<'a> {
         if !(is_long || has_exponent || may_be_zero) {
             let zeros = count_zeros(fraction.iter().rev());
             if zeros > 0 {
-                // Without any other digit, the point goes too.
+                // Drop the point too if the fraction is all zeros.
                 self.copy(self.at - zeros - usize::from(zeros == fraction.len()));
                 self.copied = self.at;
             }
@@ -567,7 +562,7 @@ impl<'a> Reader<'a> {
         write_number(is_negative, &[whole, fraction].concat(), fraction.len(), exponent, &mut self.out)
     }
 
-    /// At least one digit.
+    /// Reads one or more digits.
     fn digits(&mut self) -> Result<&'a [u8], Unfit> {
         let start = self.at;
         while byte_at(self.text, self.at).is_ascii_digit() {
@@ -583,7 +578,7 @@ fn byte_at(text: &[u8], at: usize) -> u8 {
     text.get(at).copied().unwrap_or(0)
 }
 
-/// The first 8 bytes of the name that a text begins with, as a number. Names have its order, unless it is the same.
+/// Packs a name's first 8 bytes into a number. Unequal prefixes sort like their names.
 #[inline(always)]
 pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
     let word = match text.first_chunk() {
@@ -593,8 +588,8 @@ pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
     if length < 8 { word & !(u64::MAX >> (8 * length)) } else { word }
 }
 
-/// Returns `order` the sort keys of the members by their names, of which no two may be the same. Says whether they are known to have been in
-/// order. `object`: the canonical text from `start` on.
+/// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
+/// `object` is the canonical text from `start`.
 #[inline(always)]
 fn sort(members: &[Member], object: &[u8], start: usize, order: &mut Vec<u64>) -> Result<bool, Unfit> {
     let name = |key: u64| {
@@ -636,8 +631,8 @@ fn sort(members: &[Member], object: &[u8], start: usize, order: &mut Vec<u64>) -
     Ok(was_in_order)
 }
 
-/// Writes a number without zeros that say nothing, and with an exponent only if it has many digits before or behind the point.
-/// `exponent`: `None` if it has too many digits itself.
+/// Writes a number without redundant zeros, using an exponent only for long numbers. `exponent` is `None` if it was too long
+/// to parse.
 fn write_number(
     is_negative: bool,
     digits: &[u8],
@@ -665,7 +660,7 @@ fn write_number(
         out.extend_from_slice(format!("e{exponent}").as_bytes());
         return Ok(());
     }
-    // From the first digit before the point to the last one that is not zero, or the last before the point.
+    // Write the integer part and any significant fractional digits.
     for at in (whole - 1).min(0)..whole.max(digits.len() as i64) {
         if at == whole {
             out.push(b'.');

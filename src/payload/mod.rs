@@ -1,4 +1,4 @@
-//! The body of a request as a value: JSON, a form, or several parts. Sans-IO; the text is there as a whole.
+//! Parses a complete request body as JSON, a form or multipart data.
 
 mod form;
 mod json;
@@ -13,7 +13,7 @@ pub(crate) use self::text::hex_digits;
 
 use crate::headers::HeaderBlock;
 
-/// What a body is, as its headers say.
+/// A body's declared format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     /// `application/json`, or anything that ends with `+json`.
@@ -22,18 +22,18 @@ pub enum Kind {
     Form,
     /// `multipart/form-data`, with its boundary.
     Multipart(Vec<u8>),
-    /// One of these, but compressed or in another character set than UTF-8.
+    /// A supported format that is compressed or not UTF-8.
     Encoded,
     Other,
 }
 
-/// Which values of a body count.
+/// The body values to fingerprint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Selection {
     All,
-    /// Those at these places, of which none is within another.
+    /// Only the values at these non-overlapping pointers.
     Only(Vec<Pointer>),
-    /// Every one but those.
+    /// All values except these.
     AllBut(Vec<Pointer>),
 }
 
@@ -46,13 +46,13 @@ pub enum Unfit {
     Encoding,
     /// It is not UTF-8.
     NotUtf8,
-    /// It is not what its headers say.
+    /// It doesn't match its content type.
     Syntax,
     /// It is a form that services read in different ways, or one with too many fields.
     Form,
     /// An object has two members of one name.
     RepeatedName,
-    /// Half of a surrogate pair, which is no character.
+    /// A string has an unpaired surrogate.
     LoneSurrogate,
     /// Containers are nested too deeply.
     TooDeep,
@@ -60,12 +60,11 @@ pub enum Unfit {
     TooMany,
     /// A number's exponent has too many digits.
     Exponent,
-    /// None of the values that count is there.
+    /// No selected value is present.
     NothingSelected,
 }
 
 impl Unfit {
-    /// Why, in words.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -85,7 +84,7 @@ impl Unfit {
 }
 
 impl Kind {
-    /// By `content-type` and `content-encoding`.
+    /// Detects the format from `content-type` and `content-encoding`.
     #[must_use]
     pub fn of(headers: &HeaderBlock) -> Self {
         let is_encoded = headers.first("content-encoding").is_some_and(|encoding| encoding != b"identity");
@@ -103,7 +102,7 @@ impl Kind {
         if is_encoded || !is_utf8 { Self::Encoded } else { kind }
     }
 
-    /// Tells the values of different kinds apart: no two are the same body.
+    /// Returns a hash tag that keeps different formats distinct.
     #[must_use]
     pub const fn tag(&self) -> u8 {
         match self {
@@ -135,11 +134,9 @@ impl Kind {
     }
 }
 
-/// A name and its value.
 type Parameter = (Vec<u8>, Vec<u8>);
 
-/// A field's value and its parameters (RFC 9110 section 5.6.6): the value and the names in lower case and without spaces, the parameters
-/// without quotes.
+/// Splits a header into value and parameters (RFC 9110 section 5.6.6). Lower-cases the value and names, and strips spaces and quotes.
 fn split_parameters(line: &[u8]) -> (Vec<u8>, Vec<Parameter>) {
     let (mut parts, mut part) = (Vec::new(), (Vec::new(), Vec::new()));
     let (mut in_name, mut is_quoted, mut is_escaped) = (true, false, false);

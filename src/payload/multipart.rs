@@ -1,4 +1,4 @@
-//! `multipart/form-data` (RFC 7578): its parts, whatever boundary is between them.
+//! Parses `multipart/form-data` (RFC 7578) into boundary-independent fields.
 
 use sha2::{Digest as _, Sha256};
 
@@ -8,18 +8,17 @@ use super::text::{push_hex, push_string, push_text};
 use crate::headers::trim_ows;
 
 const LINE_END: &[u8] = b"\r\n";
-/// The line that names a part.
+/// The header that names a part.
 const BEGIN: &[u8] = b"content-disposition:";
 
-/// The fields in their order. `None` for a body that is cut off, or no such thing.
+/// Returns the fields in order, or `None` for a truncated or malformed body.
 ///
-/// A part that is nothing but a name and a text is a string, as in any other form. Any other is an object with its headers as they are
-/// written, and the hash of its content.
+/// A part with only a name and text becomes a string. Any other becomes an object with its raw headers and content hash.
 pub(super) fn fields(body: &[u8], boundary: &[u8]) -> Option<Fields> {
     let delimiter = [b"\r\n--", boundary].concat();
     let mut rest = body.strip_prefix(delimiter.get(LINE_END.len()..)?)?;
     let mut fields = Fields::of(body);
-    // What stands before the first delimiter or behind the last one is no part, but some services would read it.
+    // Reject a preamble or epilogue, because some services would read it.
     while !matches!(rest, b"--" | b"--\r\n") {
         let (padding, part) = split_at(rest, LINE_END)?;
         if !trim_ows(padding).1.is_empty() {
@@ -32,7 +31,7 @@ pub(super) fn fields(body: &[u8], boundary: &[u8]) -> Option<Fields> {
     Some(fields)
 }
 
-/// What is before a separator, and what is after it.
+/// Splits `text` at the first `separator`.
 fn split_at<'a>(text: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let (first, _) = separator.split_first()?;
     let mut at = 0;
@@ -58,7 +57,7 @@ fn add_part(part: &[u8], fields: &mut Fields) -> Option<()> {
         push_string(value, &mut fields.text);
         return fields.add(start, name_end);
     }
-    // Services take one name or another where there are several, `name*` among them.
+    // Services disagree on which of several names applies, including `name*`.
     let disposition =
         |line: &&[u8]| line.get(..BEGIN.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(BEGIN));
     let lines = head.split(|byte| *byte == b'\n').filter(disposition);
@@ -76,7 +75,7 @@ fn add_part(part: &[u8], fields: &mut Fields) -> Option<()> {
     fields.add(start, name_end)
 }
 
-/// The name of a part that has no more than that, and in a form that every reader understands alike.
+/// Returns the part's name if its headers contain only an unambiguous name.
 fn plain_name(head: &[u8]) -> Option<&[u8]> {
     const PLAIN: &[u8] = b"content-disposition: form-data; name=\"";
     let (begin, rest) = head.split_at_checked(PLAIN.len())?;

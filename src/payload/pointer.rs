@@ -1,4 +1,4 @@
-//! Which values of a body are meant: JSON pointers (RFC 6901), in which `*` stands for each member or item.
+//! JSON pointers (RFC 6901), with `*` as a wildcard for any member or item.
 
 use super::text::push_text;
 
@@ -13,9 +13,9 @@ pub struct Pointer {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
-    /// Escaped as the canonical form has names.
+    /// The name, canonically escaped.
     name: Vec<u8>,
-    /// Which item of a list it also is.
+    /// The name as an array index, if valid.
     index: Option<usize>,
 }
 
@@ -48,24 +48,24 @@ impl Pointer {
         Ok(Self { text: text.to_owned(), segments: names.iter().map(|name| Segment::new(name)).collect() })
     }
 
-    /// The place of the first value that a form has under `name`.
+    /// Points to the first value of the form field `name`.
     #[must_use]
     pub fn of_field(name: &str) -> Self {
         Self { text: format!("the field {name}"), segments: vec![Segment::new(name), Segment::new("0")] }
     }
 
-    /// As it was written, for people.
+    /// Returns the text for messages.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// How many names and indexes lead to the value.
+    /// Returns the number of segments.
     pub(super) const fn depth(&self) -> usize {
         self.segments.len()
     }
 
-    /// Whether a value that one of the two names can be, or be within, one that the other names.
+    /// Whether the pointers can select the same value or nested values.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let mut pairs = self.segments.iter().zip(&other.segments);
@@ -78,19 +78,19 @@ impl Pointer {
         self.segments.iter().any(Segment::is_each)
     }
 
-    /// The last name in it that is no index.
+    /// Returns the last segment that is neither an index nor `*`.
     #[must_use]
     pub fn last_name(&self) -> &[u8] {
         let name = self.segments.iter().rev().find(|segment| segment.index.is_none() && !segment.is_each());
         name.map_or(&[], |segment| &segment.name)
     }
 
-    /// Whether it leads through the member of this name below `depth` others.
+    /// Whether the segment at `depth` matches `name`.
     pub(super) fn has_name(&self, depth: usize, name: &[u8]) -> bool {
         self.segments.get(depth).is_some_and(|segment| segment.name == name || segment.is_each())
     }
 
-    /// The same for an item.
+    /// Whether the segment at `depth` matches `index`.
     pub(super) fn has_item(&self, depth: usize, index: usize) -> bool {
         self.segments.get(depth).is_some_and(|segment| segment.index == Some(index) || segment.is_each())
     }

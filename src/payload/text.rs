@@ -1,4 +1,4 @@
-//! Strings as the canonical form writes them: each character in one way.
+//! Canonical string encoding.
 
 /// See [`push_part`].
 pub(super) const SHORT_PART: usize = 32;
@@ -6,7 +6,7 @@ pub(super) const SHORT_PART: usize = 32;
 /// A one in each byte of a word.
 const EACH: u64 = u64::MAX / 0xff;
 
-/// The high bit of each byte of the word that is this one.
+/// Sets the high bit of each byte that equals `byte`.
 #[inline(always)]
 pub(super) const fn bytes_equal(word: u64, byte: u8) -> u64 {
     const LOW: u64 = EACH * 0x7f;
@@ -22,7 +22,7 @@ pub(super) fn first_special(word: u64) -> u64 {
     (below(word, 0x20) | is(b'"') | is(b'\\')) & (EACH << 7)
 }
 
-/// Appends a part of a text. V8 leaves the module for each copy whose length varies, so a short part is copied with what follows it, and cut.
+/// Appends `text[start..end]`. V8 calls out of the module for variable-length copies, so short parts use a fixed-length copy and truncate.
 #[inline(always)]
 pub(super) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>) {
     match text.get(start..).and_then(<[u8]>::first_chunk::<SHORT_PART>) {

@@ -1,4 +1,4 @@
-//! The bytes a kept response is stored as: versioned, with a total decoder.
+//! The versioned encoding of stored responses. The decoder never panics.
 //!
 //! ```text
 //! version u8 = 1 | flags u8 | status u16 | header count u16 | origin length u32 | body length u64
@@ -6,7 +6,7 @@
 //! ```
 //! Numbers are little-endian. The body is last, so that a capture appends to the encoding as chunks arrive and
 //! never copies them again. `flags` bit 0: the body was not kept (a tombstone). Bit 1: the response is sealed. Then the body is another
-//! encoding that is unreadable without the key, and what is left of the seal stands in place of the origin.
+//! encoding that is unreadable without the key, and the nonce and key id replace the origin.
 
 use std::fmt;
 
@@ -38,7 +38,7 @@ impl fmt::Display for DecodeError {
     }
 }
 
-/// A response on its way into the store: the head is encoded at once, the body appended as it arrives.
+/// Encodes a response incrementally: first the head, then body chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResponseEncoder {
     bytes: Vec<u8>,
@@ -48,7 +48,7 @@ pub struct ResponseEncoder {
 impl ResponseEncoder {
     /// Encodes the head. `origin` is the request's `Origin` where CORS headers are kept for it.
     ///
-    /// `None` if a name, a value or their number is beyond the format (65,535 lines, 64 KiB a name, 4 GiB a value).
+    /// Returns `None` beyond the format's limits: 65,535 headers, 64 KiB per name, 4 GiB per value.
     #[must_use]
     pub fn begin<'a>(
         status: u16,
@@ -76,7 +76,7 @@ impl ResponseEncoder {
         Some(Self { bytes, head })
     }
 
-    /// The whole encoding of a response whose body was not kept.
+    /// Encodes a response without its body.
     #[must_use]
     pub fn tombstone<'a>(
         status: u16,
@@ -87,7 +87,7 @@ impl ResponseEncoder {
         Some(bytes)
     }
 
-    /// The whole encoding of the same response without its body, and with the lines that `keeps` names.
+    /// Encodes a tombstone with the headers that `keeps` accepts.
     #[must_use]
     pub fn to_tombstone(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<u8> {
         let head = self.bytes.get(..self.head).unwrap_or_default();
@@ -122,7 +122,7 @@ impl ResponseEncoder {
     }
 }
 
-/// The encoding of a sealed response. `seal` is what opens `text`, beside the key.
+/// Encodes the ciphertext `text`. `seal` holds the nonce and key id.
 #[must_use]
 pub fn seal(status: u16, seal: &[u8], text: &[u8]) -> Option<Vec<u8>> {
     let mut encoder = ResponseEncoder::begin(status, [], Some(seal))?;
@@ -135,19 +135,18 @@ pub fn seal(status: u16, seal: &[u8], text: &[u8]) -> Option<Vec<u8>> {
 /// A kept response, read in place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredResponse<'a> {
-    /// The exact status.
     pub status: u16,
-    /// Lines in order, with repeats.
+    /// Headers in order, with repeats.
     pub headers: Vec<(&'a [u8], &'a [u8])>,
-    /// The Origin that the kept `access-control-*` lines answer.
+    /// The `Origin` that the stored CORS headers apply to.
     pub origin: Option<&'a [u8]>,
     /// The body, or `None` for a tombstone.
     pub body: Option<&'a [u8]>,
-    /// What [`seal`] was given: the body is not the response's own.
+    /// The value passed to [`seal`]. If set, the body is ciphertext.
     pub seal: Option<&'a [u8]>,
 }
 
-/// Whether an encoded response is sealed. Nothing else is looked at.
+/// Whether the sealed flag is set. Does not validate the encoding.
 #[must_use]
 pub fn is_sealed(encoded: &[u8]) -> bool {
     encoded.get(1).is_some_and(|flags| flags & SEALED != 0)

@@ -1,4 +1,4 @@
-//! What a store holds under one key, and the rules by which it changes.
+//! Records and their state transitions.
 //!
 //! Every store applies these rules in one atomic step: the shared-data table and the tests' reference call these
 //! functions, the Redis scripts say the same in Lua. The rules know no clock and no store.
@@ -29,7 +29,6 @@ pub use provenance::Provenance;
 pub struct Owner([u8; 16]);
 
 impl Owner {
-    /// An owner of 16 random bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
@@ -47,16 +46,16 @@ impl fmt::Debug for Owner {
     }
 }
 
-/// Why an execution is a failed record.
+/// Why an execution failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
     /// The upstream answered with this failing status; 0 in a record of version 0.1.0.
     Status(u16),
-    /// No answer within the route's time.
+    /// The upstream timed out.
     Timeout,
     /// The upstream reset the stream, or broke the protocol.
     Reset,
-    /// The response had no proper end.
+    /// The response was incomplete.
     Truncated,
     /// The client disconnected after the request was forwarded.
     ClientGone,
@@ -64,7 +63,7 @@ pub enum Reason {
     Intermediary,
     /// Another filter's own reply took the place of the upstream's response.
     Replaced,
-    /// An internal redirect left this pass, and no later pass took the claim over.
+    /// No pass adopted the claim after an internal redirect.
     Redirected,
 }
 
@@ -95,7 +94,7 @@ impl Reason {
         }
     }
 
-    /// The number that stands for it in a record.
+    /// Returns the code stored in records.
     #[must_use]
     pub const fn code(self) -> u8 {
         match self {
@@ -123,29 +122,28 @@ impl Reason {
     }
 }
 
-/// A record: `R` is how the store at hand refers to a kept response.
+/// A record. `R` is the store's handle to a response.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Record<R> {
-    /// What the key was used for.
+    /// The request's fingerprint.
     pub fingerprint: Fingerprint,
-    /// Whose claim made it.
+    /// The claim's token.
     pub owner: Owner,
     /// 1 for the first execution, one more at each takeover.
     pub attempt: u32,
     /// When this attempt was claimed.
     pub created: Timestamp,
-    /// When the record is forgotten.
+    /// When the record expires.
     pub expires: Timestamp,
-    /// What is known of the execution.
     pub state: RecordState<R>,
 }
 
-/// What is known of the execution.
+/// The state of an execution.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RecordState<R> {
-    /// It runs, or its worker died.
+    /// The request is running, or its worker died.
     InFlight {
-        /// Alive until then, abandoned from then on.
+        /// When the claim counts as abandoned.
         lease_until: Timestamp,
     },
     /// The upstream's response.
@@ -153,7 +151,7 @@ pub enum RecordState<R> {
         /// The kept response, or a tombstone of it.
         response: R,
     },
-    /// Something may have happened; the outcome is unknown or bad.
+    /// The execution failed or its outcome is unknown. It may have had effects.
     Failed { reason: Reason },
 }
 
@@ -162,11 +160,11 @@ pub enum RecordState<R> {
 pub struct ClaimTerms {
     /// The token of this attempt.
     pub owner: Owner,
-    /// What the key is used for.
+    /// The request's fingerprint.
     pub fingerprint: Fingerprint,
-    /// The lease.
+    /// The lease duration.
     pub lock_ttl: Duration,
-    /// The record's life, so that a takeover knows the attempt number.
+    /// The record's TTL, so that a takeover knows the attempt number.
     pub record_ttl: Duration,
     /// Whether a record whose lease has expired may be taken over.
     pub on_abandoned: OnAbandoned,
@@ -180,19 +178,19 @@ pub enum ClaimDecision {
         /// 1, or one more than the abandoned record's.
         attempt: u32,
     },
-    /// The record already is this claim: its reply was lost.
+    /// This owner already holds the claim; its earlier reply was lost.
     Own {
         /// The attempt it holds.
         attempt: u32,
     },
-    /// In flight, lease alive.
+    /// Another owner holds a live lease.
     InFlight {
-        /// Since the attempt was claimed.
+        /// Time since the claim.
         elapsed: Duration,
-        /// Until the lease ends.
+        /// Time left on the lease.
         remaining: Duration,
     },
-    /// In flight, lease over, not to be taken over by this request.
+    /// The lease expired, but this request may not take over.
     Abandoned,
     /// Completed: read the response.
     Completed,
@@ -201,7 +199,7 @@ pub enum ClaimDecision {
     },
 }
 
-/// Decides a claim over what the store holds.
+/// Decides a claim, given the stored record.
 #[must_use]
 pub fn decide_claim<R>(found: Option<&Record<R>>, terms: &ClaimTerms, now: Timestamp) -> ClaimDecision {
     let Some(record) = found.filter(|record| now < record.expires) else {
@@ -226,7 +224,7 @@ pub fn decide_claim<R>(found: Option<&Record<R>>, terms: &ClaimTerms, now: Times
     }
 }
 
-/// The record of a claim that holds.
+/// Builds the record for a granted claim.
 #[must_use]
 pub fn in_flight<R>(terms: &ClaimTerms, attempt: u32, now: Timestamp) -> Record<R> {
     Record {
@@ -240,14 +238,14 @@ pub fn in_flight<R>(terms: &ClaimTerms, attempt: u32, now: Timestamp) -> Record<
     }
 }
 
-/// Which fenced operation asks.
+/// The kind of a fenced operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteKind {
     /// Extend the lease.
     Renew,
-    /// Keep the response.
+    /// Store the response.
     Complete,
-    /// Keep the failure.
+    /// Store the failure.
     Fail,
     /// Release the claim.
     Release,
@@ -264,7 +262,7 @@ pub enum WriteDecision {
     Stale,
 }
 
-/// Decides a fenced operation over what the store holds.
+/// Decides a fenced operation, given the stored record.
 #[must_use]
 pub fn decide_write<R>(
     found: Option<&Record<R>>,

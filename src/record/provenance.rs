@@ -1,4 +1,4 @@
-//! Where a record comes from, for operators who have to find out what happened to a request.
+//! Diagnostic data about a record's origin.
 
 use crate::headers::HeaderBlock;
 

@@ -1,4 +1,4 @@
-//! What the filter itself sends to a client: refusals and replays.
+//! Local replies: refusals and replays.
 
 pub mod problem;
 pub mod replay;
@@ -10,7 +10,7 @@ use crate::sorted::NameSet;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalReply {
     pub status: u16,
-    /// Header lines, serialized as the host takes them.
+    /// Headers in the host's serialization.
     pub headers: Vec<u8>,
     /// Holds the body.
     pub content: Vec<u8>,
@@ -27,14 +27,12 @@ impl LocalReply {
     }
 }
 
-/// The head that has to be sent in place of the one that Envoy made of the filter's own lines; `None` if that is
-/// right as it is.
+/// Restores the filter's `own` headers in the head that Envoy `made`. Returns `None` if nothing needs to change.
 ///
-/// Envoy adds `text/plain` to a local reply with a body and no content-type, and removes the content-type of one
-/// without a body (`source/common/http/utility.cc`, `prepareLocalReply`). Routes, virtual hosts and later filters add
-/// their lines to every response, so to a replay of one that was kept with them. A name that the filter sends has the
-/// filter's lines only; the others are of this response. The answer to a gRPC request is left as Envoy makes it: a head with
-/// `grpc-status`.
+/// Envoy adds `text/plain` to a local reply with a body and no content-type, and removes the content-type of one without a
+/// body (`source/common/http/utility.cc`, `prepareLocalReply`). Routes, virtual hosts and later filters add headers to every
+/// response, which duplicates them in a replay. The filter's values win for the names it sends; other headers stay. The
+/// answer to a gRPC request is left as Envoy makes it: a head with `grpc-status`.
 #[must_use]
 pub fn put_right(own: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
     if made.first("grpc-status").is_some() && own.first("grpc-status").is_none() {
@@ -49,9 +47,9 @@ pub fn put_right(own: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
     Some(serialize_pairs(&others.chain(own.iter()).collect::<Vec<_>>()))
 }
 
-/// Whether these lines fit one reply. The host takes at most 1024 of them and 1 MiB serialized, and drops *all* of
-/// them without a word beyond that (proxy-wasm-cpp-host `include/proxy-wasm/limits.h`). A little is left for what
-/// the filter adds.
+/// Whether these headers fit one reply. The host takes at most 1024 of them and 1 MiB serialized, and drops *all*
+/// of them silently beyond that (proxy-wasm-cpp-host `include/proxy-wasm/limits.h`). A little is left for what the
+/// filter adds.
 #[must_use]
 pub fn fit_a_reply<'a>(lines: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> bool {
     const MOST_LINES: usize = 1000;

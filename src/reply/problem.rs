@@ -12,10 +12,10 @@ use crate::record::Reason;
 /// Marks a refusal for an outer hop of this filter, which must not keep it as the upstream's answer.
 pub const REFUSAL_HEADER: &str = "x-idempotency-refusal";
 
-/// Names the key that was refused. A service may pass on the headers of a call of its own: such a mark is about another key.
+/// Identifies the refused key, because a service may forward refusal headers from its own calls with other keys.
 pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
 
-/// The mark that another hop of this filter has set on its refusal of this key; or [`UNREADABLE`].
+/// Returns another hop's refusal mark for this key, or [`UNREADABLE`].
 #[must_use]
 pub fn refusal_mark<'a>(headers: &'a HeaderBlock, status: u16, key: &IdempotencyKey) -> Option<&'a [u8]> {
     if is_unreadable_text(headers, status) {
@@ -30,7 +30,7 @@ pub fn refusal_mark<'a>(headers: &'a HeaderBlock, status: u16, key: &Idempotency
 pub enum Problem {
     /// The rule requires a key.
     MissingKey {
-        /// Where it can be, such as `the header idempotency-key`.
+        /// The key's expected location, such as `the header idempotency-key`.
         place: String,
     },
     /// The key header breaks a rule, which the text names.
@@ -43,13 +43,13 @@ pub enum Problem {
         /// What is wrong, without any byte of the scope.
         why: String,
     },
-    /// The head is not fit for a covered request.
+    /// The method, host or path is ambiguous.
     InvalidRequest { why: String },
-    /// gRPC has no one response to keep.
+    /// gRPC has no single response to store.
     GrpcNotProtected,
-    /// Another protocol has no one response to keep.
+    /// Another protocol has no single response to store.
     UpgradeNotProtected,
-    /// The body did not come.
+    /// The request body timed out.
     BodyTimeout,
     /// The body is too large.
     PayloadTooLarge {
@@ -69,7 +69,7 @@ pub enum Problem {
     Abandoned,
     /// Executed, but the response was not kept.
     ResponseNotKept {
-        /// The status it had.
+        /// The original status.
         status: u16,
         /// Its `Location` and `ETag`.
         headers: Vec<(Vec<u8>, Vec<u8>)>,
@@ -78,9 +78,9 @@ pub enum Problem {
     StoreUnavailable,
     /// The store has no room.
     StoreFull,
-    /// The caller holds more than its share of what all callers share.
+    /// The caller exceeds its share of a resource.
     OverShare,
-    /// The request can't be executed, and was not.
+    /// The request could not be dispatched and did not run.
     ExecutionUnavailable,
     /// The detached execution gave no answer.
     NoAnswer { reason: Reason },
@@ -94,7 +94,7 @@ struct Body<'a> {
     title: &'a str,
     status: u16,
     detail: &'a str,
-    /// The record that it is about, for the operator who is asked.
+    /// Identifies the record for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
     instance: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -125,7 +125,7 @@ impl Problem {
             Self::StoreFull => "store-full",
             Self::OverShare => "over-share",
             Self::ExecutionUnavailable => "execution-unavailable",
-            // What a retry will get.
+            // Use the type that a retry will get.
             Self::NoAnswer { .. } => "failed",
             Self::Misconfigured => "misconfigured",
         }
@@ -203,7 +203,7 @@ impl Problem {
             Self::StoreFull => statuses.store_full,
             Self::OverShare => statuses.over_share,
             Self::ExecutionUnavailable => statuses.execution_unavailable,
-            // As Envoy answers by itself.
+            // Match Envoy's own status.
             Self::NoAnswer { reason: Reason::Timeout } => 504,
             Self::NoAnswer { .. } => 502,
             Self::Misconfigured => 500,
@@ -275,7 +275,7 @@ impl Problem {
         }
     }
 
-    /// The whole reply.
+    /// Builds the local reply.
     ///
     /// `key`: the key that is refused and its record, unless the request has none.
     #[must_use]
@@ -340,7 +340,7 @@ impl Problem {
             | Self::NoAnswer { .. }
             | Self::Abandoned
             | Self::ResponseNotKept { .. }
-            // Room comes when records expire, which can take as long as `record_ttl`.
+            // Space is freed when records expire, which can take as long as `record_ttl`.
             | Self::StoreFull
             | Self::OverShare
             | Self::Misconfigured => None,
@@ -371,9 +371,8 @@ impl Problem {
     }
 }
 
-/// When a duplicate should come again: the rule's usual execution time less what has elapsed, at least 1 s, at most
-/// the remaining lease or 30 s, whichever is shorter. In whole seconds, as the header wants them (RFC 9110 section
-/// 10.2.3).
+/// Computes `Retry-After` in seconds (RFC 9110 section 10.2.3): the usual execution time minus `elapsed`, capped by
+/// the remaining lease and by 30 s, and at least 1 s.
 #[must_use]
 pub fn retry_after_seconds(
     usual: std::time::Duration,

@@ -1,4 +1,4 @@
-//! Which header lines of a response are kept, and how a kept response is sent again.
+//! Selects the response headers to store, and builds replays.
 
 use super::LocalReply;
 use crate::config::Rule;
@@ -13,19 +13,19 @@ pub const REPLAYED: &str = "idempotency_replayed";
 /// The `code_details` of a detached execution's response.
 pub const EXECUTED: &str = "idempotency_executed";
 
-/// Header lines from an execution listener to this filter. No client gets them.
+/// The prefix of the execution listener's headers, which clients never see.
 const EXECUTION_REPORT: &[u8] = b"x-idempotency-execution-";
-/// The line of a kept response that names the trace of its execution. It is never sent.
+/// A stored header with the execution's trace id. It is never sent.
 pub const FIRST_TRACE: &[u8] = b"x-idempotency-execution-trace";
-/// The same for the time of its execution, in seconds since 1970.
+/// A stored header with the execution's Unix time in seconds.
 pub const FIRST_TIME: &[u8] = b"x-idempotency-execution-time";
 
-/// Lines that a tombstone keeps: how the client finds what was made.
+/// Headers that a tombstone keeps, so the client can find the result.
 const TOMBSTONE_KEPT: [&[u8]; 2] = [b"location", b"etag"];
 
 const CORS_PREFIX: &[u8] = b"access-control-";
 
-/// The lines of `headers` that are kept under `rule`, in order, with repeats.
+/// Returns the headers that are kept under `rule`, in order, with repeats.
 pub fn kept_headers<'a>(
     headers: &'a HeaderBlock,
     rule: &'a Rule,
@@ -34,7 +34,7 @@ pub fn kept_headers<'a>(
     headers.iter().filter(move |(name, _)| is_kept(name, &hop_by_hop, rule))
 }
 
-/// The lines of `headers` that a tombstone keeps.
+/// Returns the headers that a tombstone keeps.
 pub fn tombstone_headers<'a>(
     headers: &'a HeaderBlock,
     rule: &'a Rule,
@@ -42,13 +42,13 @@ pub fn tombstone_headers<'a>(
     kept_headers(headers, rule).filter(|(name, _)| is_kept_by_tombstones(name))
 }
 
-/// Whether a tombstone keeps a line of this name.
+/// Whether a tombstone keeps this header.
 #[must_use]
 pub fn is_kept_by_tombstones(name: &[u8]) -> bool {
     TOMBSTONE_KEPT.contains(&name)
 }
 
-/// What is kept of an encoded response whose body has no room; `None` if it can't be read.
+/// Converts an encoded response to a tombstone; `None` if it is unreadable.
 #[must_use]
 pub fn tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
     let stored = StoredResponse::decode(response).ok()?;
@@ -56,14 +56,13 @@ pub fn tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
     ResponseEncoder::tombstone(stored.status, lines)
 }
 
-/// Whether these trailers say nothing about the message: Envoy's own remarks on one exchange, such as the byte counts of
-/// its decompressor. A message that ends with them is the same as without.
+/// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be ignored.
 #[must_use]
 pub fn are_remarks(trailers: &HeaderBlock) -> bool {
     trailers.iter().all(|(name, _)| name.starts_with(b"x-envoy-"))
 }
 
-/// Whether any kept line depends on the request's `Origin`.
+/// Whether any header depends on the request's `Origin`.
 #[must_use]
 pub fn has_cors(headers: &HeaderBlock) -> bool {
     headers.iter().any(|(name, _)| name.starts_with(CORS_PREFIX))
@@ -73,7 +72,7 @@ pub fn has_cors(headers: &HeaderBlock) -> bool {
 pub struct HopByHop<'a>(NameSet<'a>);
 
 impl<'a> HopByHop<'a> {
-    /// Those known by name, and those that this message's `Connection` names.
+    /// Covers the standard names and those listed in `Connection`.
     #[must_use]
     pub fn of(headers: &'a HeaderBlock) -> Self {
         let lines = headers.lines("connection");
@@ -81,14 +80,14 @@ impl<'a> HopByHop<'a> {
         Self(NameSet::new(&options.map(<[u8]>::trim_ascii).collect::<Vec<_>>()))
     }
 
-    /// Whether `name`, in either case, is one of them.
+    /// Whether `name` is hop-by-hop.
     #[must_use]
     pub fn has(&self, name: &[u8]) -> bool {
         is_listed(&HOP_BY_HOP, name) || self.0.has(name)
     }
 }
 
-/// Whether a line is for this filter alone. No setting keeps it.
+/// Whether a header is internal to this filter. No setting preserves it.
 #[must_use]
 pub fn is_execution_report(name: &[u8]) -> bool {
     name.starts_with(EXECUTION_REPORT)
@@ -112,7 +111,7 @@ fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
     !hop_by_hop.has(name)
 }
 
-/// The reply that sends a kept response again. `stored` is `encoded`, decoded, and not a tombstone.
+/// Builds a replay. `stored` must not be a tombstone.
 #[must_use]
 pub fn replay(
     stored: &StoredResponse<'_>,

@@ -27,7 +27,6 @@ use crate::key::StoreKey;
 use crate::metrics::Counter;
 use crate::record::{ClaimTerms, Owner, Provenance, Reason, WriteKind};
 
-/// A claim to be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
     pub key: StoreKey,
@@ -36,19 +35,19 @@ pub struct Claim {
     pub provenance: Rc<Provenance>,
 }
 
-/// A claim that holds, or may hold: what every later write is fenced by.
+/// Identifies a possibly granted claim and fences its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClaimRef {
     pub key: StoreKey,
     /// The claim's token.
     pub owner: Owner,
-    /// What the key is used for: needed where the record is gone and has to be written again.
+    /// Needed to recreate a lost record.
     pub fingerprint: Fingerprint,
     pub attempt: u32,
 }
 
 impl ClaimRef {
-    /// The claim under which the redirect is kept that this request got. All workers compute the same owner.
+    /// Returns the claim that stores this request's redirect. All workers compute the same owner.
     #[must_use]
     pub fn of_redirect(&self) -> Self {
         let key = self.key.of_redirect(self.fingerprint.bytes());
@@ -65,24 +64,24 @@ impl ClaimRef {
 /// A fenced operation on a [`ClaimRef`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
-    /// Extend the lease and the record's life.
+    /// Extend the lease and the record's TTL.
     Renew {
-        /// The lease.
+        /// The lease duration.
         lock_ttl: Duration,
-        /// The record's life.
+        /// The record's TTL.
         record_ttl: Duration,
     },
-    /// Keep the response.
+    /// Store the response.
     Complete {
         /// As [`crate::record::codec`] encodes it.
         response: Rc<[u8]>,
-        /// The record's life, from now.
+        /// The record's TTL, from now.
         record_ttl: Duration,
     },
-    /// Keep the failure.
+    /// Store the failure.
     Fail {
         reason: Reason,
-        /// The record's life, from now.
+        /// The record's TTL, from now.
         failed_ttl: Duration,
     },
     /// Release the claim.
@@ -90,7 +89,6 @@ pub enum Write {
 }
 
 impl Write {
-    /// The kind, as the record's rules know it.
     #[must_use]
     pub const fn kind(&self) -> WriteKind {
         match self {
@@ -102,7 +100,7 @@ impl Write {
     }
 }
 
-/// Counts a write that came after another claim had taken the key over. Nothing ran for a claim that was to be released.
+/// Counts a stale write. A stale release is not counted as a lost claim.
 pub fn count_stale(write: &Write, count: &mut dyn FnMut(Counter)) {
     count(Counter::StaleWrites);
     if !matches!(write, Write::Release) {
@@ -113,7 +111,7 @@ pub fn count_stale(write: &Write, count: &mut dyn FnMut(Counter)) {
 /// The result of a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ClaimReply {
-    /// The claim holds: execute.
+    /// The claim was granted.
     Claimed {
         /// 1 for the first execution.
         attempt: u32,
@@ -121,9 +119,9 @@ pub enum ClaimReply {
     /// Another request has the claim.
     InFlight {
         fingerprint: Fingerprint,
-        /// Since when.
+        /// Time since the claim.
         elapsed: Duration,
-        /// How long its lease still holds.
+        /// Time left on the lease.
         remaining: Duration,
     },
     /// The lease has expired, and this claim may not take over.
@@ -139,7 +137,7 @@ pub enum ClaimReply {
 }
 
 impl ClaimReply {
-    /// What the record that was found is for.
+    /// Returns the existing record's fingerprint.
     #[must_use]
     pub const fn fingerprint(&self) -> Option<Fingerprint> {
         match self {
@@ -157,22 +155,22 @@ impl ClaimReply {
 pub enum WriteReply {
     /// The record is in the requested state.
     Applied,
-    /// The response had no room: what was written is a tombstone.
+    /// The response didn't fit, so a tombstone was stored.
     AppliedAsTombstone,
     /// The record has another owner or another outcome, so nothing was written.
     Stale,
 }
 
-/// Why a store gave no answer.
+/// Why a store operation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum StoreError {
-    /// No room for a new record. Never let through.
+    /// The store is full. This never fails open.
     Full,
-    /// No room for a new record of this caller, which holds more than its share. Never let through.
+    /// The caller exceeds its share. This never fails open.
     OverShare,
-    /// No answer in time, or one that can't be trusted. It may have been executed.
+    /// The reply timed out or was invalid. The operation may have run.
     Unavailable,
-    /// The record is of an unknown format: never "absent", never let through.
+    /// The record's format is unknown. It never counts as absent or fails open.
     Unreadable,
 }
 
@@ -195,22 +193,21 @@ impl fmt::Display for StoreError {
     }
 }
 
-/// A store that answers at once.
+/// A synchronous store.
 pub trait Store {
     /// Tries to claim the key.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when a new record has no room; the others as they say.
+    /// Returns a [`StoreError`], such as `Full` if a new record doesn't fit.
     fn claim(&mut self, claim: &Claim, now: Timestamp) -> Result<ClaimReply, StoreError>;
 
-    /// Carries out a fenced operation.
+    /// Applies a fenced operation.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when a record that is gone has no room to be written again; the others as they say. It may
-    /// have been executed.
+    /// Returns a [`StoreError`], such as `Full` if a lost record can't be recreated. The write may have been applied.
     fn write(&mut self, claim: &ClaimRef, write: &Write, now: Timestamp) -> Result<WriteReply, StoreError>;
 
-    /// What happened beside the answers since this was last called.
+    /// Returns the events since the last call.
     fn take_events(&mut self) -> StoreEvents {
         StoreEvents::default()
     }

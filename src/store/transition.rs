@@ -1,4 +1,4 @@
-//! The record that a fenced operation leaves, once [`crate::record::decide_write`] lets it be applied.
+//! Computes the new record for a write that [`crate::record::decide_write`] allows.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::clock::Timestamp;
 use crate::config::OnAbandoned;
 use crate::record::{ClaimTerms, Record, RecordState, in_flight};
 
-/// The record after any operation but a completion; `None` if it goes.
+/// The record after any operation but a completion; `None` deletes it.
 #[must_use]
 pub fn changed<R>(
     found: Option<Record<R>>,

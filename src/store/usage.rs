@@ -17,7 +17,7 @@ use crate::share::Caller;
 const CALLERS: usize = 64;
 /// A response counts for at most an eighth longer than it lives.
 const PERIODS_PER_TTL: u64 = 16;
-/// A worker keeps at most this part of the limit without a look at the summary.
+/// A worker batches at most the limit divided by this before it synchronizes.
 const BATCHES_PER_LIMIT: u64 = 512;
 
 /// One worker's view of the summary.
@@ -27,7 +27,7 @@ pub struct Usage {
     limit: u64,
     /// The summary as it was last read, with the batch.
     periods: Vec<Period>,
-    /// The responses that the other workers don't know of: the end of the period, the caller, and the bytes.
+    /// Responses not yet shared, as period end, caller and bytes.
     batch: Vec<[u64; 3]>,
     batch_bytes: u64,
 }

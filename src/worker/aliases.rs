@@ -1,8 +1,8 @@
 //! Other names of a worker's Redis.
 //!
-//! A configuration push can change the cluster or the URL that leads to the same Redis. The old workers then leave their writes under a
-//! name that no new worker has. A name can't show which Redis it leads to, but a claim can: its owner is a random number, which only one
-//! store has. So a worker looks for the claims of such writes in its own store, and takes the writes over if it finds one.
+//! A configuration push can change the cluster or URL of the same Redis, so old workers spill their writes under a name that new workers
+//! don't use. A claim's random owner exists in only one store. A worker therefore probes its store for the spilled claims, and adopts
+//! the writes if it finds one.
 
 use super::store::Remote;
 use crate::clock::Timestamp;
@@ -14,7 +14,7 @@ use crate::store::{StoreError, WriteReply};
 const MOST_NAMES: usize = 16;
 /// How many claims of a spill a worker looks for.
 const MOST_PROBES: usize = 64;
-/// Each look copies the spill, so a worker stops looking at an unchanged spill of another Redis.
+/// Each poll copies the spill, so a worker stops polling an unchanged spill of another Redis.
 const MOST_LOOKS: u32 = 120;
 
 /// The name of a spill that may belong to this worker's store.

@@ -1,11 +1,11 @@
 //! Tracks whether the remote store accepts writes, so that an outage is not mistaken for crashed owners.
 //!
-//! While the store is unreachable or read-only, no worker can renew a lease or record how an execution ended. When it is back, leases have run out whose
-//! owners live. They write within [`GRACE`], and until then nothing is taken over. To notice every outage that is longer than a lease,
-//! a worker without writes sends a probe, twice within the shortest lease.
+//! While the store is unreachable or read-only, no worker can renew a lease or record how an execution ended. After recovery, live owners may have
+//! expired leases. They write within [`GRACE`], and until then nothing is taken over. To notice every outage that is longer than a lease, a worker
+//! without writes sends a probe, twice within the shortest lease.
 //!
-//! A worker that the store has never answered can't know of an outage before it. It takes nothing over either, unless another worker
-//! of its process knows better: they share since when the store answers, and when it last did.
+//! A worker with no reply yet can't rule out a recent outage. It allows no takeover unless another worker in the process has shared
+//! a period of availability.
 
 use std::time::Duration;
 
@@ -15,27 +15,27 @@ use crate::key::StoreKey;
 use crate::store::redis::slot::{part_of, range_of};
 use crate::store::shared_data::cas::Cas;
 
-/// How long workers have at least, after an outage, to write what they owe. An outbox tries at least every second.
+/// The minimum time for flushing writes after an outage. An outbox retries at least every second.
 pub const GRACE: Duration = Duration::from_secs(3);
-/// What an answer may take beyond the silence before it: an idle worker ticks twice a second.
+/// The minimum tolerance for a late probe. An idle worker ticks twice a second.
 const SHORTEST_MARGIN: Duration = Duration::from_secs(1);
-/// What a worker may need beyond the try that the outage ended, which takes up to half of the timeout.
+/// Time for retry delays, added to the half timeout that a failing attempt can take.
 const PAUSES: Duration = Duration::from_millis(1500);
-/// How often a worker shares what it knows.
+/// How often a worker shares store health.
 const SHARE_PAUSE: Duration = Duration::from_millis(500);
 
-/// What is known of the store, for each part of it that can fail by itself.
+/// The health of each independently failing part of the store.
 #[derive(Debug)]
 pub struct Health {
     parts: Vec<Part>,
     key_prefix: String,
-    /// [`GRACE`], or longer where the store has longer to answer.
+    /// [`GRACE`], extended for long store timeouts.
     grace: Duration,
     /// The idle time after which a part is probed.
     silence: Duration,
-    /// After so long without an operation it is unknown whether the part was reachable meanwhile.
+    /// The idle time after which an outage can't be ruled out.
     gap: Duration,
-    /// Where the workers of the process share what they know: a name in shared data.
+    /// The shared-data key for store health.
     name: String,
     next_share: Timestamp,
 }
@@ -43,11 +43,11 @@ pub struct Health {
 #[derive(Debug)]
 struct Part {
     answers: Answers,
-    /// The key of the next probe, and when it is due; absent until this worker was answered.
+    /// The key of the next probe, and when it is due; absent until the first reply.
     probe: Option<(StoreKey, Timestamp)>,
 }
 
-/// What an answer shows of the store.
+/// What a reply shows about store health.
 #[derive(Debug, Clone, Copy)]
 pub enum Sign {
     Wrote,
@@ -57,7 +57,7 @@ pub enum Sign {
     Nothing,
 }
 
-/// The time in which the store accepted writes, without a gap.
+/// An unbroken period in which the store accepted writes.
 #[derive(Debug, Clone, Copy)]
 struct Answers {
     from: Timestamp,
@@ -65,15 +65,15 @@ struct Answers {
 }
 
 impl Health {
-    /// `store_name`: the same for all workers on the same store.
+    /// `store_name` must match across workers on the same store.
     pub fn of(config: &Config, store_name: &str) -> Self {
-        // A Redis Cluster has as many streams as parts that should not wait for each other.
+        // Each stream serves an independent part of a Redis Cluster.
         let (parts, key_prefix, timeout) = match &config.store {
             StoreConfig::Redis(redis) => (redis.streams.max(1), redis.key_prefix.clone(), redis.timeout),
             StoreConfig::SharedData(_) => (1, String::new(), Duration::ZERO),
         };
         let leases = config.rules.iter().filter(|rule| rule.mode != Mode::Off).map(|rule| rule.lock_ttl);
-        // By then a renewal would have asked.
+        // An active lease would have been renewed by then.
         let silence = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
         Self {
             parts: (0..parts).map(|_| Part { answers: Answers::NONE, probe: None }).collect(),
@@ -102,7 +102,7 @@ impl Health {
         })
     }
 
-    /// An operation on this key was answered, or was not.
+    /// Records an operation's result.
     pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
         let Self { gap, silence, .. } = *self;
         let Some(Part { answers, probe }) = self.part(key) else { return };
@@ -120,7 +120,7 @@ impl Health {
         }
     }
 
-    /// A key of a part whose probe is due.
+    /// Returns the key for the next due probe.
     pub fn next_silent(&mut self, now: Timestamp) -> Option<StoreKey> {
         let mut probes = self.parts.iter_mut().filter_map(|part| part.probe.as_mut());
         let (key, due) = probes.find(|(_, due)| now >= *due)?;
@@ -147,7 +147,7 @@ impl Health {
             all.extend([from, until].map(|moment| moment.as_millis().to_le_bytes()).as_flattened());
         }
         if all != slot.bytes() {
-            // Where another worker was faster, this one shares it the next time.
+            // After a conflict, the next round shares it.
             let _ = shared.swap(&self.name, slot.seen(), &all);
         }
     }

@@ -1,5 +1,4 @@
-//! What must still reach the store although no exchange waits for it: ends of claims that the store did not take, and claims
-//! on their way between two passes of an internal redirect.
+//! Store work that outlives its exchange: failed final writes, and claims between passes of an internal redirect.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,23 +15,23 @@ use crate::store::outbox::{EntryId, Outbox};
 use crate::store::shared_data::cas::Cas;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
-/// Writes that one callback sends.
+/// The maximum writes per callback.
 const MOST_AT_ONCE: usize = 1000;
 /// How long a claim waits for the pass that adopts it.
 const HANDOVER_WAIT: Duration = Duration::from_secs(2);
-/// Most bytes of responses that the workers on one store leave behind. What is over that degrades; no write is left out.
+/// The limit on spilled response bytes per store. Writes beyond it are degraded, never dropped.
 const MAX_SPILL: u64 = 32 << 20;
-/// Each lost race for the spill was won by another worker, which then has left its own.
+/// Each conflict means that another worker has finished spilling.
 const SPILL_TRIES: u32 = 10_000;
-/// How often a worker looks for what others left.
+/// How often a worker polls for spills.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-/// What one worker owes.
+/// A worker's pending writes and handovers.
 #[derive(Debug)]
 pub struct Owed {
     outbox: Outbox,
     handovers: Vec<Waiting>,
-    /// Where workers on the same store leave what they still owe when they end: a name in shared data.
+    /// The shared-data key for writes spilled at shutdown.
     spill_name: String,
     /// The spills that this worker looks at, its own first.
     aliases: Vec<Alias>,
@@ -70,7 +69,7 @@ impl Owed {
         self.outbox.is_empty() && self.handovers.is_empty()
     }
 
-    /// Changes the outbox, and shows its length and what it counts.
+    /// Changes the outbox and updates its metrics.
     fn change<H: Host, T>(
         &mut self,
         host: &mut H,
@@ -123,7 +122,7 @@ impl Owed {
         }
     }
 
-    /// Tries what is due.
+    /// Sends the due writes.
     pub fn flush<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
         self.change(host, |outbox, count| match store {
             Backend::Embedded(store) => outbox.flush(store, now, count),
@@ -148,7 +147,7 @@ impl Owed {
         self.change(host, |outbox, count| outbox.settle(entry, answer, now, count));
     }
 
-    /// Takes over what another worker on the same store left. `can_reach`: whether this worker could write it.
+    /// Adopts other workers' spilled writes if `can_reach` finds the store reachable.
     pub fn take_spill<H: Host>(
         &mut self,
         host: &mut H,
@@ -168,7 +167,7 @@ impl Owed {
                 continue;
             }
             if alias.is_proven() {
-                // Of two workers that see it, one empties it.
+                // The swap lets only one worker adopt the spill.
                 if shared.swap(&alias.spill_name, slot.seen(), &[]).is_ok() {
                     taken.push(slot);
                 }
@@ -190,10 +189,10 @@ impl Owed {
         }
     }
 
-    /// The worker ends: what can still be written is written, the rest is left to another worker on the same store.
+    /// Shuts down: flushes the writes it can, and spills the rest for another worker on the same store.
     pub fn leave<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
         self.expire_handovers(host, now.after(HANDOVER_WAIT));
-        // What this worker asked for may still be carried out. A claim that comes after its release would hold its key.
+        // Delay releases: an in-flight claim that arrived after its release would block the key.
         let quiet_at = match store {
             Backend::Embedded(_) => now,
             Backend::Remote(remote) => now.after(remote.timeout()),
@@ -211,7 +210,7 @@ impl Owed {
         self.change(host, |outbox, _| outbox.clear());
     }
 
-    /// Adds what is left to what other workers on the same store left.
+    /// Appends pending writes to the store's spill.
     fn spill<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
         let shared = host.shared_data();
         for _ in 0..SPILL_TRIES {
@@ -231,7 +230,7 @@ impl Owed {
     }
 }
 
-/// Counts, and logs what the outbox gives up.
+/// Counts an event, and logs dropped data.
 fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, many: u64) {
     const LOGGED: [(Counter, &str); 2] = [
         (Counter::Tombstones, "outbox: a response has no room, so only its outcome is stored"),

@@ -1,4 +1,4 @@
-//! What the exchanges of one worker share, and how their effects are carried out.
+//! Holds a worker's shared state and applies its exchanges' effects.
 
 use std::rc::Rc;
 
@@ -16,16 +16,16 @@ use crate::record::Owner;
 use crate::store::Store as _;
 use crate::store::redis::Answer;
 
-/// Owners are random tokens. One call of the proxy gives this many: a call for each takes longer than the hash of a key.
+/// Random owner tokens fetched per host call. One call each would cost more than hashing a key.
 const OWNERS: usize = 16;
 
-/// What a worker gives to the exchange that an event is for.
+/// The worker state that an exchange borrows for an event.
 pub struct Ground<'a, H: Host> {
     pub common: &'a mut Common,
     pub shared: &'a mut Shared<H>,
 }
 
-/// What the exchanges' effects touch.
+/// The state that effects act on.
 pub struct Shared<H: Host> {
     pub host: H,
     pub store: Backend<H::Table>,
@@ -60,7 +60,7 @@ impl<H: Host> Shared<H> {
         take_owner(&mut self.owners, &self.host)
     }
 
-    /// Finds out whether a remote store answers: from other workers, and by asking one that was silent for long.
+    /// Shares store health with other workers, and probes an idle remote store.
     pub fn watch_store(&mut self, now: Timestamp) {
         let Self { store: Backend::Remote(remote), owners, host, .. } = self else { return };
         remote.health.share(&host.shared_data(), now);
@@ -73,7 +73,7 @@ impl<H: Host> Shared<H> {
         }
     }
 
-    /// Sets the access log's line, and its parts where they are asked for.
+    /// Sets the access log line and, if enabled, its fields.
     pub fn publish(&mut self, stream: StreamId, line: &str) -> Result<(), HostError> {
         let fields = log_fields(line).take(if self.log_fields { usize::MAX } else { 0 });
         std::iter::once((LOG_LINE, line))
@@ -93,7 +93,7 @@ impl<H: Host> Shared<H> {
         !(self.owed.is_empty() && self.executions.is_empty() && is_store_idle)
     }
 
-    /// A refusal of the proxy is counted; the exchange goes on.
+    /// Counts a host error without failing the exchange.
     pub fn note(&mut self, result: Result<(), HostError>) {
         if result.is_err() {
             self.host.count(Counter::HostErrors, 1);
@@ -119,7 +119,7 @@ impl<H: Host> Shared<H> {
         self.owed.flush(&mut self.host, &mut self.store, now);
     }
 
-    /// The remote store answered. Returns the exchange that waits for it, and what that one learns.
+    /// Routes a store reply. Returns it with its exchange, if one is waiting.
     pub fn receive(
         &mut self,
         ticket: Ticket,
@@ -168,7 +168,7 @@ pub struct Effects<'a, H: Host> {
     pub sent: u32,
 }
 
-/// The parts of a line, `outcome rule=… attempt=… key=…`, by the names of their filter states.
+/// Splits `outcome rule=… attempt=… key=…` into filter state names and values.
 fn log_fields(line: &str) -> impl Iterator<Item = (&'static str, &str)> {
     const NAMED: [(&str, &str); 3] =
         [("rule", "idempotency.rule"), ("attempt", "idempotency.attempt"), ("key", "idempotency.record")];
@@ -192,7 +192,7 @@ impl<H: Host> Effects<'_, H> {
 impl<H: Host> Io for Effects<'_, H> {
     fn apply(&mut self, effect: Effect) {
         match effect {
-            // `settle` gives these to `ask`.
+            // `settle` passes these to `ask`.
             Effect::Store(_) => {}
             Effect::Execute { timeout, before, attempt, protected, body_bytes } => {
                 let host = &self.shared.host;

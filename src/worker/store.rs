@@ -1,10 +1,10 @@
-//! Where a worker's records are: in this process, or in a remote store.
+//! A worker's store backend: embedded or remote.
 //!
-//! Operations on a remote store leave with a [`Ticket`], and their answers return with it. Who carries them doesn't matter
-//! here: the [`Link`](super::redis_link::Link), a client of the proxy's own, or a test. Each operation has exactly one answer.
+//! A [`Ticket`] pairs each remote operation with exactly one reply. The transport is the [`Link`](super::redis_link::Link),
+//! the proxy's client or a test.
 //!
-//! Each owner has only one operation out at a time: a renewal that is carried out after the claim's release would
-//! create the record anew.
+//! Each owner has at most one operation in flight, because a renewal applied after a release would recreate the
+//! record.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,13 +22,13 @@ use crate::store::redis::{Answer, Operation};
 use crate::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 pub enum Backend<T> {
-    /// In this process: answers at once.
+    /// In-process and synchronous.
     Embedded(T),
-    /// Elsewhere: answers later.
+    /// Remote and asynchronous.
     Remote(Box<Remote>),
 }
 
-/// Names an operation on a remote store.
+/// Identifies an operation on a remote store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub(super) u64);
 
@@ -38,22 +38,21 @@ impl From<Ticket> for u64 {
     }
 }
 
-/// An operation to be carried out.
+/// An operation to send.
 #[derive(Debug)]
 pub struct Request {
-    /// Returns with the answer.
+    /// Identifies the reply.
     pub ticket: Ticket,
-    /// What is asked for.
     pub operation: Operation,
     pub asked_at: Timestamp,
 }
 
-/// Who waits for an operation's answer, and since when.
+/// A pending operation's requester and start time.
 #[derive(Debug)]
 pub struct Waiting {
     key: StoreKey,
     owner: Owner,
-    /// A full Redis still deletes, so a release shows nothing.
+    /// A full Redis still deletes, so a release doesn't prove that it accepts writes.
     is_release: bool,
     pub since: Timestamp,
     pub by: By,
@@ -72,7 +71,7 @@ pub enum By {
     Alias(usize),
 }
 
-/// What an exchange asked for.
+/// The kind of an exchange's operation.
 #[derive(Debug, Clone, Copy)]
 pub enum Asked {
     Claim,
@@ -82,10 +81,10 @@ pub enum Asked {
     End,
 }
 
-/// How long after it was asked for an operation may be carried out, where a host carries it.
+/// The timeout of operations that the host transports.
 const LONGEST_OPERATION: Duration = Duration::from_millis(500);
 
-/// The operations on a remote store that are out.
+/// The pending operations on a remote store.
 #[derive(Debug)]
 pub struct Remote {
     pub health: Health,
@@ -93,12 +92,12 @@ pub struct Remote {
     last_ticket: u64,
     requests: VecDeque<Request>,
     waiting: IdMap<Ticket, Waiting>,
-    /// For each owner of which an operation is out: those that come after it. See [`queue_of`].
+    /// The operations queued behind each owner's in-flight one. See [`queue_of`].
     queues: IdMap<u64, VecDeque<Request>>,
 }
 
 impl Remote {
-    /// `store_name`: the same for all workers on the same store.
+    /// `store_name` must match across workers on the same store.
     pub fn new(config: &Config, store_name: &str) -> Self {
         let timeout = match &config.store {
             StoreConfig::Redis(redis) => redis.timeout,
@@ -114,7 +113,7 @@ impl Remote {
         }
     }
 
-    /// How long after it was asked for an operation may be carried out.
+    /// Returns how long after submission an operation may still run.
     pub const fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -170,7 +169,7 @@ impl Remote {
         }
     }
 
-    /// When the first operation that was not carried yet was asked for.
+    /// Returns when the first unsent operation was submitted.
     pub fn asked_at(&self) -> Option<Timestamp> {
         self.requests.front().map(|request| request.asked_at)
     }
@@ -179,7 +178,7 @@ impl Remote {
         self.requests.pop_front()
     }
 
-    /// The operation was answered. Returns who waits for that, and lets the owner's next operation go.
+    /// Finishes an operation, returns its requester and unblocks the owner's next one.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(ticket)?;
         let sign = match answer {
@@ -207,7 +206,7 @@ impl Remote {
         self.waiting.is_empty()
     }
 
-    /// Everything that still waits: no answer will come.
+    /// Discards unsent operations and returns all pending tickets.
     pub fn abandon(&mut self) -> Vec<Ticket> {
         self.requests.clear();
         self.queues = IdMap::default();
@@ -215,7 +214,7 @@ impl Remote {
     }
 }
 
-/// An owner's queue. Two owners that share one, which 2^64 tries would find, only wait for each other.
+/// Returns an owner's 64-bit queue id. Colliding owners merely wait for each other.
 fn queue_of(owner: &Owner) -> u64 {
     owner.bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }

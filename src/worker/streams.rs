@@ -1,4 +1,4 @@
-//! The proxy's callbacks about a stream.
+//! Handles the proxy's stream callbacks.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ use crate::reply::replay::are_remarks;
 /// Envoy's documentation recommends, and the stream's window for HTTP/2, which is never below 64 KiB.
 const MOST_HELD_BYTES: usize = 16 * 1024;
 
-/// An exchange, and what is known of its stream.
+/// An exchange and its stream state.
 pub struct Entry {
     id: ExchangeId,
     exchange: Exchange,
@@ -30,7 +30,7 @@ pub struct Entry {
     stream: Option<StreamId>,
     /// The filter answered the stream: nothing may be sent or resumed any more.
     replied: bool,
-    /// Operations whose answers are still to come.
+    /// The number of pending operations.
     out: u32,
     /// Bytes of the held body that the exchange has seen.
     request_seen: usize,
@@ -80,7 +80,7 @@ impl Entry {
         self.feed_outside(event, now, ground);
     }
 
-    /// Whether there is memory for a detached execution's answer; takes it.
+    /// Reserves memory for a detached response body; returns `false` on failure.
     pub fn make_room(&mut self, bytes: usize) -> bool {
         self.exchange.make_room(u64::try_from(bytes).unwrap_or(u64::MAX))
     }
@@ -94,13 +94,13 @@ impl Entry {
         self.stream = None;
     }
 
-    /// Nothing can happen to the exchange any more.
+    /// Whether the stream is closed and no operation is pending.
     pub const fn is_over(&self) -> bool {
         self.stream.is_none() && self.out == 0
     }
 
     const fn request_action(&self) -> Action {
-        // After a reply nothing of the request may go on.
+        // Never forward the request after a local reply.
         let is_held = self.replied || matches!(self.exchange.needs().gate, Gate::HoldRequest);
         if is_held { Action::Pause } else { Action::Continue }
     }
@@ -113,7 +113,7 @@ impl Entry {
         }
     }
 
-    /// What becomes of the response's body, of which the proxy's buffer has `size` bytes.
+    /// Decides whether to hold the `size` buffered response bytes.
     fn response_body_action(&mut self, size: usize) -> Action {
         if size > MOST_HELD_BYTES {
             self.exchange.let_response_go();
@@ -133,14 +133,15 @@ impl<H: Host> Attributes for StreamAttributes<'_, H> {
 }
 
 impl<H: Host> Worker<H> {
-    /// The head of a request. Without an exchange the stream is not covered, and its other callbacks needn't come here.
+    /// Handles request headers. If no exchange is returned, the host can skip the stream's other callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
         if let Some(handover) = self.shared.adopt(stream) {
             return self.begin_with(stream, Event::Adopted(handover));
         }
         let host = &self.shared.host;
         let single = |name| host.header(stream, HeaderMap::Request, name).unwrap_or_default();
-        // Envoy gives an empty map in place of one that is too large to serialize; single lines can still be read.
+        // Envoy returns an empty map in place of one that is too large to serialize; single headers can still be
+        // read.
         let headers =
             host.headers(stream, HeaderMap::Request).ok().filter(|all| all.first(":method").is_some());
         let line = |name| match &headers {
@@ -209,7 +210,7 @@ impl<H: Host> Worker<H> {
         self.begin(stream, exchange, step, now)
     }
 
-    /// Keeps an exchange that has something to do.
+    /// Applies the first step, and registers the exchange if it is active.
     fn begin(
         &mut self,
         stream: StreamId,
@@ -231,7 +232,7 @@ impl<H: Host> Worker<H> {
         (action, Some(id))
     }
 
-    /// Lets a request pass that no rule covers. `has_key`: its client may believe that one does.
+    /// Passes an uncovered request. With `has_key`, its client may expect protection.
     fn bypass(&mut self, stream: StreamId, bypass: Bypass, has_key: bool, headers: Option<&HeaderBlock>) {
         if let Some(counter) = Counter::bypassed(bypass) {
             self.shared.host.count(counter, 1);
@@ -241,7 +242,7 @@ impl<H: Host> Worker<H> {
             self.shared.host.count(Counter::BypassedKeyIgnored, 1);
             done = self.shared.publish(stream, &bypass.log_line("-"));
         }
-        // Lines that can't be read may be there.
+        // If the headers are unreadable, assume that all are present.
         let marks = headers.map_or_else(|| REMOVED.to_vec(), |headers| headers.found(&REMOVED).collect());
         for name in marks {
             done = done.and(self.shared.host.remove_header(stream, HeaderMap::Request, name));
@@ -249,7 +250,7 @@ impl<H: Host> Worker<H> {
         self.shared.note(done);
     }
 
-    /// Runs a callback of an open stream: gives `otherwise` when its exchange is over.
+    /// Runs a callback of an open stream: returns `otherwise` when its exchange is over.
     fn on_stream(
         &mut self,
         id: ExchangeId,
@@ -263,7 +264,7 @@ impl<H: Host> Worker<H> {
         action
     }
 
-    /// A piece of the request's body. `size`: bytes in the proxy's buffer.
+    /// Handles a request body chunk. `size` counts all buffered bytes.
     pub fn on_request_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
         self.on_stream(id, Action::Pause, |entry, ground, stream| {
             let needs = entry.exchange.needs().request;
@@ -272,7 +273,7 @@ impl<H: Host> Worker<H> {
             }
             let host = &mut ground.shared.host;
             let now = host.now();
-            // What was held before is still in the buffer.
+            // The buffer still contains earlier chunks.
             let fresh = size.saturating_sub(entry.request_seen);
             let (start, wanted) = match needs {
                 Body::Bytes => (entry.request_seen, fresh),
@@ -295,7 +296,7 @@ impl<H: Host> Worker<H> {
         })
     }
 
-    /// The request's trailers. A request with trailers ends here: no body callback announces its end.
+    /// Handles request trailers, which end the request in place of a final body callback.
     pub fn on_request_trailers(&mut self, id: ExchangeId) -> Action {
         self.on_stream(id, Action::Pause, |entry, ground, stream| {
             let needs = entry.exchange.needs().request;
@@ -320,7 +321,7 @@ impl<H: Host> Worker<H> {
         })
     }
 
-    /// The head of the response, of the service or of Envoy.
+    /// Handles response headers from the service or Envoy.
     pub fn on_response_head(&mut self, id: ExchangeId, end: bool) -> Action {
         self.on_stream(id, Action::Continue, |entry, ground, stream| {
             let needs = entry.exchange.needs().response_head;
@@ -345,7 +346,7 @@ impl<H: Host> Worker<H> {
         })
     }
 
-    /// A piece of the response's body. `size`: bytes in the proxy's buffer.
+    /// Handles a response body chunk. `size` counts all buffered bytes.
     pub fn on_response_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
         self.on_stream(id, Action::Continue, |entry, ground, stream| {
             let needs = entry.exchange.needs().response;
@@ -366,7 +367,7 @@ impl<H: Host> Worker<H> {
         })
     }
 
-    /// The response's trailers. A response with trailers ends here.
+    /// Handles response trailers, which end the response.
     pub fn on_response_trailers(&mut self, id: ExchangeId) -> Action {
         self.on_stream(id, Action::Continue, |entry, ground, stream| {
             if entry.exchange.needs().response != Body::Unseen {
@@ -383,7 +384,7 @@ impl<H: Host> Worker<H> {
         })
     }
 
-    /// The stream is over. This is the last callback in which the proxy can be asked about it.
+    /// Handles the stream's close, the last point at which its attributes are readable.
     pub fn on_close(&mut self, id: ExchangeId) {
         self.on_stream(id, Action::Continue, |entry, ground, stream| {
             if !entry.exchange.is_inert() {
@@ -402,7 +403,7 @@ impl<H: Host> Worker<H> {
         self.forget_stream(id);
     }
 
-    /// The proxy dropped the stream, perhaps without [`Self::on_close`]: then its claim ends by its lease.
+    /// Detaches a dropped stream. Without a prior [`Self::on_close`], its claim ends when the lease expires.
     pub fn forget_stream(&mut self, id: ExchangeId) {
         if let Some(entry) = self.exchanges.get_mut(id) {
             entry.close();
@@ -421,13 +422,13 @@ fn status<H: Host>(host: &H, stream: StreamId, headers: Option<&HeaderBlock>) ->
     status.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok()).unwrap_or(0)
 }
 
-/// Whether Envoy's router passes on an upstream's response. It writes this line into all of these and into no reply of its own, unless
-/// `suppress_envoy_headers` is set: then the attributes tell.
+/// Whether the router marked the response as an upstream's. Local replies never get this header. With `suppress_envoy_headers`,
+/// attributes decide instead.
 fn is_marked_by_router(headers: &HeaderBlock) -> bool {
     headers.first("x-envoy-upstream-service-time").is_some()
 }
 
-/// Who made a response: `response.code_details` and `upstream.request_attempt_count`.
+/// Reads `response.code_details` and `upstream.request_attempt_count`.
 fn source<H: Host>(host: &H, stream: StreamId) -> (Vec<u8>, Option<u64>) {
     let details = host.attribute(stream, &["response", "code_details"]);
     match (details, host.attribute(stream, &["upstream", "request_attempt_count"])) {
@@ -437,7 +438,7 @@ fn source<H: Host>(host: &H, stream: StreamId) -> (Vec<u8>, Option<u64>) {
     }
 }
 
-/// So many bytes of the request's body; `None` if the proxy does not give them.
+/// Reads exactly `size` bytes of the request body.
 fn request_body<H: Host>(host: &H, stream: StreamId, start: usize, size: usize) -> Option<Vec<u8>> {
     if size == 0 {
         return Some(Vec::new());
@@ -445,7 +446,7 @@ fn request_body<H: Host>(host: &H, stream: StreamId, start: usize, size: usize) 
     host.body(stream, Direction::Request, start, size).ok().filter(|body| body.len() == size)
 }
 
-/// Whether the trailers of a message say nothing about it.
+/// Whether the trailers are only Envoy's annotations.
 fn has_remarks_only<H: Host>(host: &H, stream: StreamId, trailers: HeaderMap) -> bool {
     host.headers(stream, trailers).is_ok_and(|trailers| are_remarks(&trailers))
 }
@@ -455,15 +456,14 @@ fn number(value: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*value.first_chunk::<8>()?))
 }
 
-/// What the route's metadata says: `filter_metadata["idempotency"]`.
+/// Reads the route's `filter_metadata["idempotency"]`.
 fn route_override<H: Host>(host: &H, stream: StreamId) -> RouteOverride {
     const PATH: [&str; 4] = ["xds", "route_metadata", "filter_metadata", "idempotency"];
     let [a, b, c, d] = PATH;
     if host.attribute(stream, &PATH) == Ok(None) {
         return RouteOverride::None;
     }
-    // Envoy writes a boolean as one byte. Metadata that can't be understood is not the same as none: an unknown name refuses
-    // the request.
+    // Envoy writes a boolean as one byte. Invalid metadata maps to an unknown rule, which refuses the request.
     let attribute = |path: &[&str]| host.attribute(stream, path).ok().flatten();
     match (attribute(&[a, b, c, d, "off"]).as_deref(), attribute(&[a, b, c, d, "rule"])) {
         (Some([1]), None) => RouteOverride::Off,

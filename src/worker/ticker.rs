@@ -1,22 +1,20 @@
-//! How often a worker ticks: often while anything waits, seldom otherwise.
+//! Ticks quickly while work is pending, and slowly otherwise.
 
 use std::time::Duration;
 
 use super::host::Host;
 use crate::config::{Config, InFlight, StoreConfig};
 
-/// The tick while anything waits; renewals and deadlines are this exact.
+/// The longest busy tick, which bounds the precision of renewals and deadlines.
 const LONGEST: Duration = Duration::from_millis(100);
 const SHORTEST: Duration = Duration::from_millis(5);
-/// Duplicates that wait are polled this often at first.
+/// Ten times the first poll interval of a waiting duplicate.
 const SHORTEST_WAIT: Duration = Duration::from_millis(250);
-/// The tick of an idle worker. Another worker on its store may end at any time, and what that one leaves must reach the store
-/// before the lease ends, whether or not a request comes.
+/// The idle tick. Even without traffic, a worker must adopt spilled writes before their leases expire.
 const IDLE: Duration = Duration::from_millis(500);
 /// Ticks without work before the worker counts as idle.
 const QUIET_TICKS: u32 = 10;
 
-/// The worker's tick.
 #[derive(Debug)]
 pub struct Ticker {
     period: Duration,
@@ -25,7 +23,7 @@ pub struct Ticker {
 }
 
 impl Ticker {
-    /// A tenth of the shortest time that the configuration names.
+    /// Uses a tenth of the shortest configured timeout.
     pub fn for_config(config: &Config) -> Self {
         let leases = config.rules.iter().map(|rule| rule.lock_ttl.min(rule.body_timeout));
         let waits = config.rules.iter().any(|rule| rule.in_flight == InFlight::Wait);
@@ -38,14 +36,14 @@ impl Ticker {
         Self { period, is_fast: false, quiet_ticks: 0 }
     }
 
-    /// Begins to tick, as an idle worker does.
+    /// Starts ticking at the idle rate.
     pub fn start<H: Host>(&mut self, host: &mut H) {
         if !host.set_tick(IDLE) {
             host.warn("Envoy sends no ticks: writes of a replaced configuration wait for the next request");
         }
     }
 
-    /// There is work.
+    /// Switches to the busy rate.
     pub fn speed_up<H: Host>(&mut self, host: &mut H) {
         self.quiet_ticks = 0;
         if !self.is_fast {
@@ -53,7 +51,7 @@ impl Ticker {
         }
     }
 
-    /// A tick is over; `is_busy`: something still waits.
+    /// Slows down after enough idle ticks.
     pub fn on_tick<H: Host>(&mut self, host: &mut H, is_busy: bool) {
         self.quiet_ticks = if is_busy { 0 } else { self.quiet_ticks.saturating_add(1) };
         if self.is_fast && self.quiet_ticks > QUIET_TICKS && host.set_tick(IDLE) {

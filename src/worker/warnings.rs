@@ -1,4 +1,4 @@
-//! Keeps the log from repeating itself.
+//! Rate-limits warnings.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 pub struct Warnings(Vec<(&'static str, Timestamp)>);
 
 impl Warnings {
-    /// Whether this warning may be written now; notes that it is.
+    /// Returns whether the warning may be logged now, and if so records the time.
     pub fn begin(&mut self, what: &'static str, now: Timestamp) -> bool {
         if self.0.iter().any(|(warning, last)| *warning == what && now.since(*last) < PAUSE) {
             return false;

@@ -1,9 +1,8 @@
-//! Writes that a store did not take: kept, and tried again until they are applied or stale.
+//! Retries failed store writes until they are applied or stale.
 //!
 //! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is bounded, and what does not fit degrades: over
-//! the byte limit a response becomes a tombstone, then a failure. An end of an execution is never dropped. A release is, over its own limit:
-//! nothing ran under it, and its claim ends by its lease. What is left when a worker ends is [`spilled`](Outbox::spill) for another one on
-//! the same store.
+//! the byte limit a response becomes a tombstone, then a failure. Outcomes are never dropped for lack of space. Releases over their limit
+//! are: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
 
 mod spill;
 
@@ -22,17 +21,17 @@ use crate::record::Reason;
 use crate::reply::replay::tombstone_of;
 use crate::sorted::IdMap;
 
-/// Releases that may wait. In an outage each refused request adds one.
+/// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: usize = 65_536;
 /// Renewals of a very short lease must not starve its write.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// A write that the store refuses while it takes this many renewals, and that failed so often before each of them, is too long for it.
+/// A write counts as too large after this many successful renewals in a row, each preceded by `FAILURES_OF_A_ROUND` failures.
 const FAILED_ROUNDS: u8 = 3;
 const FAILURES_OF_A_ROUND: u8 = 3;
 
-/// Names an entry while an operation of its is out.
+/// Identifies an outbox entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId(u64);
 
@@ -52,14 +51,14 @@ struct Entry {
     pause: Duration,
     renew_at: Timestamp,
     give_up: Timestamp,
-    /// How often it was tried since the lease was last renewed.
+    /// Failed attempts since the last renewal.
     failures: u8,
-    /// How many renewals in a row came between failures of it.
+    /// Consecutive renewals preceded by repeated failures.
     rounds: u8,
     out: Out,
 }
 
-/// How long an entry's claim is held and its record kept, and when its write is tried.
+/// An entry's TTLs and retry window.
 struct Terms {
     lock_ttl: Duration,
     record_ttl: Duration,
@@ -80,10 +79,9 @@ type Due = Reverse<(Timestamp, EntryId)>;
 #[derive(Debug)]
 pub struct Outbox {
     entries: IdMap<EntryId, Entry>,
-    /// When something is due for an entry, and for which: looking at each entry would make a full outbox cost its length squared. An entry
-    /// that is gone, or due at another moment, is passed over.
+    /// Due times in a heap, to avoid quadratic scans. Removed or rescheduled entries are skipped.
     writes_due: BinaryHeap<Due>,
-    /// The same for releases. They come last: what a record depends on must not wait for them.
+    /// Due times of releases, which have lower priority than other writes.
     releases_due: BinaryHeap<Due>,
     next_id: u64,
     releases: usize,
@@ -107,7 +105,6 @@ impl Outbox {
         }
     }
 
-    /// How many writes wait.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -122,7 +119,7 @@ impl Outbox {
         *self = Self::new(self.max_bytes);
     }
 
-    /// Takes a write. What it counts goes to `count`.
+    /// Queues a write and reports metrics to `count`.
     pub fn push(
         &mut self,
         claim: ClaimRef,
@@ -173,7 +170,7 @@ impl Outbox {
         self.next_id = self.next_id.wrapping_add(1);
     }
 
-    /// The next operation that is due; it is out from then on, until [`Self::settle`].
+    /// Returns the next due operation, which is in flight until [`Self::settle`].
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
         let id = self.next_due(false, now).or_else(|| self.next_due(true, now))?;
         let entry = self.entries.get_mut(id)?;
@@ -205,7 +202,7 @@ impl Outbox {
         None
     }
 
-    /// Notes when something is due for an entry.
+    /// Schedules an entry's next operation.
     fn wait(&mut self, id: EntryId) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         let due = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
@@ -233,7 +230,7 @@ impl Outbox {
                 let has_failed = entry.failures >= FAILURES_OF_A_ROUND;
                 entry.rounds = if has_failed { entry.rounds.saturating_add(1) } else { 0 };
                 entry.failures = 0;
-                // Redis answers, but this response never arrives in time: without its body it does.
+                // Redis is up but this write keeps timing out, so drop its body.
                 let length = held_bytes(&entry.write);
                 if entry.rounds >= FAILED_ROUNDS
                     && let Some(smaller) = degraded(&entry.write, length.saturating_sub(1))
@@ -282,7 +279,7 @@ impl Outbox {
         waiting.into_iter().for_each(|id| self.wait(id));
     }
 
-    /// Tries every write that is due, on a store that answers at once.
+    /// Tries all due writes on a synchronous store.
     pub fn flush(&mut self, store: &mut impl Store, now: Timestamp, count: &mut dyn FnMut(Counter)) {
         for _ in 0..self.entries.len().saturating_mul(2) {
             let Some((id, claim, write)) = self.take_due(now) else { return };
@@ -304,7 +301,7 @@ impl Outbox {
     }
 }
 
-/// What is written in place of a response that has no room: a tombstone, or a failure where even that has none. `None` when it fits.
+/// Shrinks an oversized response to a tombstone, or to a failure if that is too large too. Returns `None` if it fits.
 fn degraded(write: &Write, room: u64) -> Option<Write> {
     let Write::Complete { response, record_ttl } = write else { return None };
     if held_bytes(write) <= room {

@@ -1,4 +1,4 @@
-//! What an outbox leaves behind when its root goes, as bytes that another root of the same store takes over.
+//! Serializes an outbox at shutdown, so that another worker on the same store can adopt it.
 //!
 //! ```text
 //! version u8 = 1 | per entry: length u32, then key 32, owner 16, fingerprint 32, attempt u32,
@@ -21,7 +21,7 @@ const VERSION: u8 = 1;
 const COMPLETE: u8 = 1;
 const FAIL: u8 = 2;
 const RELEASE: u8 = 3;
-/// No store has more time for an operation.
+/// The longest timeout of any store operation.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
 /// An outbox as bytes.
@@ -31,12 +31,12 @@ pub struct Spill {
     pub bytes: Vec<u8>,
     /// How many writes are in it.
     pub writes: u64,
-    /// How many of them lost their response for want of room.
+    /// The number of responses dropped for lack of space.
     pub tombstones: u64,
 }
 
 impl Outbox {
-    /// Every write that waits. Their responses take at most `room` bytes; what has no room degrades.
+    /// Serializes all pending writes. Responses beyond `room` bytes are degraded.
     #[must_use]
     pub fn spill(&self, room: u64, now: Timestamp) -> Spill {
         let mut spill = Spill { bytes: vec![VERSION], writes: 0, tombstones: 0 };
@@ -69,7 +69,7 @@ impl Outbox {
     }
 }
 
-/// The claims of a spill that its store most likely has: those of executions, or else those of releases.
+/// Returns the spilled claims most likely to be in the store: executed ones, or else released ones.
 #[must_use]
 pub fn spilled_claims(bytes: &[u8]) -> Vec<ClaimRef> {
     let (mut executed, mut released) = (Vec::new(), Vec::new());

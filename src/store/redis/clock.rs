@@ -1,4 +1,4 @@
-//! Redis's clock, as a worker knows it from replies.
+//! Estimates Redis's clock from its replies.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ impl Default for RedisClock {
 }
 
 impl RedisClock {
-    /// What Redis's clock shows after `time` from now. Zero while nothing is known: then the first reply says what time it is.
+    /// Estimates Redis's clock at `now + time`. Returns zero until a reply has reported the time.
     #[must_use]
     pub fn after(&self, range: usize, now: Timestamp, time: Duration) -> u64 {
         let Some(ahead) = self.ahead.get(range).copied().flatten().or(self.latest) else { return 0 };
         now.after(time).as_millis().saturating_add_signed(ahead)
     }
 
-    /// Redis's clock showed `theirs` a moment ago.
+    /// Records the time that Redis just reported.
     pub fn learn(&mut self, range: usize, theirs: u64, now: Timestamp) {
         let difference = i128::from(theirs) - i128::from(now.as_millis());
         let ahead = i64::try_from(difference).ok();

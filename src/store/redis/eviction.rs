@@ -1,7 +1,7 @@
-//! Whether Redis evicts keys when its memory is full, asked for from time to time.
+//! Periodically checks whether Redis evicts keys.
 //!
-//! An evicted claim or record is as if it had never been: the same key runs again. Every record has an expiry, so the `volatile-*` policies
-//! evict it as the `allkeys-*` ones do. `CONFIG` does not pass `redis_proxy`; a script's `INFO` does.
+//! If a record is evicted, its request can run again. Every record has an expiry, so the `volatile-*` policies evict it as the `allkeys-*`
+//! ones do. `CONFIG` does not pass `redis_proxy`; a script's `INFO` does.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,9 +17,9 @@ const SCRIPT: &str = concat!(
     include_str!("scripts/now.lua"),
     include_str!("scripts/frame.lua")
 );
-/// Of the key that leads the script to a shard; nothing is ever stored under it.
+/// The key suffix that routes the script to a shard. It is never written.
 const KEY: &str = "eviction-check";
-/// A check that was not answered is made again after so long.
+/// The delay before retrying an unanswered check.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_POLICY: usize = 32;
 
@@ -35,7 +35,7 @@ pub enum Eviction {
     },
     /// It drops nothing: the policy is `noeviction`, or memory has no bound.
     Keeps,
-    /// It does not say.
+    /// Redis doesn't report its policy.
     Unknown,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Eviction {
     }
 }
 
-/// When to ask, and what is known.
+/// The check's schedule and latest result.
 #[derive(Debug)]
 pub struct EvictionWatch {
     pause: Duration,
@@ -65,13 +65,13 @@ pub struct EvictionWatch {
 }
 
 impl EvictionWatch {
-    /// Asks at once, and again each time `pause` has passed.
+    /// Checks immediately, then every `pause`.
     #[must_use]
     pub const fn new(pause: Duration) -> Self {
         Self { pause, next: Timestamp::from_millis(0), known: None }
     }
 
-    /// Whether it is time to ask. The caller then asks.
+    /// Returns whether a check is due, and if so schedules the next.
     pub fn is_due(&mut self, now: Timestamp) -> bool {
         let is_due = now >= self.next;
         if is_due {
@@ -80,7 +80,7 @@ impl EvictionWatch {
         is_due
     }
 
-    /// What the check found, or nothing. Returns a change only; a Redis that never evicted anything is no change.
+    /// Records a result and returns it if it changed. An initial `Keeps` is not a change.
     pub fn on_answer(&mut self, found: Option<Eviction>, now: Timestamp) -> Option<Eviction> {
         let Some(found) = found else {
             self.next = now.after(self.pause.min(RETRY_PAUSE));
@@ -105,11 +105,11 @@ pub(super) fn argv(key_prefix: &str, nonce: u64) -> Vec<Cow<'static, [u8]>> {
     words.into_iter().chain(arguments).collect()
 }
 
-/// What the script says; `None` where it is not that script's.
+/// Parses the script's reply; `None` if it is unexpected.
 pub(super) fn read(words: &[Value<'_>]) -> Option<Eviction> {
     Some(match words {
         [Value::Bulk(b"memory"), Value::Bulk(maxmemory), Value::Bulk(policy)] => judge(maxmemory, policy),
-        // Lua ends a list before what was not found.
+        // A Lua list ends at the first nil.
         [Value::Bulk(b"memory" | b"unknown"), ..] => Eviction::Unknown,
         _ => return None,
     })

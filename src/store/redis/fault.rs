@@ -3,7 +3,7 @@
 /// What is wrong with one operation's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Redis does not know the script by its name: nothing was executed, send its text.
+    /// The script is not cached. Nothing ran; resend it with its source.
     NoScript,
     /// No answer that can be used. The operation may have been executed.
     Unavailable(Cause),
@@ -28,7 +28,7 @@ impl Fault {
     }
 }
 
-/// What the errors of Redis and of Envoy's `redis_proxy` begin with, or hold.
+/// Substrings that identify errors of Redis and Envoy's `redis_proxy`.
 const WORDS: &[(&[u8], Cause)] = &[
     (b"OOM ", Cause::OutOfMemory),
     (b"READONLY", Cause::ReadOnly),
@@ -50,7 +50,7 @@ const WORDS: &[(&[u8], Cause)] = &[
     (b"no upstream host", Cause::NoUpstreamHost),
     (b"upstream failure", Cause::UpstreamFailure),
     (b"upstream protocol error", Cause::UpstreamFailure),
-    // `redis_proxy` where it can't reach Redis with the password it has, or not at all.
+    // `redis_proxy` reports this if it can't connect or authenticate.
     (b"operation timed out", Cause::UpstreamFailure),
 ];
 

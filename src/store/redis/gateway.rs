@@ -1,4 +1,4 @@
-//! HTTP gateways in front of Redis: one operation in a callout, in the gateway's dialect, and its answer as RESP.
+//! Encodes commands for HTTP gateways to Redis, and converts their replies to RESP.
 //!
 //! | dialect | a command | its answer |
 //! |---|---|---|
@@ -12,7 +12,7 @@ use super::resp::{Value, decode, push_bulk, push_length};
 use crate::config::Dialect;
 use crate::config::json::Json;
 
-/// A callout's request, but for its authority and credentials.
+/// A callout's request, without its authority and credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encoded {
     pub path: String,
@@ -21,7 +21,7 @@ pub struct Encoded {
     pub body: Vec<u8>,
 }
 
-/// Whether an answer with this status can be one to a command.
+/// Whether this status can carry a command's reply.
 #[must_use]
 pub const fn reads(dialect: Dialect, status: u16) -> bool {
     match dialect {
@@ -31,7 +31,7 @@ pub const fn reads(dialect: Dialect, status: u16) -> bool {
     }
 }
 
-/// The callout for this command.
+/// Encodes a command as a callout.
 #[must_use]
 pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
     let mut body = Vec::new();
@@ -67,7 +67,7 @@ pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
     Encoded { path, headers, body }
 }
 
-/// The answer as one RESP value; `None` if it isn't exactly one.
+/// Converts the reply to exactly one RESP value.
 #[must_use]
 pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
     let value = match dialect {
@@ -81,7 +81,7 @@ pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
 fn push_segment(path: &mut String, word: &[u8]) {
     path.push('/');
     for byte in word {
-        // A dot too: Webdis takes what follows the last one for the format it shall answer in.
+        // Escape dots too: Webdis reads the suffix after the last one as the reply format.
         if byte.is_ascii_alphanumeric() {
             path.push(char::from(*byte));
         } else {
@@ -98,15 +98,14 @@ fn push_json(out: &mut Vec<u8>, argv: &[Cow<'_, [u8]>]) {
     out.extend(serde_json::to_vec(&[words]).unwrap_or_default());
 }
 
-/// What is within an array that frames the answer. A script answers with an array or an error, so that an answer of one word is not taken
-/// for a frame.
+/// Unwraps a pipeline's one-element array. Scripts return arrays or errors, so a one-word reply is not mistaken for a wrapper.
 fn without_frame(answer: &[u8]) -> Option<&[u8]> {
     let framed = answer.strip_prefix(b"*1\r\n")?;
     let (value, rest) = decode(framed).ok()?;
     (matches!(value, Value::Array(_) | Value::Error(_)) && rest.is_empty()).then_some(framed)
 }
 
-/// A result or an error as a RESP value.
+/// Converts a JSON result or error to RESP.
 fn from_json(answer: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     match Json::parse(answer).ok()? {
@@ -154,7 +153,7 @@ fn push_value(out: &mut Vec<u8>, value: &Json) -> Option<()> {
     Some(())
 }
 
-/// RFC 4648 section 4, with its padding.
+/// Decodes padded base64 (RFC 4648 section 4).
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     let (groups, []) = text.as_chunks::<4>() else { return None };
     let mut out = Vec::with_capacity(text.len());

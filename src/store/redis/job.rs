@@ -5,7 +5,7 @@
 //! | what its script says | is answered |
 //! | `-NOSCRIPT` | was not executed: once more, with the script's text |
 //! | `late` | was not executed: once more, by the clock that the reply shows |
-//! | another `-` reply that may pass | may have been executed: once more while time remains, else unavailable |
+//! | another `-` reply that is transient | may have been executed: once more while time remains, else unavailable |
 //! | one with another nonce | is not this operation's reply: nothing on this stream can be trusted any more |
 //! | none in time, or the stream ended | may have been executed: once more while time remains, else unavailable |
 
@@ -26,23 +26,23 @@ use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 /// A `late` reply contains the time, so a second one means that the clock is unstable.
 const MOST_LATE: u8 = 3;
 
-/// What became of an operation.
+/// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// Of a claim. An error means that it may have been executed.
+    /// A claim's result. After an error it may still have been applied.
     Claim(Result<ClaimReply, StoreError>),
-    /// Of a fenced operation. An error means that it may have been executed.
+    /// A write's result. After an error it may still have been applied.
     Write(Result<WriteReply, StoreError>),
-    /// Its time was over before it was sent: the store is unavailable, and nothing was executed.
+    /// The store is unavailable, and the operation was not executed.
     NotSent,
 }
 
-/// What is asked of Redis.
+/// A request to Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Errand {
-    /// An operation of the contract; its answer returns with the ticket.
+    /// A store operation, whose reply carries the ticket.
     Operation { ticket: u64, operation: Operation },
-    /// Whether Redis evicts records.
+    /// An eviction policy check.
     Eviction,
 }
 
@@ -56,7 +56,7 @@ pub struct Job {
     deadline: Timestamp,
     /// The deadline of the current attempt, after which Redis ignores it.
     until: Timestamp,
-    /// No earlier try can be carried out from then on.
+    /// The time after which no earlier attempt can take effect.
     quiet_at: Timestamp,
     nonce: u64,
     failures: u8,
@@ -66,12 +66,12 @@ pub struct Job {
 /// The result of a reply.
 #[derive(Debug)]
 pub enum Settled {
-    /// The operation with this ticket is answered. The owner's next operation has to wait until then: an earlier try of this one may
-    /// still be on its way to Redis.
+    /// The operation has finished. The owner's next one must wait until the timestamp, because an earlier attempt may still reach
+    /// Redis.
     Answered(u64, Answer, Timestamp),
-    /// What Redis does when its memory is full; `None` when it didn't say.
+    /// The eviction policy, if Redis reported it.
     Eviction(Option<Eviction>),
-    /// To be sent once more.
+    /// The job must be resent.
     Again(Job),
     /// The reply is not this job's.
     Strayed(Job),
@@ -97,13 +97,12 @@ impl Queue {
         if is_first { &mut self.first } else { &mut self.others }
     }
 
-    /// Takes a job. One that was sent before does not wait behind newer ones.
+    /// Queues a job. Retries go to the front.
     pub fn push(&mut self, job: Job) {
         let queue = self.of(&job);
         if job.nonce == 0 { queue.push_back(job) } else { queue.push_front(job) }
     }
 
-    /// The next to be sent.
     pub fn pop(&mut self) -> Option<Job> {
         self.first.pop_front().or_else(|| self.others.pop_front())
     }
@@ -126,12 +125,12 @@ impl Queue {
     }
 }
 
-/// What all jobs of a worker have in common.
+/// State shared by a worker's jobs.
 #[derive(Debug)]
 pub struct Context {
     key_prefix: String,
     scripts: Scripts,
-    /// How long one operation may take, with a second try.
+    /// The timeout per operation, including its retry.
     timeout: Duration,
     clock: RedisClock,
     last_nonce: u64,
@@ -140,13 +139,12 @@ pub struct Context {
 }
 
 impl Context {
-    /// For a worker that has heard nothing of Redis yet.
     #[must_use]
     pub fn new(key_prefix: String, scripts: Scripts, timeout: Duration) -> Self {
         Self { key_prefix, scripts, timeout, clock: RedisClock::default(), last_nonce: 0, causes: Vec::new() }
     }
 
-    /// Numbers operations from here on. Two workers that begin at random numbers don't take each other's replies, whatever lies between.
+    /// Sets the starting nonce. Random starts keep workers from accepting each other's replies.
     pub const fn count_from(&mut self, nonce: u64) {
         self.last_nonce = nonce;
     }
@@ -165,7 +163,6 @@ impl Context {
 }
 
 impl Job {
-    /// A job that begins now.
     #[must_use]
     pub fn new(errand: Errand, now: Timestamp, context: &Context) -> Self {
         let range = match &errand {
@@ -189,24 +186,24 @@ impl Job {
         now >= self.deadline
     }
 
-    /// How long a try may take that begins now.
+    /// Returns the timeout for an attempt starting now.
     #[must_use]
     pub fn time_for_try(&self, context: &Context, now: Timestamp) -> Duration {
         (context.timeout / 2).min(self.deadline.since(now)).max(Duration::from_millis(1))
     }
 
-    /// Whether the reply to the try that is pending should have come.
+    /// Whether the current attempt has timed out.
     #[must_use]
     pub fn is_overdue(&self, now: Timestamp) -> bool {
         now >= self.until
     }
 
-    /// Appends its command, for one more try.
+    /// Appends the command for a new attempt.
     pub fn encode(&mut self, out: &mut Vec<u8>, context: &mut Context, now: Timestamp) {
         encode_command(out, &self.argv(context, now));
     }
 
-    /// Its command, for one more try.
+    /// Starts an attempt and returns its command.
     pub fn argv(&mut self, context: &mut Context, now: Timestamp) -> Vec<Cow<'_, [u8]>> {
         context.last_nonce = context.last_nonce.wrapping_add(1);
         self.nonce = context.last_nonce;
@@ -220,7 +217,7 @@ impl Job {
         }
     }
 
-    /// The result of a reply.
+    /// Interprets a reply.
     #[must_use]
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let words = match reply {
@@ -277,7 +274,7 @@ impl Job {
         }
     }
 
-    /// A try that may have been executed.
+    /// Handles a failed attempt that may have run.
     #[must_use]
     pub fn fail(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
         context.note(cause);
@@ -289,7 +286,7 @@ impl Job {
         self.give_up()
     }
 
-    /// No further try.
+    /// Fails the job without a retry.
     #[must_use]
     pub fn give_up(self) -> Settled {
         if self.failures > 0 {

@@ -1,7 +1,7 @@
-//! One open stream to Redis: operations go out as they come, and replies come back in their order, cut anywhere.
+//! A pipelined stream to Redis. Replies arrive in order, in arbitrary chunks.
 //!
-//! Sans-IO. A reply proves whose it is by its nonce. At the first that does not, and when a reply is overdue, it is unknown where the replies
-//! stand: the stream is given up, and everything on it may have been executed.
+//! This module does no I/O. A nonce ties each reply to its operation. After a wrong nonce or a timeout the stream is closed, and its pending
+//! operations may have run.
 
 use std::collections::VecDeque;
 
@@ -10,22 +10,22 @@ use super::job::{Context, Job, Queue, Settled};
 use super::resp::{DecodeError, decode};
 use crate::clock::Timestamp;
 
-/// Bytes that may be out at once, but for one larger operation. A stream has no back pressure: what Redis does not take stays in Envoy's
+/// The limit on bytes in flight, which the last operation may exceed. Streams have no backpressure, so unread data stays in Envoy's
 /// memory.
 const MOST_BYTES_OUT: usize = 8 << 20;
-/// One operation with a short response.
+/// The size of a typical command.
 const USUAL_MESSAGE: usize = 1024;
-/// No record of this filter is that long: they end at some 17 MiB.
+/// Exceeds the largest record, which is about 17 MiB.
 const LONGEST_REPLY: usize = 32 << 20;
 
 /// The operations on one stream.
 #[derive(Debug, Default)]
 pub struct Lane {
     waiting: Queue,
-    /// In the order sent, each with its length.
+    /// In-flight jobs in send order, with their lengths.
     out: VecDeque<(Job, usize)>,
     bytes_out: usize,
-    /// The beginning of a reply whose rest is still to come.
+    /// An incomplete reply.
     partial: Vec<u8>,
     /// At the last tick a reply was overdue.
     was_overdue: bool,
@@ -36,19 +36,18 @@ impl Lane {
         self.waiting.push(job);
     }
 
-    /// Whether something waits to be sent.
     #[must_use]
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Whether nothing waits and nothing is out.
+    /// Whether no operation is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.out.is_empty()
     }
 
-    /// What may be sent now, as one message; empty when there is nothing.
+    /// Encodes the sendable jobs as one message, which may be empty.
     pub fn next_message(&mut self, context: &mut Context, now: Timestamp) -> Vec<u8> {
         let mut message = Vec::with_capacity(USUAL_MESSAGE);
         while self.bytes_out < MOST_BYTES_OUT
@@ -63,7 +62,7 @@ impl Lane {
         message
     }
 
-    /// Bytes of replies arrived. Returns `false` when the stream has to be given up: call [`Self::on_end`] then.
+    /// Handles received bytes. On `false`, close the stream and call [`Self::on_end`].
     #[must_use]
     pub fn on_data(
         &mut self,
@@ -72,7 +71,7 @@ impl Lane {
         now: Timestamp,
         settled: &mut Vec<Settled>,
     ) -> bool {
-        // A long reply comes in many pieces: what is there of it is kept where it is.
+        // Append in place, because a long reply arrives in many chunks.
         let data = if self.partial.is_empty() {
             data
         } else {
@@ -108,7 +107,7 @@ impl Lane {
         true
     }
 
-    /// The stream ended: what was on it may have been executed.
+    /// Retries or fails the closed stream's jobs, which may have run.
     pub fn on_end(
         &mut self,
         cause: Cause,
@@ -127,7 +126,7 @@ impl Lane {
         }
     }
 
-    /// Time passed. Returns `false` when a reply is overdue and the stream has to be given up: call [`Self::on_end`] then.
+    /// Checks timeouts. On `false`, close the stream and call [`Self::on_end`].
     #[must_use]
     pub fn on_tick(&mut self, now: Timestamp, settled: &mut Vec<Settled>) -> bool {
         settled.extend(self.waiting.expire(now));

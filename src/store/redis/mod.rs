@@ -18,9 +18,8 @@
 //! | `response` | of a completed one, as [`crate::record::codec`] encodes it |
 //! | `resolved_at`, `resolved_from` | of one that an operator completed: when, and what it was; the filter reads neither |
 //!
-//! The record's end is the key's own expiry. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL, PEXPIRE and
-//! PTTL on that key: with EVAL and EVALSHA, that is all an ACL has to allow. INFO is asked for by [`eviction`], and may be
-//! left out.
+//! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL, PEXPIRE and PTTL on that
+//! key: with EVAL and EVALSHA, that is all an ACL has to allow. [`eviction`] also uses INFO, which is optional.
 
 pub mod clock;
 pub mod eviction;

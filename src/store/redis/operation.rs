@@ -12,7 +12,6 @@ use crate::key::{StoreKey, hex, parse_hex};
 use crate::record::{Owner, Provenance, Reason};
 use crate::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
-/// One operation of the contract.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     /// Try to claim the key.
@@ -27,7 +26,8 @@ pub enum Operation {
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3_600);
 
 impl Operation {
-    /// The command, one key in it. `nonce` leads its reply; after `not_after`, in milliseconds of Redis's clock, it does nothing.
+    /// Builds the single-key command. Its reply starts with `nonce`. It has no effect after `not_after` (milliseconds on Redis's
+    /// clock).
     #[must_use]
     pub fn argv<'a>(
         &'a self,
@@ -55,7 +55,7 @@ impl Operation {
         [key_prefix, &self.store_key().hex()].concat()
     }
 
-    /// The record that it is about.
+    /// Returns the record's key.
     #[must_use]
     pub const fn store_key(&self) -> &StoreKey {
         match self {
@@ -140,10 +140,10 @@ fn millis(duration: Duration) -> Cow<'static, [u8]> {
     owned(duration.min(LONGEST).as_millis().to_string())
 }
 
-/// Reads the reply to a claim, behind what [`frame.lua`](super::script) puts before it. It takes nothing but what `claim.lua` says.
+/// Parses the reply of `claim.lua`, after the prefix that [`frame.lua`](super::script) adds.
 ///
 /// # Errors
-/// [`Fault`] for anything else.
+/// Returns a [`Fault`] for an unreadable record or invalid reply.
 pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
     let unexpected = || Fault::Unavailable(Cause::UnexpectedReply);
     let [Value::Bulk(word), rest @ ..] = words else { return Err(unexpected()) };
@@ -168,7 +168,7 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
             let reason = reasons.find(|reason| reason.as_str().as_bytes() == *word);
             ClaimReply::Failed {
                 fingerprint: fingerprint(hex)?,
-                // A later version's reason, perhaps.
+                // A newer version may have written this reason.
                 reason: reason.ok_or(Fault::Unreadable)?,
             }
         }
@@ -180,7 +180,7 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
 /// Reads the reply to a fenced operation, as [`read_claim`] does.
 ///
 /// # Errors
-/// [`Fault`] for anything else.
+/// Returns a [`Fault`] for an unreadable record or invalid reply.
 pub fn read_write(words: &[Value<'_>]) -> Result<WriteReply, Fault> {
     match words {
         [Value::Bulk(b"applied")] => Ok(WriteReply::Applied),

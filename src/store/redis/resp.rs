@@ -1,11 +1,11 @@
-//! RESP2 on the wire: commands out, values in.
+//! Encodes RESP2 commands and decodes replies.
 //!
-//! The decoder is total and reads in place. It takes what the scripts answer and no more: a reply nested deeper or
-//! with more elements is malformed, so that no reply costs more memory than its own bytes and a little.
+//! The decoder borrows its input and never panics. It limits depth and element count to what the scripts need,
+//! which bounds its memory.
 
-/// How deep arrays may lie in each other.
+/// The maximum array nesting.
 const MAX_DEPTH: u8 = 4;
-/// Values that one reply may be made of.
+/// The maximum values per reply.
 const MAX_VALUES: usize = 64;
 /// Digits of the longest number, its sign included.
 const MAX_DIGITS: usize = 20;
@@ -28,7 +28,7 @@ pub enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// A number that is not below zero. Some HTTP gateways give those within an array as text.
+    /// Reads a non-negative integer. Some gateways send array elements as text.
     #[must_use]
     pub fn number(&self) -> Option<u64> {
         match self {
@@ -42,9 +42,9 @@ impl Value<'_> {
 /// Why bytes can't be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecodeError {
-    /// They end too early.
+    /// The input is truncated.
     Incomplete,
-    /// They are not RESP2, or they exceed the decoder's limits.
+    /// The input is not RESP2 or exceeds the decoder's limits.
     Malformed,
 }
 
@@ -63,14 +63,14 @@ pub fn push_bulk(out: &mut Vec<u8>, bulk: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends what begins a value that has a length.
+/// Appends a type byte and a length.
 pub fn push_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.push(kind);
     push_decimal(out, length);
     out.extend_from_slice(b"\r\n");
 }
 
-/// A command has a dozen lengths: as strings, each would be an allocation.
+/// Appends a number without allocating a string.
 fn push_decimal(out: &mut Vec<u8>, number: usize) {
     if number >= 10 {
         push_decimal(out, number / 10);
@@ -78,10 +78,10 @@ fn push_decimal(out: &mut Vec<u8>, number: usize) {
     out.push(b'0' + (number % 10) as u8);
 }
 
-/// Reads the first value, and says what follows it.
+/// Decodes the first value and returns the remaining bytes.
 ///
 /// # Errors
-/// [`DecodeError`]: no byte of the value is to be trusted.
+/// Returns a [`DecodeError`] for incomplete or invalid input.
 pub fn decode(bytes: &[u8]) -> Result<(Value<'_>, &[u8]), DecodeError> {
     let mut decoder = Decoder { rest: bytes, values: MAX_VALUES };
     let value = decoder.value(MAX_DEPTH)?;
@@ -122,7 +122,7 @@ impl<'a> Decoder<'a> {
 
     fn array(&mut self, depth: u8) -> Result<Value<'a>, DecodeError> {
         let Some(length) = self.length()? else { return Ok(Value::Null) };
-        // Said before a byte of it is read: a length alone allocates nothing.
+        // Check the length before allocating.
         if length > self.values {
             return Err(DecodeError::Malformed);
         }

@@ -1,6 +1,6 @@
 //! The five transitions of a record as Lua, and the two ways to call them.
 
-/// A script: what it says, and the name Redis knows it by once it has run it.
+/// A script's source and digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script {
     /// Its text, for EVAL.
@@ -11,9 +11,9 @@ pub struct Script {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
-    /// EVALSHA: by name.
+    /// EVALSHA, with the digest.
     Name,
-    /// EVAL: with its text, where Redis does not know the name.
+    /// EVAL, for a script that Redis has not cached.
     Text,
 }
 
@@ -23,9 +23,9 @@ pub struct Scripts {
     pub claim: Script,
     /// Extends a lease.
     pub renew: Script,
-    /// Keeps a response.
+    /// Stores a response.
     pub complete: Script,
-    /// Keeps a failure.
+    /// Stores a failure.
     pub fail: Script,
     /// Releases a claim.
     pub release: Script,
@@ -49,7 +49,7 @@ macro_rules! script {
 
 /// The scripts of this version.
 ///
-/// `tests/redis_store` asks a real Redis for the names and prints the right ones when a script was changed.
+/// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was changed.
 pub const SCRIPTS: Scripts = Scripts {
     claim: script!("claim.lua", "991cb9f35125fc5427247fddc3ee9bdf109ac7ca"),
     renew: script!("renew.lua", "c8b9403452c7c2dc3dd2027eadac81ef61ebe9e8"),
@@ -59,7 +59,7 @@ pub const SCRIPTS: Scripts = Scripts {
 };
 
 impl Script {
-    /// The command word, and how the script is named behind it.
+    /// Returns the command and its script argument.
     #[must_use]
     pub const fn called(&self, call: Call) -> (&'static str, &'static str) {
         match call {

@@ -1,8 +1,8 @@
-//! Where a Redis Cluster puts a key: enough of it to tell the keys of one shard from those of another.
+//! Maps keys to Redis Cluster slot ranges, which approximate shards.
 
 const SLOTS: u16 = 16_384;
 
-/// A shard's slots lie together, by and large. A range has the slots of one shard, or of two neighbours.
+/// A shard's slots are mostly contiguous, so a range usually spans one or two shards.
 pub const RANGES: usize = 64;
 
 /// The range of slots that a key is in. The key has no hash tag: no prefix may have one.

@@ -1,4 +1,4 @@
-//! The value of a body slot: a kept response, and the mark that says whose it is.
+//! A body slot's value: a response and a mark that identifies its record.
 //!
 //! ```text
 //! response | "IDB1" | length u32 | generation u64 | checksum u64 | tag 16 | owner 16
@@ -12,7 +12,7 @@ pub(super) const MARK: usize = 56;
 
 const MAGIC: [u8; 4] = *b"IDB1";
 
-/// Whose bytes these are.
+/// Identifies the record that owns a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BodyMark {
     pub(super) tag: [u8; 16],
@@ -43,7 +43,7 @@ impl BodyMark {
     }
 }
 
-/// A slot's value on its way: built once, stamped anew for each attempt to publish it.
+/// An unpublished slot value, built once and restamped for each attempt.
 #[derive(Debug)]
 pub(super) struct BodyDraft {
     value: Vec<u8>,
@@ -51,7 +51,7 @@ pub(super) struct BodyDraft {
 }
 
 impl BodyDraft {
-    /// `None` if the response is longer than the format can say.
+    /// Returns `None` if the response is too long to encode.
     pub(super) fn of(tag: [u8; 16], owner: Owner, response: &[u8]) -> Option<Self> {
         let length = u32::try_from(response.len()).ok()?;
         let mut value = Vec::with_capacity(response.len().saturating_add(MARK));
@@ -81,7 +81,7 @@ impl BodyDraft {
     }
 }
 
-/// The response in a slot's value, if it is the one that `expected` marks.
+/// Extracts the response if its mark and checksum match `expected`.
 pub(super) fn take_response(mut value: Vec<u8>, expected: &BodyMark) -> Option<Vec<u8>> {
     if BodyMark::read(&value) != Some(*expected) {
         return None;

@@ -4,7 +4,7 @@
 //! "IDM" | format u8 | entry size u16 | count u16 | version u64 | granted u32 | count entries, see the entry module
 //! ```
 //! Numbers are little-endian. The version counts the bucket's writes: it is the generation of a body that the
-//! write publishes, and it orders what ledgers hear of the bucket. `granted` is how much its slots may hold together.
+//! write publishes, and it orders the ledger updates. `granted` is how much its slots may hold together.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +22,13 @@ pub(super) const HEADER: usize = 20;
 
 const MAGIC: [u8; 3] = *b"IDM";
 
-/// A bucket that was read, and is being changed.
+/// A mutable copy of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Bucket {
     /// The whole value; the header is written by [`seal`](Self::seal).
     bytes: Vec<u8>,
     version: u64,
-    /// How much its slots may hold.
+    /// The byte budget of its slots.
     pub(super) granted: u32,
 }
 
@@ -38,7 +38,7 @@ impl Bucket {
         Self { bytes: vec![0; HEADER], version: 0, granted }
     }
 
-    /// Reads a value. Each format that can be read has its reader here and comes out as the one that is written.
+    /// Parses a bucket in any supported format into the current one.
     pub(super) fn read(bytes: Vec<u8>, ways: u8) -> Result<Self, StoreError> {
         match bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first) {
             Some(&FORMAT_VERSION) => Self::read_v2(bytes, ways).ok_or(StoreError::Unreadable),
@@ -83,7 +83,7 @@ impl Bucket {
         self.raw_entries().len()
     }
 
-    /// The entry at a place; `None` past the last.
+    /// Returns the entry at index `at`, if any.
     pub(super) fn get(&self, at: usize) -> Option<Entry> {
         self.raw_entries().get(at).and_then(Entry::decode)
     }
@@ -97,14 +97,14 @@ impl Bucket {
         Some((at, self.get(at)?))
     }
 
-    /// The first expired entry at or after a place.
+    /// The first expired entry at or after index `from`.
     pub(super) fn next_expired(&self, from: usize, now: Timestamp) -> Option<(usize, Entry)> {
         let rest = self.raw_entries().get(from..)?;
         let at = from + rest.iter().position(|bytes| entry::is_expired(bytes, now))?;
         Some((at, self.get(at)?))
     }
 
-    /// Takes the room of the records in flight, and says whose slots may hold something.
+    /// Cancels in-flight reservations and appends their slots to `slots`.
     pub(super) fn take_rooms(&mut self, slots: &mut Vec<u8>) {
         for at in 0..self.len() {
             if let Some(mut entry) = self.get(at).filter(|entry| entry.room > 0) {
@@ -115,17 +115,17 @@ impl Bucket {
         }
     }
 
-    /// How many entries are this caller's.
+    /// Counts a caller's entries.
     pub(super) fn held_by(&self, caller: Caller) -> u64 {
         self.raw_entries().iter().filter(|bytes| entry::caller_of(bytes) == caller).count() as u64
     }
 
-    /// What the entries' slots may hold, marks included.
+    /// Returns the slot bytes used or reserved, including marks.
     pub(super) fn held_bytes(&self) -> u64 {
         self.raw_entries().iter().map(entry::held_bytes).sum()
     }
 
-    /// The ledger's account of the bucket that the next write makes.
+    /// Returns the ledger account for the next version.
     pub(super) fn account(&self) -> Account {
         let held = self.raw_entries().iter().map(|bytes| (entry::caller_of(bytes), entry::held_bytes(bytes)));
         let (holder, held) =
@@ -139,12 +139,12 @@ impl Bucket {
         }
     }
 
-    /// How many entries each caller has, by its number.
+    /// Counts entries per caller.
     pub(super) fn holders(&self) -> BTreeMap<u64, u64> {
         sum_by_caller(self.raw_entries().iter().map(|bytes| (entry::caller_of(bytes), 1)))
     }
 
-    /// A slot that no entry has, looked for from `start` on.
+    /// Finds an unused slot, starting at `start`.
     pub(super) fn free_slot(&self, ways: u8, start: u8) -> Option<u8> {
         let taken =
             self.raw_entries().iter().filter_map(|bytes| 1u64.checked_shl(u32::from(entry::slot_of(bytes))));
@@ -153,7 +153,7 @@ impl Bucket {
         (start..ways).chain(0..start).find(|slot| taken & (1u64 << (slot & 63)) == 0)
     }
 
-    /// Writes the entry at a place, or after the last.
+    /// Replaces the entry at `at`, or appends it.
     pub(super) fn put(&mut self, at: usize, entry: &Entry) {
         let from = HEADER + at * ENTRY;
         match self.bytes.get_mut(from..from + ENTRY) {
@@ -174,7 +174,7 @@ impl Bucket {
         }
     }
 
-    /// The value that the next write puts under the bucket's name.
+    /// Writes the next version's header and returns the value.
     pub(super) fn seal(&mut self) -> &[u8] {
         let [size_low, size_high] = (ENTRY as u16).to_le_bytes();
         let [count_low, count_high] = u16::try_from(self.len()).unwrap_or(u16::MAX).to_le_bytes();

@@ -1,6 +1,6 @@
-//! The seam to a map of versioned values: Envoy's shared data, or a fake of it.
+//! An interface to a versioned map, such as Envoy's shared data.
 
-/// What is under a name.
+/// The state of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Slot {
     /// Never written.
@@ -15,7 +15,7 @@ pub enum Slot {
     },
 }
 
-/// The version a [`Cas::swap`] builds on.
+/// The version a [`Cas::swap`] expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
     /// The name was never written.
@@ -24,7 +24,6 @@ pub enum Seen {
 }
 
 impl Slot {
-    /// The version that was seen.
     #[must_use]
     pub const fn seen(&self) -> Seen {
         match self {

@@ -1,4 +1,4 @@
-//! Completing: the response goes into the record's slot, then the record says so.
+//! Completes a record: writes the response to its slot, then updates the entry.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::record::{Record, RecordState, WriteDecision, WriteKind, decide_write}
 use crate::store::transition::completed;
 use crate::store::{ClaimRef, StoreError, WriteReply};
 
-/// Longest encoding that is kept of a response whose body had no room.
+/// The maximum encoded size of a tombstone.
 const LONGEST_TOMBSTONE: usize = 2_048;
-/// How long a seat is kept for a record that is written again. It takes microseconds.
+/// How long an entry is reserved for recreating a record, which takes microseconds.
 const SEAT_KEPT: Duration = Duration::from_secs(10);
 
-/// What is to be kept.
+/// The arguments of a completion.
 struct Completion<'a> {
     place: Place,
     claim: &'a ClaimRef,
@@ -29,14 +29,14 @@ struct Completion<'a> {
     now: Timestamp,
 }
 
-/// A response on its way into a slot.
+/// The progress of storing a response.
 #[derive(Debug)]
 struct Saving {
-    /// What goes into the slot; `None` keeps the status alone.
+    /// The slot value; `None` stores only the status.
     draft: Option<BodyDraft>,
-    /// What stands in a slot, not yet published.
+    /// A written but unpublished slot.
     written: Option<(u8, BodyMark)>,
-    /// What was tried to make room for it.
+    /// The last measure taken to make it fit.
     tried: Tried,
 }
 
@@ -77,7 +77,7 @@ impl<C: Cas> SharedDataStore<C> {
         outcome
     }
 
-    /// Leaves in `saving` what was written and not published.
+    /// Records any written but unpublished slot in `saving`.
     fn try_complete(
         &mut self,
         completion: &Completion<'_>,
@@ -85,7 +85,7 @@ impl<C: Cas> SharedDataStore<C> {
     ) -> Result<WriteReply, StoreError> {
         let Completion { place, claim, record_ttl, now, .. } = completion;
         for _ in 0..TRIES {
-            // The slot is seen before the bucket says that the writer owns it: see the module's protocol.
+            // Read the slot before checking ownership in the bucket: see the parent module.
             let slot = self.remembered_slot(&claim.owner);
             let seen = match &saving.draft {
                 Some(_) => load(&self.cas, self.names.slot(place.bucket, slot))?.seen(),
@@ -97,7 +97,7 @@ impl<C: Cas> SharedDataStore<C> {
             match decide_write(record, &claim.owner, WriteKind::Complete, *now) {
                 WriteDecision::Apply => {}
                 WriteDecision::AlreadyApplied => {
-                    // Bytes that the record does refer to stay where they are.
+                    // Don't clear the published body.
                     let published = found.as_ref().and_then(Entry::body_mark);
                     saving.written.take_if(|(_, mark)| Some(*mark) == published);
                     return Ok(WriteReply::Applied);
@@ -146,8 +146,8 @@ impl<C: Cas> SharedDataStore<C> {
         Err(StoreError::Unavailable)
     }
 
-    /// Sets room aside for the draft by a write of the bucket, which may need a grant for that. If there is no room, it makes some, or
-    /// shortens the draft, and starts again.
+    /// Reserves space for the draft in the bucket, with a larger grant if needed. Failing that, frees space or shrinks the draft. The
+    /// caller then retries.
     fn set_aside(
         &mut self,
         completion: &Completion<'_>,
@@ -157,7 +157,7 @@ impl<C: Cas> SharedDataStore<C> {
     ) -> Result<(), StoreError> {
         let Completion { place, claim, now, .. } = completion;
         let room = saving.draft.as_ref().map_or(0, BodyDraft::size);
-        // A record that is gone gets a seat under its owner's name, where no claim finds it.
+        // For a lost record, reserve an entry tagged with its owner, which claims can't find.
         let entry = loaded.bucket.get(seat.at).unwrap_or_else(|| Entry {
             tag: *claim.owner.bytes(),
             slot: seat.slot,

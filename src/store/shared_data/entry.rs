@@ -1,4 +1,4 @@
-//! One record as a bucket holds it: 120 bytes, every one of them accounted for.
+//! The 120-byte encoding of a record in a bucket.
 //!
 //! ```text
 //!   0 state u8 | 1 reason u8 | 2 slot u8 | 3 fingerprint version u8 | 4 status u16 | 6 zero u16
@@ -6,7 +6,7 @@
 //!  80 created u64 | 88 expires u64 | 96 lease end or body generation u64 | 104 body checksum u64
 //! 112 caller u64
 //! ```
-//! Numbers are little-endian, moments in milliseconds. What a state has no use for is zero. While a record is in flight, the body length is the
+//! Numbers are little-endian, moments in milliseconds. Unused fields are zero. While a record is in flight, the body length is the
 //! room that is set aside for it.
 
 use super::body::{BodyMark, MARK};
@@ -26,7 +26,7 @@ const FAILED: u8 = 4;
 /// How the table refers to a kept response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kept {
-    /// In the entry's slot; `status` answers where the slot can't.
+    /// Stored in the entry's slot. `status` is the fallback if the body is lost.
     Body { status: u16, generation: u64, length: u32, checksum: u64 },
     /// Nothing but the status.
     Status(u16),
@@ -43,15 +43,15 @@ impl Kept {
 /// A record and its place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// What the record is found by within its bucket.
+    /// The lookup key within the bucket.
     pub(super) tag: [u8; 16],
-    /// Its body slot: its own from the claim on, so that no other record writes there.
+    /// The body slot, owned exclusively from the claim on.
     pub(super) slot: u8,
     /// How the fingerprint was computed.
     pub(super) fingerprint_version: u8,
-    /// Whose share it takes.
+    /// The caller charged for it.
     pub(super) caller: Caller,
-    /// While the record is in flight: the most that its owner may write into the slot, mark included.
+    /// The slot bytes reserved while in flight, including the mark.
     pub(super) room: u32,
     pub(super) record: Record<Kept>,
 }
@@ -141,7 +141,7 @@ const TAG_AT: usize = 16;
 const EXPIRES_AT: usize = 88;
 const CALLER_AT: usize = 112;
 
-// What a look through a bucket needs, without decoding every entry.
+// These accessors scan a bucket without decoding whole entries.
 
 pub(super) fn tag_of(bytes: &[u8; ENTRY]) -> [u8; 16] {
     array(bytes, TAG_AT)
@@ -160,7 +160,7 @@ pub(super) fn is_expired(bytes: &[u8; ENTRY], now: Timestamp) -> bool {
     now >= Timestamp::from_millis(u64::from_le_bytes(array(bytes, EXPIRES_AT)))
 }
 
-/// What the entry's slot may hold, mark included.
+/// Returns the slot bytes used or reserved, including marks.
 pub(super) fn held_bytes(bytes: &[u8; ENTRY]) -> u64 {
     let length = u64::from(u32::from_le_bytes(array(bytes, 12)));
     match array(bytes, 0) {
@@ -170,7 +170,7 @@ pub(super) fn held_bytes(bytes: &[u8; ENTRY]) -> u64 {
     }
 }
 
-/// The `N` bytes at a place; all places used above are within the entry.
+/// Reads `N` bytes at `at`. All offsets used are in bounds.
 fn array<const N: usize>(bytes: &[u8; ENTRY], at: usize) -> [u8; N] {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).copied().unwrap_or([0; N])
 }

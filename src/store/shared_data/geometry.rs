@@ -20,9 +20,9 @@ const REFUSAL_CHANCE: f64 = 0.001;
 const RECORDS_PER_GROUP: u32 = 8_192;
 const MAX_GROUPS: u32 = 64;
 
-/// What places records in their buckets: random, the table's own, and the same for all workers.
+/// The random per-table hash seed, shared by all workers.
 pub(super) type Seed = [u8; 16];
-/// Bytes of the value that says which table a namespace holds.
+/// The size of a namespace's table descriptor.
 pub(super) const NAMESPACE_BYTES: usize = 28 + size_of::<Seed>();
 
 /// The shape of a table: fixed for as long as its namespace lives.
@@ -34,7 +34,7 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// The smallest table in which `max_records` live records fit but for one chance in a thousand.
+    /// Returns the smallest table that fits `max_records` with 99.9% probability.
     #[must_use]
     pub fn for_records(max_records: u32) -> Self {
         let max_records = max_records.max(1);
@@ -46,13 +46,12 @@ impl Geometry {
         }
     }
 
-    /// Buckets of the table.
     #[must_use]
     pub const fn buckets(&self) -> u32 {
         self.buckets
     }
 
-    /// Records a bucket holds at the most.
+    /// Returns a bucket's capacity in records.
     #[must_use]
     pub const fn ways(&self) -> u8 {
         self.ways
@@ -74,7 +73,7 @@ impl Geometry {
             + buckets * ledger::ACCOUNT as u64
     }
 
-    /// Names the table can ever write: the geometry, each bucket, each bucket's body slots, each ledger.
+    /// Counts the keys the table can write: the geometry, each bucket, each bucket's body slots, each ledger.
     ///
     /// The host never frees a name. Each costs it some 150 bytes beside the value (the name and a map node).
     #[must_use]
@@ -95,12 +94,12 @@ impl Geometry {
         }
     }
 
-    /// A bucket's place within its group.
+    /// Returns a bucket's index in its group.
     pub(super) fn position_of(&self, bucket: u32) -> usize {
         bucket.checked_div(self.groups).unwrap_or(0) as usize
     }
 
-    /// The bucket at a place of a group: [`position_of`](Self::position_of) backwards.
+    /// The inverse of [`position_of`](Self::position_of).
     pub(super) const fn bucket_at(&self, group: u32, position: u32) -> u32 {
         position.saturating_mul(self.groups).saturating_add(group)
     }
@@ -118,7 +117,7 @@ impl fmt::Display for Geometry {
 }
 
 impl Geometry {
-    /// A geometry as it was read from the host, if it is one that could be used.
+    /// Validates a geometry read from the host.
     pub(super) fn from_parts(buckets: u32, ways: u32, groups: u32) -> Option<Self> {
         let ways = u8::try_from(ways).ok().filter(|ways| (1..=WAYS).contains(ways))?;
         (groups >= 1 && groups <= buckets).then_some(Self { buckets, ways, groups })
@@ -126,7 +125,7 @@ impl Geometry {
 }
 
 fn smallest_buckets(max_records: u32) -> u32 {
-    // At one record a way every second bucket overflows; at eight records a bucket none ever does.
+    // At one record per way half the buckets overflow; at eight per bucket practically none do.
     let mut too_few = max_records / u32::from(WAYS);
     let mut enough = max_records / 8 + 1;
     while enough.saturating_sub(too_few) > 1 {

@@ -3,15 +3,15 @@
 //! ```text
 //! "IDL" | format u8 | total u64 | per bucket: granted u32 | version u32 | held u32 | holder u64
 //! ```
-//! Numbers are little-endian. A bucket knows what it was granted and comes here only for more, so most requests don't.
+//! Numbers are little-endian. A bucket stores its own grant, so most requests don't read the ledger.
 //!
-//! **A bucket's own `granted` is never more than its ledger says.** More is written here first, with the `version` that the bucket's next
-//! write makes, and then in the bucket. Less is written in the bucket first, and then here with the version that this made. The newer version
-//! wins: a worker that has read an older version of the bucket also fails to write the bucket. What a worker that dies between the two
-//! writes leaves is a grant that its bucket doesn't know of, which a sweep takes back.
+//! **A bucket's own `granted` is never more than its ledger says.** An increase is written here first, with the `version` that the bucket's
+//! next write makes, and then in the bucket. A decrease is written in the bucket first, and then here with the version that this made. The
+//! newer version wins: a worker that has read an older version of the bucket also fails to write the bucket. A crash between the two writes
+//! leaks a grant, which a sweep reclaims.
 //!
-//! `holder` is the caller that has most of it, and `held` its part, as of the last change. A caller's sum over all buckets misses only what
-//! others outweigh, so the caller that fills a group is found, and no account for each caller is needed.
+//! `holder` is the bucket's largest caller and `held` its bytes, as of the last change. Summing these finds a caller that fills the group,
+//! without per-caller accounts.
 
 use crate::share::Caller;
 
@@ -19,16 +19,16 @@ use crate::share::Caller;
 pub(super) const HEADER: usize = 12;
 /// Bytes of one bucket's account.
 pub(super) const ACCOUNT: usize = 20;
-/// A bucket that asks for more gets this part of its share of what is free, too.
+/// Each grant adds `1 / SPARE` of the bucket's share of the free space.
 const SPARE: u64 = 4;
 
 const MAGIC: [u8; 4] = *b"IDL\x04";
 
-/// What is missing for a grant, in bytes.
+/// The shortfall of a grant, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Missing {
     pub(super) bytes: u64,
-    /// The caller that has to make the room itself.
+    /// The over-share caller whose bodies must be evicted.
     pub(super) of: Option<Caller>,
 }
 
@@ -41,12 +41,12 @@ pub(super) struct Account {
     pub(super) holder: Caller,
 }
 
-/// What each bucket is granted before it asks: `budget` is that of all of them.
+/// Returns each bucket's initial grant from the group's `budget`.
 pub(super) fn first_grant(budget: u64, buckets: u32) -> u32 {
     u32::try_from(budget / SPARE / u64::from(buckets.max(1))).unwrap_or(u32::MAX)
 }
 
-/// A ledger that was read, and is being changed.
+/// A mutable copy of a ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ledger(Vec<u8>);
 
@@ -62,7 +62,7 @@ impl Ledger {
         Self(bytes)
     }
 
-    /// Reads the value of a ledger over so many buckets.
+    /// Parses a ledger with `buckets` accounts.
     pub(super) fn read(bytes: Vec<u8>, buckets: u32) -> Option<Self> {
         (bytes.starts_with(&MAGIC) && bytes.len() == HEADER + buckets as usize * ACCOUNT)
             .then_some(Self(bytes))
@@ -78,11 +78,11 @@ impl Ledger {
         total.map_or(u64::MAX, |total| u64::from_le_bytes(*total))
     }
 
-    /// What a caller has to wait for that wants `bytes` more, if the group is to stay within its budget and the caller within its share.
+    /// Returns how much must be freed before `bytes` more fit in the group's budget and the caller's share.
     pub(super) fn missing(&self, bytes: u64, budget: u64, caller: Caller) -> Missing {
         let total = self.total();
         let free = budget.saturating_sub(total);
-        // No caller holds more than all do together, so most requests need no look at each account.
+        // No caller exceeds the total, so most requests can skip the scan.
         let excess = match caller.excess(total, free) {
             0 => 0,
             _ => {
@@ -94,7 +94,7 @@ impl Ledger {
         Missing { bytes: bytes.saturating_sub(free).max(excess), of: (excess > 0).then_some(caller) }
     }
 
-    /// Grants a bucket at least what it wants for its next version, and says how much; or says what is missing.
+    /// Grants at least `wanted` for the bucket's next version. Returns the grant or the shortfall.
     pub(super) fn grant(
         &mut self,
         position: usize,
@@ -120,7 +120,7 @@ impl Ledger {
         Ok(granted)
     }
 
-    /// Writes down what a bucket says of itself, unless something newer is known.
+    /// Updates a bucket's account, unless the stored one is newer.
     pub(super) fn settle(&mut self, position: usize, account: Account) {
         let known = self.account(position);
         let total = self.total().saturating_sub(known.granted.into()).saturating_add(account.granted.into());

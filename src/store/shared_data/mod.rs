@@ -1,4 +1,4 @@
-//! The embedded store: a bounded set-associative table over a map that knows compare-and-swap only.
+//! The embedded store: a bounded set-associative table over a compare-and-swap map.
 //!
 //! The host neither deletes nor expires, so the table uses a fixed number of names (see
 //! [`Geometry::host_keys`]), each of them written by compare-and-swap:
@@ -8,30 +8,27 @@
 //! | `idem:<namespace>:geometry` | which table the namespace holds, and the seed that places its records |
 //! | `idem:<namespace>:rules` | which rules used it last |
 //! | `idem:<namespace>:<buckets>x<ways>:b<bucket>` | a bucket: its records, without their responses |
-//! | `…:s<bucket>.<slot>` | a body slot: one record's response, and the mark that says whose it is |
+//! | `…:s<bucket>.<slot>` | a body slot: one record's response, and the mark that identifies it |
 //! | `…:l<group>` | a ledger: what each bucket of a group may hold in its slots |
 //!
-//! **A record is its bucket entry.** One swap of the bucket makes each operation; what happens before it can be
-//! repeated, what happens after it can be lost. A record gets a slot with its claim, no other record of the
-//! bucket has it, and it keeps it until it goes.
+//! **A record is its bucket entry.** One bucket swap commits each operation; earlier steps can be repeated and
+//! later steps can be lost. A record owns one slot exclusively from its claim until its removal.
 //!
-//! **Complete** loads the entry's slot, which the worker remembers from the claim; loads the bucket; swaps the slot; swaps the
-//! bucket. The slot is seen *before* the bucket says that the writer owns it, so a worker that publishes a body there later has
-//! changed the slot in between, and a stale owner's swap is lost. **A replay** loads bucket, then slot, and takes the bytes only if their mark is the entry's (tag,
-//! owner, generation, length, checksum). If not, it looks at the bucket again, and if that still says the same,
-//! answers a tombstone with the entry's status.
+//! **Complete** loads the entry's slot, which the worker remembers from the claim; loads the bucket; swaps the slot; swaps the bucket. The slot is read *before*
+//! the bucket confirms ownership, so a worker that publishes a body there later has changed the slot in between, and a stale owner's swap fails. **A replay** loads
+//! bucket, then slot, and takes the bytes only if their mark is the entry's (tag, owner, generation, length, checksum). If not, it rereads the bucket and, if the
+//! entry is unchanged, returns a tombstone with the entry's status.
 //!
-//! **What goes.** A body that is dropped (expired, evicted) is emptied first, then its entry changes: a VM that dies
+//! **Removal.** A body that is dropped (expired, evicted) is emptied first, then its entry changes: a VM that dies
 //! in between leaves an entry without a body, never a body without an entry. Bytes that were never published are
 //! emptied after the bucket was swapped: from then on, no worker can publish them.
 //!
-//! **Bytes.** `max_bytes` bounds the sum of all values: buckets, ledgers and the geometry count as if full
-//! ([`Geometry::index_bytes`]), the rest is the bodies' budget, divided evenly over the groups. Each bucket has a grant of that, and its
-//! entries never hold more together: a record in flight holds the room that its claim set aside for the answer. So most requests need no
-//! ledger. A bucket whose grant is used up asks its ledger for more; when the group has none left, a sweep takes back what other buckets
-//! don't use, whichever worker set it aside, and what still finds no room is kept as a tombstone. The sum passes `max_bytes` only where two workers
-//! die within the same microseconds at the same slot, by the body that is left there until the slot is used again. What the host takes for a
-//! name and a map node, some 150 bytes for each of [`Geometry::host_keys`], comes on top.
+//! **Bytes.** `max_bytes` bounds the sum of all values: buckets, ledgers and the geometry count as if full ([`Geometry::index_bytes`]), the rest is
+//! the bodies' budget, divided evenly over the groups. Each bucket has a grant of that, and its entries never hold more together: a record in
+//! flight holds the space reserved for its response. So most requests need no ledger. A bucket whose grant is used up asks its ledger for more;
+//! when the group has none left, a sweep takes back what other buckets don't use, whichever worker set it aside, and what still finds no room is
+//! kept as a tombstone. The sum exceeds `max_bytes` only where two workers die within the same microseconds at the same slot, by the body that is
+//! left there until the slot is used again. The host's overhead, some 150 bytes for each of [`Geometry::host_keys`], comes on top.
 
 mod body;
 mod bucket;
@@ -62,22 +59,22 @@ use crate::clock::Timestamp;
 use crate::config::{SharedDataConfig, WhenFull};
 use crate::record::{ClaimDecision, Owner, WriteDecision, decide_claim, decide_write, in_flight};
 
-/// How often an operation starts again because another one came first. Each loss is another's success, so only
-/// a broken host comes near.
+/// The compare-and-swap retry limit. Each conflict means another worker succeeded, so only a broken host
+/// reaches it.
 const TRIES: u32 = 256;
 /// This usually exceeds the number of one worker's running requests.
 const REMEMBERED_SLOTS: usize = 1024;
 
-/// What the table did beside answering, since it was last asked.
+/// Table events since the last report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StoreEvents {
-    /// Completed records that made room for new ones.
+    /// Completed records that were evicted.
     pub evictions: u64,
     /// Bodies that made room for new ones; their records stay as tombstones.
     pub evicted_bodies: u64,
     /// Responses kept as tombstones because there was no room.
     pub tombstones: u64,
-    /// Operations that began anew because another worker's came first.
+    /// Retries after compare-and-swap conflicts.
     pub contentions: u64,
 }
 
@@ -90,22 +87,21 @@ pub struct SharedDataStore<C> {
     seed: Seed,
     when_full: WhenFull,
     group_budget: u64,
-    /// What each bucket may hold before it asks its ledger.
+    /// Each bucket's initial byte budget.
     first_grant: u32,
     sweeps: Vec<GroupSweep>,
-    /// Bytes that a response takes in its slot, mostly.
+    /// The typical slot size of a response, in bytes.
     usual_size: u32,
-    /// The slots of claims, by two bytes of their owners. Another claim's costs time, and nothing else.
+    /// Caches each claim's slot by two bytes of its owner. A collision only costs a retry.
     slots: Vec<u8>,
     events: StoreEvents,
 }
 
 impl<C: Cas> SharedDataStore<C> {
-    /// Opens the namespace's table, and creates it if it doesn't exist. `seed`: 16 random bytes for a table that is made; one that is there
-    /// keeps its own.
+    /// Opens or creates the namespace's table. Only a new table uses the random `seed`.
     ///
     /// # Errors
-    /// [`OpenError`]: above all, a known namespace with another geometry is never started empty.
+    /// Returns an [`OpenError`], notably if the namespace has a different geometry.
     pub fn open(
         cas: C,
         namespace: &str,
@@ -222,7 +218,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
 }
 
 impl<C: Cas> SharedDataStore<C> {
-    /// Every fenced operation that writes no response.
+    /// Applies a renewal, failure or release.
     fn change(&mut self, claim: &ClaimRef, write: &Write, now: Timestamp) -> Result<WriteReply, StoreError> {
         let place = self.place_of(&claim.key);
         for _ in 0..TRIES {

@@ -1,4 +1,4 @@
-//! The host's names for a table's parts: two namespaces never share one.
+//! Shared-data key names, which are unique per namespace.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use super::geometry::Geometry;
 /// Longest namespace that is spelt out in a name.
 const LONGEST_SPELT: usize = 64;
 
-/// Spells names into one buffer that is used again and again.
+/// Formats names in a reused buffer.
 #[derive(Debug)]
 pub(super) struct Names {
     buffer: String,
@@ -25,12 +25,12 @@ impl Names {
         Self { buffer, prefix }
     }
 
-    /// Under this name a namespace says what table it holds.
+    /// Returns the key of the table descriptor.
     pub(super) fn geometry(namespace: &str) -> String {
         format!("idem:{}:geometry", spelt(namespace))
     }
 
-    /// Under this name a namespace says whose rules use it.
+    /// Returns the key of the rules' hash.
     pub(super) fn rules(namespace: &str) -> String {
         format!("idem:{}:rules", spelt(namespace))
     }
@@ -54,8 +54,8 @@ impl Names {
     }
 }
 
-/// Injective: letters, digits, `_`, `.` and `-` stand for themselves, other bytes are escaped as `%XX`; what is
-/// too long is `~` and its SHA-256, and `~` itself is always escaped.
+/// Injective: letters, digits, `_`, `.` and `-` stand for themselves, other bytes are escaped as `%XX`; a long
+/// namespace becomes `~` and its SHA-256, and `~` itself is always escaped.
 fn spelt(namespace: &str) -> String {
     let mut spelt = String::with_capacity(namespace.len().min(LONGEST_SPELT) + 1);
     for byte in namespace.bytes() {

@@ -1,9 +1,9 @@
-//! Which table a namespace holds: the value under its geometry name, made once and compared ever after.
+//! A namespace's table descriptor, written once and checked on every open.
 //!
 //! ```text
 //! "IDMG" | table format u32 | buckets u32 | ways u32 | groups u32 | max_records u32 | first grant u32 | seed 16
 //! ```
-//! The seed is secret: who knows it can choose keys that share a bucket. Numbers are little-endian. `max_records` is the creator's, kept for the message to an operator only.
+//! The seed is secret: with it, a client could choose keys that share a bucket. Numbers are little-endian. `max_records` is the creator's, kept for the message to an operator only.
 
 use std::fmt;
 
@@ -21,9 +21,9 @@ pub enum OpenError {
     /// The namespace holds a table of another geometry.
     OtherGeometry {
         namespace: String,
-        /// What it holds, and the `max_records` it was made for.
+        /// The existing geometry and its `max_records`.
         held: (Geometry, u32),
-        /// What this configuration makes, and its `max_records`.
+        /// The configured geometry and its `max_records`.
         wanted: (Geometry, u32),
     },
     /// The namespace holds something this build can't read.
@@ -32,7 +32,7 @@ pub enum OpenError {
     TooFewBytes {
         max_bytes: u64,
         max_records: u32,
-        /// What the index of so many records takes.
+        /// The index size for `max_records`.
         index_bytes: u64,
     },
     /// The host refused.
@@ -68,8 +68,7 @@ impl std::error::Error for OpenError {}
 
 const MAGIC: [u8; 4] = *b"IDMG";
 
-/// Writes the geometry and the seed under the namespace's name, or compares the geometry with the one that is there. Gives the
-/// table's seed, and what its buckets are granted at first.
+/// Creates the table descriptor, or checks the existing geometry. Returns the table's seed and initial grant.
 pub(super) fn hold_namespace<C: Cas>(
     cas: &C,
     namespace: &str,
@@ -103,7 +102,7 @@ pub(super) fn hold_namespace<C: Cas>(
     Err(OpenError::Host)
 }
 
-/// Notes which rules use the namespace; returns whether the last ones were others. `rules`: what tells them apart.
+/// Records the identifiers of the namespace's rules, and returns whether they changed.
 pub fn has_other_rules<'a>(cas: &impl Cas, namespace: &str, rules: impl Iterator<Item = &'a str>) -> bool {
     let name = Names::rules(namespace);
     let Ok(slot) = cas.load(&name) else { return false };

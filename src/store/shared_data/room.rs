@@ -1,4 +1,4 @@
-//! Room for bodies: what buckets are granted of their group's budget, and the sweeps that find more when it is used up.
+//! Grants body space to buckets, and reclaims it by sweeping.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::clock::Timestamp;
 use crate::record::RecordState;
 use crate::store::StoreError;
 
-/// Buckets that one sweep looks at.
+/// Buckets visited per sweep.
 const SWEEP_BUCKETS: u32 = 64;
-/// How often a sweep of one bucket begins anew before it leaves it alone.
+/// Attempts per bucket before a sweep skips it.
 const SWEEP_TRIES: u32 = 8;
 /// Time between two sweeps of a group for expired records, or a full table would sweep at each response.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How far this worker's sweeps of a group have come.
+/// This worker's sweep position in a group.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct GroupSweep {
     next: u32,
@@ -27,7 +27,7 @@ pub(super) struct GroupSweep {
 }
 
 impl<C: Cas> SharedDataStore<C> {
-    /// Gets the bucket a grant for all that it holds. A ledger that can't be read or written gives none: a tombstone is the safe end.
+    /// Requests a grant for the bucket's contents. A ledger error denies it, which safely yields a tombstone.
     pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Missing> {
         let none = Missing { bytes: u64::MAX, of: None };
         let (group, position) =
@@ -69,8 +69,8 @@ impl<C: Cas> SharedDataStore<C> {
         due
     }
 
-    /// Looks through the bucket at hand and then through the next of its group, from where the last sweep ended: takes back what they don't
-    /// use, and what is `wanted` beyond that from the oldest bodies. Without that, it looks at all.
+    /// Reclaims unused grants from `first`, then from its group's next buckets in rotation. With `wanted`, also evicts the oldest bodies
+    /// and stops once enough is free.
     pub(super) fn sweep(&mut self, first: u32, now: Timestamp, wanted: Option<Missing>) {
         let group = self.geometry.group_of(first);
         let Ok((ledger, _)) = self.load_ledger(group) else { return };
@@ -108,7 +108,7 @@ impl<C: Cas> SharedDataStore<C> {
         self.geometry.bucket_at(group, position)
     }
 
-    /// Takes back what a bucket doesn't use of what it was `granted`, and of the oldest bodies what is missing. Returns its new account.
+    /// Reclaims a bucket's unused grant and evicts old bodies to cover `missing`. Returns its new account.
     fn sweep_bucket(
         &mut self,
         index: u32,
@@ -137,9 +137,9 @@ impl<C: Cas> SharedDataStore<C> {
         Ok(None)
     }
 
-    /// Makes tombstones of the bucket's oldest bodies until what is missing is free; says of how many.
+    /// Turns the oldest bodies into tombstones until `missing` is free; returns their count.
     ///
-    /// Their records stay: the keys are not run again, and retries hear that the response was not kept.
+    /// Their records stay: the keys are not run again, and retries learn that the response was not kept.
     fn evict_bodies(&mut self, index: u32, loaded: &mut Loaded, granted: u32, missing: Missing) -> u64 {
         let mut evicted = 0;
         while u64::from(granted).saturating_sub(loaded.bucket.held_bytes()) < missing.bytes {

@@ -1,4 +1,4 @@
-//! The steps that operations are made of: a bucket is loaded, changed and swapped, and what goes empties its slot.
+//! Bucket primitives: load, modify, swap, and clear the slots of removed records.
 
 use std::cmp::Reverse;
 
@@ -37,7 +37,7 @@ impl Place {
     }
 }
 
-/// A bucket as it was found.
+/// A bucket and the version it was read at.
 #[derive(Debug)]
 pub(super) struct Loaded {
     pub(super) bucket: Bucket,
@@ -46,14 +46,14 @@ pub(super) struct Loaded {
     pub(super) leftovers: Vec<u8>,
 }
 
-/// Where a record is seated.
+/// A record's position in a bucket.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seat {
     pub(super) at: usize,
     pub(super) slot: u8,
-    /// What its owner may write into the slot.
+    /// The bytes reserved in the slot.
     pub(super) room: u32,
-    /// How many records went to make room for it.
+    /// The number of records evicted for it.
     evicted: u64,
 }
 
@@ -62,7 +62,7 @@ impl<C: Cas> SharedDataStore<C> {
         Place::of(key, &self.geometry, &self.seed)
     }
 
-    /// Puts a record in its place, or in a new one; `false` if another's write came first.
+    /// Inserts or replaces a record; `false` on a swap conflict.
     pub(super) fn put(
         &mut self,
         place: &Place,
@@ -75,7 +75,7 @@ impl<C: Cas> SharedDataStore<C> {
         self.publish(place, loaded, &seat, record, now)
     }
 
-    /// Takes a record out; `false` if another's write came first.
+    /// Removes a record; `false` on a swap conflict.
     pub(super) fn take_out(
         &mut self,
         place: &Place,
@@ -90,19 +90,19 @@ impl<C: Cas> SharedDataStore<C> {
         self.swap_bucket(place.bucket, &mut loaded)
     }
 
-    /// Where the record is, or a new place for it.
+    /// Finds or allocates the record's seat.
     pub(super) fn seat(
         &mut self,
         place: &Place,
         bucket: &mut Bucket,
         owner: &Owner,
     ) -> Result<Seat, StoreError> {
-        // A record that is gone may have a seat kept for it: see `set_aside`.
+        // A lost record may have a reserved seat: see `set_aside`.
         let kept = || bucket.find(owner.bytes()).filter(|(_, entry)| entry.record.owner == *owner);
         if let Some((at, entry)) = bucket.find(&place.tag).or_else(kept) {
             return Ok(Seat { at, slot: entry.slot, room: entry.room, evicted: 0 });
         }
-        // Seeded places make each bucket a random sample of the table: a caller's part of it is its part of the whole.
+        // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
         let ways = u64::from(self.geometry.ways());
         let free = ways.saturating_sub(bucket.len() as u64);
         let held = bucket.held_by(place.caller);
@@ -121,13 +121,13 @@ impl<C: Cas> SharedDataStore<C> {
             bucket.remove(at);
             evicted = 1;
         }
-        // A random start: two workers that write a lost record anew don't meet in one slot.
+        // Start at random, so that workers recreating a lost record rarely pick the same slot.
         let [start, ..] = *owner.bytes();
         let slot = bucket.free_slot(self.geometry.ways(), start).ok_or(StoreError::Full)?;
         Ok(Seat { at: bucket.len(), slot, room: 0, evicted })
     }
 
-    /// Publishes a record in its seat; `false` if another's write came first.
+    /// Publishes a record in its seat; `false` on a swap conflict.
     pub(super) fn publish(
         &mut self,
         place: &Place,
@@ -139,7 +139,7 @@ impl<C: Cas> SharedDataStore<C> {
         let mut room = 0;
         if let RecordState::InFlight { lease_until } = record.state {
             self.remember_slot(&record.owner, seat.slot);
-            // Room for an answer of the usual size, where the bucket has it: then the completion needn't ask for any.
+            // Reserve space for a typical response if possible, which saves a write on completion.
             let more = if now < lease_until { self.usual_size.saturating_sub(seat.room) } else { 0 };
             let free = u64::from(loaded.bucket.granted).saturating_sub(loaded.bucket.held_bytes());
             room = seat.room.saturating_add(if u64::from(more) <= free { more } else { 0 });
@@ -156,7 +156,7 @@ impl<C: Cas> SharedDataStore<C> {
         self.swap_for_seat(place.bucket, &mut loaded, seat)
     }
 
-    /// Swaps a bucket in which something has taken a seat.
+    /// Swaps a bucket and counts the seat's evictions.
     pub(super) fn swap_for_seat(
         &mut self,
         index: u32,
@@ -170,7 +170,7 @@ impl<C: Cas> SharedDataStore<C> {
         Ok(swapped)
     }
 
-    /// Takes the bucket's expired records out, their bodies first.
+    /// Removes expired records, clearing their bodies first.
     pub(super) fn drop_expired(&mut self, index: u32, loaded: &mut Loaded, now: Timestamp) {
         let mut from = 0;
         while let Some((at, entry)) = loaded.bucket.next_expired(from, now) {
@@ -183,17 +183,16 @@ impl<C: Cas> SharedDataStore<C> {
         }
     }
 
-    /// Empties the slot of an entry that goes, or whose body does.
+    /// Clears an entry's body from its slot.
     pub(super) fn clear_body(&mut self, bucket: u32, entry: &Entry) {
         if let Some(mark) = entry.body_mark() {
             clear_if(&self.cas, self.names.slot(bucket, entry.slot), |found| *found == mark);
         }
     }
 
-    /// Empties a slot of what was written for this version of the bucket or an earlier one, and is not published.
+    /// Clears an unpublished body written for this bucket version or an earlier one.
     ///
-    /// Once the bucket has this version, no worker can publish it any more. An empty slot is written, too: what somebody is about to write
-    /// there is lost.
+    /// No worker can publish it any more. An empty slot is rewritten too, so that a concurrent swap fails.
     fn clear_leftovers(&mut self, index: u32, slot: u8, bucket: &Bucket, version: u64) {
         let mut entries = bucket.entries().filter(|(_, entry)| entry.slot == slot);
         let published = entries.find_map(|(_, entry)| entry.body_mark());
@@ -230,7 +229,7 @@ impl<C: Cas> SharedDataStore<C> {
         Ok(Loaded { bucket, seen, leftovers: Vec::new() })
     }
 
-    /// Swaps a bucket and empties its leftovers; `false` if another's write came first.
+    /// Swaps a bucket and empties its leftovers; `false` on a swap conflict.
     pub(super) fn swap_bucket(&mut self, index: u32, loaded: &mut Loaded) -> Result<bool, StoreError> {
         let version = loaded.bucket.next_version();
         let name = self.names.bucket(index);
@@ -275,7 +274,7 @@ pub(super) fn status_only(entry: &Entry) -> Result<Vec<u8>, StoreError> {
     ResponseEncoder::tombstone(status, []).ok_or(StoreError::Unreadable)
 }
 
-/// Empties a slot, if its mark is the one that is meant. If that fails, the entry's end or a sweep tries again.
+/// Clears a slot if `meant` accepts its mark. On failure, entry removal or a sweep retries.
 pub(super) fn clear_if<C: Cas>(cas: &C, name: &str, meant: impl Fn(&BodyMark) -> bool) {
     if let Ok(Slot::Present { bytes, cas: version }) = cas.load(name)
         && BodyMark::read(&bytes).as_ref().is_some_and(meant)
@@ -288,7 +287,7 @@ pub(super) fn load<C: Cas>(cas: &C, name: &str) -> Result<Slot, StoreError> {
     cas.load(name).map_err(|_| StoreError::Unavailable)
 }
 
-/// `false` if another worker has written since: that is counted.
+/// Returns `false` on a conflict, and counts it.
 pub(super) fn swap<C: Cas>(
     cas: &C,
     name: &str,
