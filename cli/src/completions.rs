@@ -1,4 +1,4 @@
-//! `idempotency completions`: what a shell needs to complete the command.
+//! `idempotency completions`: generates shell completion scripts.
 
 use clap::CommandFactory;
 use clap_complete::Shell;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-/// The part of `--help` about the codes. docs/command.md has the same.
+/// The exit code section of `--help`, also in docs/command.md.
 pub const HELP: &str = "Exit codes:\n  \
     0  success, possibly with warnings\n  \
     1  success, with findings: a wrong configuration, a refused request or a missing record\n  \
@@ -13,7 +13,7 @@ pub const HELP: &str = "Exit codes:\n  \
     5  not confirmed; nothing was changed\n  \
     6  the record has changed since it was shown; nothing was changed";
 
-/// A code of [`HELP`].
+/// An exit code listed in [`HELP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {

@@ -23,7 +23,7 @@ pub const GOOD: Style = AnsiColor::Green.on_default().bold();
 pub const STRONG: Style = Style::new().bold();
 pub const DIM: Style = Style::new().dimmed();
 
-/// Where a subcommand prints, and how.
+/// The output options of a subcommand.
 #[derive(Debug)]
 pub struct Output {
     pub json: bool,
@@ -61,7 +61,7 @@ impl Output {
         let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     }
 
-    /// Reports a failure and gives its code.
+    /// Reports a failure and returns its exit code.
     pub fn failure(&self, failure: &Failure) -> Exit {
         if self.json {
             self.print_json(&serde_json::json!({ "error": failure.message }));

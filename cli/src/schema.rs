@@ -1,5 +1,4 @@
-//! `idempotency schema`: what a plugin configuration may hold, for editors and people. All of it comes from the
-//! loader's own table of settings.
+//! `idempotency schema`: generates the configuration schema and reference from the loader's table of settings.
 
 use std::fmt::Write as _;
 
@@ -56,7 +55,7 @@ fn extend(schema: &mut Value, more: Value) {
     }
 }
 
-/// An object with these settings, in either spelling.
+/// Builds an object schema that accepts both spellings of each setting.
 fn object(settings: &[Setting], members: Members) -> Value {
     let mut properties = Map::new();
     let mut exclusive = Map::new();
@@ -98,7 +97,7 @@ fn object(settings: &[Setting], members: Members) -> Value {
     schema
 }
 
-/// A setting's value with what is known of it.
+/// Builds the annotated schema of a setting.
 fn described(setting: &Setting) -> Value {
     let mut value = shaped(&setting.kind);
     let mut description = plain(setting.description);
@@ -167,7 +166,7 @@ fn in_any_case(name: &str) -> String {
     })
 }
 
-/// Markdown as text.
+/// Converts Markdown to plain text.
 fn plain(markdown: &str) -> String {
     let mut text = String::new();
     let mut rest = markdown.trim();
@@ -204,12 +203,12 @@ fn reference() -> String {
     tables.join("\n")
 }
 
-/// The settings of the object of that name, or of the objects in its list.
+/// Returns the nested settings of the named object or list.
 fn inner<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
     settings.iter().find(|setting| setting.name == name).map_or(&[], |setting| setting.kind.settings())
 }
 
-/// The headers with a treatment of their own.
+/// Renders the table of specially handled headers.
 fn headers() -> String {
     let mut text = "\n### Headers\n\n| header | treatment | defined in |\n|---|---|---|\n".to_owned();
     for row in TABLE {
@@ -293,7 +292,7 @@ fn type_name(kind: &Kind) -> String {
     name.to_owned()
 }
 
-/// What is allowed, as Markdown. The rows of an object's settings follow its own.
+/// Renders the allowed values as Markdown. Nested settings get separate rows.
 fn allowed(kind: &Kind) -> String {
     match kind {
         Kind::Boolean => "`true`, `false`".to_owned(),

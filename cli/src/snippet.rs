@@ -196,7 +196,7 @@ fn module(name: &str) -> String {
     found.unwrap_or(built).display().to_string()
 }
 
-/// What `--whole` puts around the filter.
+/// Sets the additional parts that `--whole` needs.
 fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(), Failure> {
     let (host, port) = host_and_port(&args.upstream)?;
     parts.set("upstream_host", host).set("upstream_port", port.to_string());
@@ -208,13 +208,13 @@ fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(
     }
     let mut active = config.rules.iter().filter(|rule| rule.mode != Mode::Off);
     if !active.all(|rule| rule.trust_route_retries) {
-        // A rule that does not trust retries keeps a failure after one of them, although nothing ran.
+        // A rule that distrusts retries would record a failure after one, even if nothing executed.
         parts.set("retries", "");
     }
     Ok(())
 }
 
-/// The cluster of Redis: its addresses, password and TLS.
+/// Sets the Redis cluster's addresses, password and TLS.
 fn set_redis(parts: &mut Parts, args: &Args) -> Result<(), Failure> {
     let addresses: Vec<(&str, u16)> =
         args.redis.iter().map(|address| host_and_port(address)).collect::<Result<_, _>>()?;

@@ -1,6 +1,6 @@
 //! Envoy's C ABI for modules: the part of `source/extensions/dynamic_modules/abi/abi.h` that this module uses, in that file's order.
 //!
-//! What came after Envoy 1.38 is looked up: the loader refuses a library that links to what Envoy does not have, and names only a symbol.
+//! Functions newer than Envoy 1.38 are resolved at run time, or older versions would fail with only a missing symbol name.
 
 use std::ffi::c_void;
 use std::ptr;
@@ -14,7 +14,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// No value; for a header to be set, it means its removal.
+    /// The null buffer. Setting a header to it removes the header.
     pub const NONE: Self = Self { pointer: ptr::null(), length: 0 };
 
     /// Lends bytes to Envoy.
@@ -27,10 +27,10 @@ impl Buffer {
         !self.pointer.is_null()
     }
 
-    /// What Envoy lends.
+    /// Borrows the buffer's bytes.
     ///
     /// # Safety
-    /// The buffer is one that Envoy filled in the current hook, and nothing was changed since that it is a part of.
+    /// Envoy must have filled the buffer in the current hook, and its source must be unchanged since.
     pub const unsafe fn bytes<'a>(self) -> &'a [u8] {
         if self.length == 0 {
             return &[];
@@ -49,7 +49,7 @@ pub struct Line {
 }
 
 impl Line {
-    /// Lends a line to Envoy.
+    /// Lends a header to Envoy.
     pub fn of((name, value): (&[u8], &[u8])) -> Self {
         Self { name: Buffer::of(name), value: Buffer::of(value) }
     }
@@ -61,12 +61,12 @@ pub const REQUEST_TRAILERS: u32 = 1;
 pub const RESPONSE_HEADERS: u32 = 2;
 pub const RESPONSE_TRAILERS: u32 = 3;
 
-/// `envoy_dynamic_module_type_http_body_type` of what is buffered and of what was received, and how to ask whether they are the same.
+/// `envoy_dynamic_module_type_http_body_type` of the buffered and received body, and a callback that tests if they are the same.
 pub type Body = (u32, u32, unsafe extern "C" fn(Filter) -> bool);
 pub const REQUEST_BODY: Body = (1, 0, http_received_buffered_request_body);
 pub const RESPONSE_BODY: Body = (3, 2, http_received_buffered_response_body);
 
-/// `envoy_dynamic_module_type_on_http_filter_…_status`, of heads, bodies and trailers alike. A body that is stopped is buffered.
+/// `envoy_dynamic_module_type_on_http_filter_…_status` for headers, bodies and trailers. Envoy buffers a stopped body.
 pub const CONTINUE: u32 = 0;
 pub const STOP: u32 = 1;
 
@@ -91,7 +91,7 @@ pub const URI_SAN_PEER_CERTIFICATE: u32 = 37;
 pub const SHA256_PEER_CERTIFICATE_DIGEST: u32 = 38;
 pub const UPSTREAM_REQUEST_ATTEMPT_COUNT: u32 = 53;
 
-/// `envoy_dynamic_module_type_http_callout_init_result`: what matters of it.
+/// A subset of `envoy_dynamic_module_type_http_callout_init_result`.
 pub const CALLOUT_IS_SENT: u32 = 0;
 pub const CLUSTER_IS_UNKNOWN: u32 = 2;
 
@@ -128,7 +128,7 @@ callbacks! {
     /// On the main thread only.
     safe fn get_concurrency() -> u32;
 
-    // Metrics callbacks. Names of labels, their number, then what is defined.
+    // Metrics callbacks. `count` is the number of labels, and `id` is an output.
     unsafe fn http_filter_config_define_counter(
         config: Config, name: Buffer, labels: *const Buffer, count: usize, id: *mut usize
     ) -> u32;
@@ -204,7 +204,7 @@ pub type Change = unsafe extern "C" fn(Config, usize, *const Buffer, usize, u64)
 /// Sets filter state: its key, value, life span and sharing.
 pub type SetState = unsafe extern "C" fn(Filter, Buffer, Buffer, u32, u32) -> bool;
 
-/// A function that not every Envoy has, by its name without `envoy_dynamic_module_callback_`.
+/// Resolves an optional Envoy callback by its name without `envoy_dynamic_module_callback_`.
 ///
 /// # Safety
 /// `F` is the type of a pointer to that function.
@@ -212,11 +212,11 @@ pub unsafe fn look_up<F>(name: &str) -> Option<F> {
     let name = format!("envoy_dynamic_module_callback_{name}\0");
     // SAFETY: the name ends with a NUL.
     let found = unsafe { crate::dlsym(libc::RTLD_DEFAULT, name.as_ptr().cast()) };
-    // SAFETY: it is an `F`, as the caller says.
+    // SAFETY: the caller guarantees that the symbol is an `F`.
     (!found.is_null()).then(|| unsafe { std::mem::transmute_copy(&found) })
 }
 
-/// Calls one of Envoy's threads, from any thread. Envoy does nothing once what it was made for is gone.
+/// Posts events to an Envoy thread from any thread. Envoy drops them once the target is destroyed.
 pub struct Scheduler {
     pointer: SchedulerPointer,
     commit: unsafe extern "C" fn(SchedulerPointer, u64),
@@ -224,27 +224,27 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// For the thread of an open stream; made on it.
+    /// Creates a scheduler for an open stream. Must run on the stream's thread.
     pub fn of(filter: Filter) -> Self {
         Self {
-            // SAFETY: the filter's stream is open, as the caller says.
+            // SAFETY: the caller guarantees that the stream is open.
             pointer: unsafe { http_filter_scheduler_new(filter) },
             commit: http_filter_scheduler_commit,
             delete: http_filter_scheduler_delete,
         }
     }
 
-    /// For the main thread; made while Envoy makes the configuration.
+    /// Creates a scheduler for the main thread while the configuration loads.
     pub fn of_main(config: Config) -> Self {
         Self {
-            // SAFETY: Envoy makes the configuration, as the caller says.
+            // SAFETY: the caller guarantees that the configuration is loading.
             pointer: unsafe { http_filter_config_scheduler_new(config) },
             commit: http_filter_config_scheduler_commit,
             delete: http_filter_config_scheduler_delete,
         }
     }
 
-    /// Leads to the hook `on_http_filter_scheduled` or `on_http_filter_config_scheduled`, with this event.
+    /// Posts `event` to `on_http_filter_scheduled` or `on_http_filter_config_scheduled`.
     pub fn call(&self, event: u64) {
         // SAFETY: the scheduler lives until it is dropped.
         unsafe { (self.commit)(self.pointer, event) };

@@ -1,7 +1,7 @@
-//! What Envoy calls. Its functions are found by their names, which are those of `abi.h`.
+//! The entry points that Envoy resolves by their names in `abi.h`.
 //!
-//! Envoy has a share of a [`Stream`] from `on_http_filter_new` to `on_http_filter_destroy`, and each hook takes one of its own: a hook that
-//! answers the stream may end and destroy it.
+//! Envoy holds a reference to a [`Stream`] from `on_http_filter_new` to `on_http_filter_destroy`. Each hook takes its own reference,
+//! because sending a response may destroy the stream.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::logging;
 use crate::panics::{self, guard};
 use crate::seat::{Plugin, run_errands};
 
-/// The version of the ABI that the declarations are of. Envoy logs it.
+/// The ABI version of the declarations. Envoy logs it.
 const ABI_VERSION: &CStr = c"v0.2.0";
 
 #[unsafe(no_mangle)]
@@ -48,7 +48,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_destroy(plugin: *mut Plugin) {
-    // SAFETY: `…_config_new` made it, and Envoy has no further use for it.
+    // SAFETY: `…_config_new` allocated the box, and Envoy no longer uses it.
     drop(unsafe { Box::from_raw(plugin) });
 }
 
@@ -64,7 +64,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_new(
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *const Stream) {
-    // SAFETY: `…_filter_new` made this share, and Envoy has no further use for it.
+    // SAFETY: `…_filter_new` created this reference, and Envoy no longer uses it.
     let stream = unsafe { Arc::from_raw(stream) };
     stream.is_destroyed.set(true);
     // Only a stream that ended without `…_stream_complete` still has an exchange.
@@ -73,12 +73,12 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *co
     }
 }
 
-/// Defines hooks about a stream. Each has its share of the stream until it returns.
+/// Defines stream hooks. Each holds a reference to the stream until it returns.
 macro_rules! stream_hooks {
     ($(fn $name:ident($stream:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
         #[unsafe(no_mangle)]
         pub unsafe extern "C" fn $name(_: Filter, $stream: *const Stream $(, $argument: $type)*) $(-> $result)? {
-            // SAFETY: `…_filter_new` made it, and Envoy still has its share.
+            // SAFETY: `…_filter_new` created the `Arc`, and Envoy still holds its reference.
             let $stream = &unsafe {
                 Arc::increment_strong_count($stream);
                 Arc::from_raw($stream)
@@ -88,7 +88,7 @@ macro_rules! stream_hooks {
     )*};
 }
 
-// After a panic a request is refused, and a response goes on. The claim ends by its lease.
+// After a panic, a request is refused and a response continues. The claim's lease then expires.
 stream_hooks! {
     fn envoy_dynamic_module_on_http_filter_request_headers(stream, end: bool) -> u32 {
         #[cfg(any(test, feature = "test-hooks"))]
@@ -143,7 +143,7 @@ stream_hooks! {
     }
 }
 
-/// A worker has called the main thread.
+/// Runs on the main thread when a worker has queued callouts.
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     config: Config,
@@ -165,7 +165,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_http_callout
     chunk_count: usize,
 ) {
     plugin.deliver(id, || {
-        // SAFETY: Envoy lends all of it for this call; a failed callout has no lines, and its pointers may be null.
+        // SAFETY: the buffers are valid for this call. A failed callout has no headers and may pass null pointers.
         unsafe {
             if count == 0 {
                 return Answer::Missing;
@@ -195,7 +195,7 @@ const fn status(action: Action) -> u32 {
     }
 }
 
-/// Envoy shows a local reply to every filter before it sends it. The arguments are left alone, here and below.
+/// Envoy passes each local reply to every filter. This hook and those below ignore their arguments.
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_http_filter_local_reply() -> u32 {
     CONTINUE

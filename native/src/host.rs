@@ -31,7 +31,7 @@ const ROUTE_METADATA: &[u8] = b"idempotency";
 /// A call to Envoy failed. The ABI reports no reason.
 const REFUSED: HostError = HostError(1);
 
-/// What this module knows of one stream. It is used on the stream's own thread only.
+/// Per-stream state, used only on the stream's thread.
 pub struct Stream {
     filter: Filter,
     pub seat: Arc<Seat>,
@@ -50,7 +50,7 @@ impl Stream {
         Arc::new(Self { filter, seat, id, exchange, is_destroyed, holds })
     }
 
-    /// Runs this hook of the stream. `None` if its configuration is over, or if the hook ended by a panic.
+    /// Runs a stream hook. Returns `None` if the configuration was destroyed or the hook panicked.
     pub fn enter<T>(&self, hook: &str, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
         self.seat.enter(|worker| {
             let result = guard(hook, || act(worker));
@@ -61,7 +61,7 @@ impl Stream {
         })
     }
 
-    /// The request's head has come.
+    /// Handles the request headers.
     pub fn begin(self: &Arc<Self>, worker: &mut Worker<Envoy>, end: bool) -> Action {
         worker.host().open(self);
         let (action, exchange) = worker.on_request_head(self.id.get(), end);
@@ -72,7 +72,7 @@ impl Stream {
         action
     }
 
-    /// The stream has no exchange any more. A claim that it still has ends by its lease.
+    /// Drops the stream's exchange. Any claim remains until its lease expires.
     pub fn forget(&self, worker: &mut Worker<Envoy>) {
         if let Some(exchange) = self.exchange.get() {
             guard("forget", || worker.forget_stream(exchange));
@@ -84,22 +84,22 @@ impl Stream {
     pub fn refuse(&self) -> u32 {
         let (body, details) = (Buffer::of(""), Buffer::of("idempotency_panic"));
         if !self.is_destroyed.get() {
-            // SAFETY: the filter is there, and there are no lines.
+            // SAFETY: the filter is alive, and the header count is zero.
             unsafe { abi::http_send_response(self.filter, 503, ptr::null(), 0, body, details) };
         }
         abi::STOP
     }
 
-    /// The first line of that name, of an open stream.
+    /// Returns the first value of a header. The stream must be open.
     pub fn header(&self, kind: u32, name: &str) -> Option<Vec<u8>> {
         let name = Buffer::of(name);
-        // SAFETY: the stream is open, and the place for the number of lines may be null.
+        // SAFETY: the stream is open, and the count pointer may be null.
         value_of(|value| unsafe { abi::http_get_header(self.filter, kind, name, value, 0, ptr::null_mut()) })
     }
 
-    /// A piece of a body has come. `decide` gets the number of bytes that are there: those that are held, and the new ones.
+    /// Handles a body chunk. `decide` receives the total of buffered and new bytes.
     pub fn on_body(&self, of: Direction, decide: impl FnOnce(usize) -> Action) -> Action {
-        // SAFETY: this is a hook of the stream.
+        // SAFETY: this runs in a hook of the stream.
         let sizes = self.body_parts(of).map(|kind| unsafe { abi::http_get_body_size(self.filter, kind) });
         let action = decide(sizes.sum());
         self.holds(of).set(action == Action::Pause);
@@ -110,13 +110,13 @@ impl Stream {
         if of == Direction::Request { &self.holds.0 } else { &self.holds.1 }
     }
 
-    /// What is held of a body, then what has just arrived.
+    /// Yields the buffered part of a body, then the new part.
     fn body_parts(&self, of: Direction) -> impl Iterator<Item = u32> {
         let (buffered, received, are_same) = match of {
             Direction::Request => abi::REQUEST_BODY,
             Direction::Response => abi::RESPONSE_BODY,
         };
-        // Unless this filter holds something, what is in the buffer belongs to others.
+        // Unless this filter holds something, the buffered data belongs to other filters.
         // SAFETY: both callers have an open stream.
         let holds_more = self.holds(of).get() && !unsafe { are_same(self.filter) };
         holds_more.then_some(buffered).into_iter().chain([received])
@@ -141,18 +141,18 @@ impl Stream {
         let (body, has_body) = (Buffer::of(reply.body()), !reply.body().is_empty());
         if ![REPLAYED, EXECUTED].contains(&reply.code_details) {
             let (status, details) = (u32::from(reply.status), Buffer::of(reply.code_details));
-            // SAFETY: the stream is open, and what is lent lives until the end.
+            // SAFETY: the stream is open, and the buffers outlive the call.
             unsafe { abi::http_send_response(filter, status, lines.as_ptr(), lines.len(), body, details) };
             return;
         }
-        // To a local reply Envoy adds what the route adds to every response, and a response of the service has those lines already.
+        // Envoy adds the route's response headers to a local reply, but an upstream response already has them.
         let (status, length) = (reply.status.to_string(), reply.body().len().to_string());
         lines.insert(0, Line::of((b":status", status.as_bytes())));
         lines.extend(has_body.then(|| Line::of((b"content-length", length.as_bytes()))));
-        // SAFETY: the stream is open, and the lines live until the end.
+        // SAFETY: the stream is open, and the headers outlive the call.
         unsafe { abi::http_send_response_headers(filter, lines.as_ptr(), lines.len(), !has_body) };
         if has_body && !self.is_destroyed.get() {
-            // SAFETY: the head has not ended the filter, and the body lives until the end.
+            // SAFETY: the filter is still alive, and the body outlives the call.
             unsafe { abi::http_send_response_data(filter, body, true) };
         }
     }
@@ -164,7 +164,7 @@ pub enum Act {
     Resume(Direction),
 }
 
-/// A task of a worker outside the hooks of its streams.
+/// A worker's pending tasks outside stream hooks.
 #[derive(Default)]
 pub struct Errands {
     pub is_woken: bool,
@@ -176,13 +176,13 @@ pub struct Errands {
 pub enum Answer {
     /// Envoy could not send it.
     Unsent(CalloutError),
-    /// There is no answer.
+    /// No response arrived.
     Missing,
-    /// A head, and a body. A reply of Redis is a body alone, as RESP.
+    /// The headers and body. A Redis reply has only a RESP body.
     Given(Option<HeaderBlock>, Vec<u8>),
 }
 
-/// A request that waits for the main thread, which alone sends those that outlive their stream.
+/// A request queued for the main thread, the only one whose callouts can outlive a stream.
 pub struct Callout {
     pub id: CalloutId,
     cluster: String,
@@ -192,7 +192,7 @@ pub struct Callout {
 }
 
 impl Callout {
-    /// Sends it, on the main thread, and gives Envoy's id of it.
+    /// Sends the callout and returns its Envoy id. Must run on the main thread.
     ///
     /// # Errors
     /// [`CalloutError`]: it was not sent.
@@ -201,7 +201,7 @@ impl Callout {
         let millis = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
         let (cluster, body) = (Buffer::of(&self.cluster), Buffer::of(&self.body));
         let (mut id, send) = (0, abi::http_filter_config_http_callout);
-        // SAFETY: there is a place for the id, and what is lent lives until the end.
+        // SAFETY: `id` is writable, and the buffers outlive the call.
         let status = unsafe { send(config, &mut id, cluster, lines.as_ptr(), lines.len(), body, millis) };
         match status {
             abi::CALLOUT_IS_SENT => Ok(id),
@@ -217,11 +217,11 @@ impl Errands {
     }
 }
 
-/// Envoy, as one of this module's workers sees it.
+/// One worker's interface to Envoy.
 pub struct Envoy {
     pub metrics: Metrics,
     pace: Arc<Pace>,
-    /// The open streams that have an exchange, or may just get one. No id comes twice.
+    /// The open streams that have or may get an exchange. Ids are never reused.
     streams: BTreeMap<StreamId, Arc<Stream>>,
     last_stream: u64,
     /// Wakes this worker's thread. It belongs to one of the streams, and ends with that stream.
@@ -230,13 +230,13 @@ pub struct Envoy {
     pub is_called: bool,
     pub acts: Vec<(Arc<Stream>, Act)>,
     pub errands: Errands,
-    /// The worker runs on a thread that Envoy does not know.
+    /// Whether the worker is running on a non-Envoy thread.
     pub is_elsewhere: bool,
-    /// Leads the next pass of an internal redirect to its claim. Its name is this configuration's own.
+    /// The per-configuration name of the filter state that carries a claim across an internal redirect.
     handover_state: String,
     set_state: Option<SetState>,
     redis: Option<Redis>,
-    /// The seat of this worker, to which Redis answers.
+    /// This worker's seat, which receives Redis replies.
     pub seat: Weak<Seat>,
     last_callout: u32,
     /// The callouts for the main thread, and its scheduler with this worker's number.
@@ -278,14 +278,14 @@ impl Envoy {
         self.streams.insert(opened.id.get(), Arc::clone(opened));
     }
 
-    /// A stream has closed, or lost its exchange.
+    /// Removes a stream that has closed or lost its exchange.
     pub fn close(&mut self, closed: &Stream) {
         closed.exchange.set(None);
         self.streams.remove(&closed.id.get());
         self.way.take_if(|(through, _)| *through == closed.id.get());
     }
 
-    /// The open stream of that id. After a panic the worker may name others.
+    /// Looks up an open stream. After a panic, the worker may pass stale ids.
     fn stream(&self, id: StreamId) -> Result<&Arc<Stream>, HostError> {
         self.streams.get(&id).ok_or(REFUSED)
     }
@@ -298,8 +298,7 @@ impl Envoy {
         }
     }
 
-    /// Has the errands done on the worker's own thread. Returns `false` if no stream leads there: then no stream is open that the worker
-    /// could act on, and any thread may do them.
+    /// Schedules the errands on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
     pub fn call(&mut self) -> bool {
         let Some((_, scheduler)) = &self.way else { return false };
         if !std::mem::replace(&mut self.is_called, true) {
@@ -316,8 +315,8 @@ impl Envoy {
 
 /// A worker that threads take turns to run.
 pub struct Confined(pub Worker<Envoy>);
-// SAFETY: what a worker shares without a lock (`Rc`, `Cell`) is all within it, and the thread that runs it holds the seat's lock. While it
-// has streams, only their thread runs it.
+// SAFETY: the worker's `Rc`s and `Cell`s never escape it, and the thread that runs it holds the seat's lock. While it has streams, only
+// their thread runs it.
 unsafe impl Send for Confined {}
 
 const fn kind_of(map: HeaderMap) -> u32 {
@@ -329,7 +328,7 @@ const fn kind_of(map: HeaderMap) -> u32 {
     }
 }
 
-/// A value that Envoy fills in, if it has one.
+/// Copies an optional value from an Envoy getter.
 fn value_of(get: impl FnOnce(&mut Buffer) -> bool) -> Option<Vec<u8>> {
     let mut value = Buffer::NONE;
     // SAFETY: Envoy filled it in just now.
@@ -340,7 +339,7 @@ const fn taken(is_taken: bool) -> Result<(), HostError> {
     if is_taken { Ok(()) } else { Err(REFUSED) }
 }
 
-/// The attributes that are texts.
+/// Returns the id of a string attribute.
 fn attribute_id(path: &[&str]) -> Option<u32> {
     Some(match path {
         ["request", "path"] => abi::REQUEST_PATH,
@@ -435,7 +434,7 @@ impl Host for Envoy {
         // SAFETY: the stream is open.
         let count = unsafe { abi::http_get_headers_size(filter, kind) };
         let mut lines = vec![Line { name: Buffer::NONE, value: Buffer::NONE }; count];
-        // SAFETY: there is a place for each line.
+        // SAFETY: `lines` has one slot per header.
         taken(unsafe { abi::http_get_headers(filter, kind, lines.as_mut_ptr()) })?;
         // SAFETY: Envoy filled them in just now.
         let pairs = lines.iter().map(|line| unsafe { (line.name.bytes(), line.value.bytes()) });
@@ -450,7 +449,7 @@ impl Host for Envoy {
             // SAFETY: the stream is open.
             let count = unsafe { abi::http_get_body_chunks_size(filter, kind) };
             let mut chunks = vec![Buffer::NONE; count];
-            // SAFETY: there is a place for each chunk.
+            // SAFETY: `chunks` has one slot per chunk.
             let is_there = unsafe { abi::http_get_body_chunks(filter, kind, chunks.as_mut_ptr()) };
             for chunk in chunks.into_iter().filter(|_| is_there) {
                 // SAFETY: Envoy filled it in just now.
@@ -468,7 +467,7 @@ impl Host for Envoy {
         let filter = self.stream(id)?.filter;
         let number = |attribute| {
             let mut number = 0;
-            // SAFETY: the stream is open, and there is a place for the number.
+            // SAFETY: the stream is open, and `number` is writable.
             let is_there = unsafe { abi::http_filter_get_attribute_int(filter, attribute, &mut number) };
             is_there.then(|| number.to_le_bytes().to_vec())
         };
@@ -477,7 +476,7 @@ impl Host for Envoy {
             ["upstream", "request_attempt_count"] => number(abi::UPSTREAM_REQUEST_ATTEMPT_COUNT),
             ["response", "flags"] => number(abi::RESPONSE_FLAGS),
             ["filter_state", key] => {
-                // SAFETY: the stream is open, and there is a place for the value.
+                // SAFETY: the stream is open, and `value` is writable.
                 value_of(|value| unsafe { abi::http_get_filter_state_bytes(filter, Buffer::of(key), value) })
             }
             ["metadata", ..] => {
@@ -497,17 +496,17 @@ impl Host for Envoy {
             }
             ["xds", "route_metadata", "filter_metadata", _, "off"] => {
                 let (key, mut is_off) = (Buffer::of(b"off"), false);
-                // SAFETY: the stream is open, and there is a place for the value.
+                // SAFETY: the stream is open, and `is_off` is writable.
                 let is_there =
                     unsafe { abi::http_get_metadata_bool(filter, source, namespace, key, &mut is_off) };
                 is_there.then(|| vec![u8::from(is_off)])
             }
-            // SAFETY: the stream is open, and there is a place for the value.
+            // SAFETY: the stream is open, and `value` is writable.
             ["xds", "route_metadata", "filter_metadata", _, key] => value_of(|value| unsafe {
                 abi::http_get_metadata_string(filter, source, namespace, Buffer::of(key), value)
             }),
             _ => attribute_id(path).and_then(|attribute| {
-                // SAFETY: the stream is open, and there is a place for the value.
+                // SAFETY: the stream is open, and `value` is writable.
                 value_of(|value| unsafe { abi::http_filter_get_attribute_string(filter, attribute, value) })
             }),
         })
@@ -525,7 +524,7 @@ impl Host for Envoy {
         value: &[u8],
     ) -> Result<(), HostError> {
         let (name, value) = (Buffer::of(name), Buffer::of(value));
-        // SAFETY: the stream is open, and Envoy copies the line.
+        // SAFETY: the stream is open, and Envoy copies the header.
         taken(unsafe { abi::http_set_header(self.stream(id)?.filter, kind_of(map), name, value) })
     }
 
@@ -546,13 +545,13 @@ impl Host for Envoy {
             // SAFETY: the stream is open, and the name is a copy of Envoy's.
             unsafe { abi::http_set_header(filter, kind, Buffer::of(name), Buffer::NONE) };
         }
-        // SAFETY: the stream is open, and Envoy copies the line.
+        // SAFETY: the stream is open, and Envoy copies the header.
         let add = |line: Line| unsafe { abi::http_add_header(filter, kind, line.name, line.value) };
         taken(lines.iter().map(Line::of).all(add))
     }
 
     fn publish(&mut self, id: StreamId, name: &str, value: &str) -> Result<(), HostError> {
-        // As Envoy names the filter states of the Wasm module.
+        // Envoy adds the same prefix to the Wasm module's filter state.
         let name = ["wasm.", name].concat();
         let (key, value) = (Buffer::of(&name), Buffer::of(value));
         // SAFETY: the stream is open, and Envoy copies both.
@@ -590,7 +589,7 @@ impl Host for Envoy {
     }
 
     fn record(&mut self, histogram: Histogram, value: u64) {
-        // Envoy collects samples for each of its threads.
+        // Envoy stores samples per Envoy thread.
         if !self.is_elsewhere {
             self.metrics.record(histogram, value);
         }
@@ -608,7 +607,7 @@ pub fn now() -> Timestamp {
     Timestamp::from_millis(u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Versioned values that workers leave for each other.
+/// Versioned values shared between workers.
 #[derive(Debug, Clone, Copy)]
 pub struct Values;
 

@@ -1,4 +1,4 @@
-//! Envoy's log, as `dynamic_modules`.
+//! Logs through Envoy's `dynamic_modules` logger.
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 

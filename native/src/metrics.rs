@@ -6,7 +6,7 @@ use idempotency::metrics::{Counter, Gauge, Histogram};
 
 use crate::abi::{self, Buffer, Change, Config, Define};
 
-/// The ids of one configuration's metrics. A metric that can't be defined or counted is no reason to fail a request.
+/// The metric ids of one configuration. Metric errors never fail a request.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     config: Config,
@@ -22,14 +22,14 @@ pub struct Metrics {
 type Metric = Option<(usize, Change)>;
 
 impl Metrics {
-    /// Defines them all; only while Envoy makes the configuration. `None` before Envoy 1.39.
+    /// Defines all metrics while the configuration loads. Returns `None` before Envoy 1.39.
     pub fn define(config: Config, by_rule: &[String]) -> Option<Self> {
         // SAFETY: the four functions that are named below have this signature.
         let look_up = |name| unsafe { abi::look_up::<Change>(&format!("http_filter_config_{name}")) };
         let kind = |define: Define, add: Change| {
             move |name: &str| {
                 let (name, mut id) = (format!("idempotency.{name}"), 0);
-                // SAFETY: there is a place for the id, and there are no labels.
+                // SAFETY: `id` is writable, and there are no labels.
                 let status = unsafe { define(config, Buffer::of(&name), ptr::null(), 0, &mut id) };
                 (status == 0).then_some((id, add))
             }

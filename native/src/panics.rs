@@ -1,14 +1,14 @@
-//! A panic that leaves a hook would end Envoy.
+//! Catches panics, which would otherwise abort Envoy.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Panics that are in no metric yet. Some happen where there is no worker; the next tick of any counts them.
+/// Panics not yet counted in a metric. Some occur outside a worker, so any worker's next tick counts them.
 pub static UNCOUNTED: AtomicU64 = AtomicU64::new(0);
 
 #[cfg(any(test, feature = "test-hooks"))]
 thread_local! {
-    /// The place at which this thread is to panic, once.
+    /// The location of this thread's next injected panic.
     pub static PLANTED: std::cell::RefCell<Option<Vec<u8>>> = const { std::cell::RefCell::new(None) };
 }
 
@@ -22,7 +22,7 @@ pub fn log_first() {
     }));
 }
 
-/// `None` if it ended by a panic. The tests plant theirs by the name of the place.
+/// Returns `None` if `run` panics. Tests inject panics by `_place`.
 pub fn guard<T>(_place: &str, run: impl FnOnce() -> T) -> Option<T> {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         #[cfg(any(test, feature = "test-hooks"))]

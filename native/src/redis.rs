@@ -1,7 +1,7 @@
-//! Redis: a thread for all workers of a configuration.
+//! The Redis client thread, shared by all workers of a configuration.
 //!
-//! The library encodes commands, retries them and interprets replies. This module only transports them. The
-//! connection is made by a task of its own, at once and then at most every [`PAUSE`]: a command that waits for it may give up.
+//! The library encodes commands, retries them and interprets replies. This module only transports them. A separate task
+//! connects at startup and then at most every [`PAUSE`], so a waiting command can time out.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Write as _};
@@ -25,19 +25,19 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-/// How long a connection may take, with all that is asked to find the server.
+/// The connect timeout, including server discovery.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The least time between the beginnings of two connections.
+/// The minimum interval between connection attempts.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often names and Sentinels are asked again: a primary that was replaced may go on taking writes, which are lost.
+/// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// Connections to a cluster. Each serves a part of the slots: while it waits for a shard that hangs, it does nothing else.
+/// The number of connections to a cluster. Each serves a slot range, since a hung shard blocks the whole connection.
 const CLUSTER_LINES: usize = 16;
 
-/// Gets the reply as RESP, or `None` if none came in time.
+/// Receives the RESP reply, or `None` if none arrived in time.
 pub type OnReply = Box<dyn FnOnce(Option<Vec<u8>>) + Send>;
 
-/// A command on its way. Whatever happens to it, it is answered.
+/// A pending command. Its callback always runs.
 struct Order {
     command: Cmd,
     range: usize,
@@ -54,7 +54,7 @@ impl Drop for Order {
     }
 }
 
-/// Takes commands to Redis. The thread ends with the last of these.
+/// A handle to the Redis thread, which exits when the last handle is dropped.
 #[derive(Clone)]
 pub struct Redis(UnboundedSender<Order>);
 
@@ -62,7 +62,7 @@ impl Redis {
     /// Starts the thread, which connects.
     ///
     /// # Errors
-    /// What the operator has to change.
+    /// Returns a message for the operator.
     pub fn open(server: &ServerConfig) -> Result<Self, String> {
         // This fails harmlessly for a second configuration.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -83,17 +83,17 @@ impl Redis {
         }
         // A script's key is its fourth word.
         let range = words.get(3).map_or(0, |key| range_of(key.as_ref()));
-        // An order that the thread no longer takes is answered as it is dropped.
+        // If the thread has exited, dropping the order runs its callback.
         let _ = self.0.send(Order { command, range, timeout, reply: None, on_reply: Some(on_reply) });
     }
 }
 
-/// Where Redis is.
+/// The Redis topology.
 enum Place {
     Server(ConnectionInfo),
-    /// Some nodes of a cluster.
+    /// The seed nodes of a cluster.
     Cluster(Vec<ConnectionInfo>),
-    /// The primary of that name, which these know; and the number of the newest failover so far.
+    /// The primary's name, its Sentinels, and the latest known failover epoch.
     Primary(String, Vec<Sentinel>, Option<u64>),
 }
 
@@ -109,7 +109,7 @@ impl Place {
         })
     }
 
-    /// The one server, and the addresses that its name has now. A cluster's client finds its nodes itself.
+    /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
     async fn find(&mut self) -> RedisResult<(ConnectionInfo, BTreeSet<SocketAddr>)> {
         let server = match self {
             Self::Server(info) => info.clone(),
@@ -118,7 +118,7 @@ impl Place {
                 let have_all_answered = said.iter().all(Result::is_ok);
                 let newest = said.into_iter().max_by_key(|said| said.as_ref().ok().map(|(epoch, _)| *epoch));
                 let (epoch, primary) = newest.ok_or_else(|| io::Error::other("no Sentinel"))??;
-                // Sentinels that were set up again count from zero, but then all of them answer.
+                // Recreated Sentinels restart at epoch zero, so accept a lower epoch if all of them answer.
                 if epoch < *known && !have_all_answered {
                     return Err(io::Error::other("the Sentinels that answer have missed a failover").into());
                 }
@@ -134,7 +134,7 @@ impl Place {
         Ok((server, addresses))
     }
 
-    /// A connection, and the addresses that it may lead to.
+    /// Connects, and also returns the server's resolved addresses.
     async fn connect(&mut self) -> RedisResult<(Connection, BTreeSet<SocketAddr>)> {
         if let Self::Cluster(nodes) = self {
             let builder = ClusterClientBuilder::new(nodes.clone()).connection_timeout(PATIENCE / 2);
@@ -145,7 +145,7 @@ impl Place {
         Ok((Connection::Server(connect_to(server).await?), addresses))
     }
 
-    /// Ends when the server has left one of these addresses. A look-up that fails changes nothing.
+    /// Waits until the server loses one of these addresses. Failed lookups are ignored.
     async fn moved_from(&mut self, addresses: &BTreeSet<SocketAddr>) {
         loop {
             sleep(LOOK_AGAIN).await;
@@ -156,7 +156,7 @@ impl Place {
     }
 }
 
-/// The caller limits the time.
+/// The caller sets the timeout.
 async fn connect_to(server: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     Client::open(server)?.get_multiplexed_async_connection_with_config(&config).await
@@ -184,7 +184,7 @@ fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, 
 }
 
 struct Sentinel {
-    /// Its address, with the settings of Redis.
+    /// The Sentinel's address, with the Redis settings.
     info: ConnectionInfo,
     connection: Option<MultiplexedConnection>,
 }
@@ -194,7 +194,7 @@ impl Sentinel {
         Self { info, connection: None }
     }
 
-    /// A Sentinel has no password, or that of Redis. It has no databases.
+    /// A Sentinel uses the Redis password or none, and has no databases.
     async fn take_connection(&mut self) -> RedisResult<MultiplexedConnection> {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);
@@ -207,7 +207,7 @@ impl Sentinel {
         }
     }
 
-    /// The number of the last failover that it knows of, and the primary.
+    /// Returns this Sentinel's failover epoch and primary.
     async fn primary(&mut self, name: &str) -> RedisResult<(Option<u64>, ConnectionInfo)> {
         // During a failover only the second answer has the new address.
         let mut questions = redis::pipe();
@@ -245,7 +245,7 @@ impl Connection {
     }
 }
 
-/// The connection in use, and how many tries there were before.
+/// The attempt number and the current connection.
 type Line = Option<(u64, Connection)>;
 
 /// The connection with this number must be replaced.
@@ -253,11 +253,11 @@ type Loss = (u64, Why);
 
 #[derive(PartialEq)]
 enum Why {
-    /// It has ended, nothing comes on it, or its server was replaced.
+    /// The connection closed or timed out, or its server was replaced.
     Dead,
-    /// It leads to a replica.
+    /// The server is a replica.
     ReadOnly,
-    /// It leads to a node of a cluster.
+    /// The server is a cluster node.
     Cluster,
 }
 
@@ -341,7 +341,7 @@ async fn carry(mut order: Order, mut line: watch::Receiver<Line>, losses: Unboun
             if !is_elsewhere || matches!(connection, Connection::Cluster(_)) {
                 return Some(reply);
             }
-            // The server is a node of a cluster, and did nothing: the next connection leads to all nodes.
+            // The server is a cluster node and did not run the command. Reconnect in cluster mode.
             let _ = losses.send((number, Why::Cluster));
         }
     };

@@ -1,8 +1,8 @@
 //! Keeps a worker for each of Envoy's threads, and decides which thread runs it.
 //!
-//! Hooks about a stream come on the stream's own thread. Ticks and replies of Redis come on threads of this module: Envoy has no timer for
-//! HTTP filters, and no way to one of its threads but a stream on it. So a thread with an errand for a worker calls its thread through an
-//! open stream. Where no stream is open, the worker can act on no stream, and the errand is done at once.
+//! Stream hooks run on the stream's thread. Ticks and Redis replies arrive on this module's threads, because Envoy has no timer for HTTP
+//! filters. An Envoy worker thread is reachable only through a stream, so such a task (an errand) is scheduled through an open one. If
+//! none is open, the errand cannot affect a stream and runs immediately.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ use crate::panics::{UNCOUNTED, guard};
 use crate::redis::Redis;
 use crate::table::lock;
 
-/// The place of one worker.
+/// The slot that holds one worker.
 #[derive(Default)]
 pub struct Seat {
     /// Absent once the configuration has ended.
@@ -40,12 +40,12 @@ impl Seat {
         Ok(seat)
     }
 
-    /// `None` if the configuration is over, or after a panic.
+    /// Returns `None` if the configuration was destroyed or `act` panics.
     fn with<T>(&self, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
         lock(&self.worker).as_mut().and_then(|Confined(worker)| guard("seat", || act(worker)))
     }
 
-    /// Runs a hook of Envoy's, which catches its own panics, then does what the worker wants done to streams.
+    /// Runs a hook, which must catch its own panics, then applies the queued stream actions.
     pub fn enter<T>(&self, hook: impl FnOnce(&mut Worker<Envoy>) -> Option<T>) -> Option<T> {
         let (result, acts) = self.with(|worker| {
             worker.host().is_elsewhere = false;
@@ -62,7 +62,7 @@ impl Seat {
         result
     }
 
-    /// Has errands done, for another thread than the worker's.
+    /// Submits errands to the worker from another thread.
     fn send(&self, note: impl FnOnce(&mut Errands)) {
         self.with(|worker| {
             note(&mut worker.host().errands);
@@ -73,12 +73,12 @@ impl Seat {
         });
     }
 
-    /// A callout or a command is over.
+    /// Delivers the result of a callout or command.
     pub fn deliver(&self, id: CalloutId, answer: Answer) {
         self.send(|errands| errands.answers.push((id, answer)));
     }
 
-    /// The configuration ends, after its last stream.
+    /// Shuts the worker down after the configuration's last stream.
     fn end(&self) {
         let Some(Confined(mut worker)) = lock(&self.worker).take() else { return };
         worker.host().is_elsewhere = true;
@@ -108,7 +108,7 @@ fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
     let (lines, head, body) = match answer {
         Answer::Unsent(why) => return worker.on_unsent(id, why),
         Answer::Missing => (0, None, Vec::new()),
-        // A reply of Redis has no headers, but zero lines would mean a failed callout.
+        // A Redis reply has no headers, but a count of zero means a failed callout.
         Answer::Given(head, body) => (head.as_ref().map_or(1, HeaderBlock::len), head, body),
     };
     let size = AnswerSize { lines, body: body.len(), trailers: 0 };
@@ -124,12 +124,12 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    /// Opens a worker for each of Envoy's threads; on the main thread.
+    /// Creates a worker per Envoy thread. Runs on the main thread.
     ///
     /// # Errors
-    /// What the operator has to change.
+    /// Returns a message for the operator.
     pub fn open(envoy: abi::Config, name: &str, json: &[u8]) -> Result<Self, String> {
-        // Each worker has a configuration of its own: what they share would need locks.
+        // Each worker loads its own configuration, because sharing would need locks.
         let load = || config::load(json).map_err(|errors| format!("configuration refused:\n{errors}"));
         let config = load()?;
         let metrics = Metrics::define(envoy, &names_by_rule(&config))
@@ -152,7 +152,7 @@ impl Plugin {
         Ok(Self { seats, sent: Mutex::default() })
     }
 
-    /// The seat of a filter that is being made; absent on a thread that is no worker of Envoy.
+    /// Returns the seat for a new filter, or `None` outside Envoy's worker threads.
     pub fn seat_of(&self, filter: abi::Filter) -> Option<Arc<Seat>> {
         // SAFETY: Envoy has just passed the filter.
         self.seats.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
@@ -173,7 +173,7 @@ impl Plugin {
         }
     }
 
-    /// A callout is over; on the main thread.
+    /// Delivers a callout's result on the main thread.
     pub fn deliver(&self, id: u64, answer: impl FnOnce() -> Answer) {
         let Some((seat, id)) = lock(&self.sent).remove(&id) else { return };
         seat.deliver(id, guard("callout_done", answer).unwrap_or(Answer::Missing));
@@ -186,7 +186,7 @@ impl Drop for Plugin {
     }
 }
 
-/// Refuses what only the Wasm module can read, and says what claims need.
+/// Rejects attributes that only the Wasm module can read, and explains how to supply claims.
 fn check_attributes(config: &Config) -> Result<(), String> {
     const HOW: &str = "have Envoy's filter set_filter_state write it, as docs/native.md shows";
     for rule in &config.rules {
@@ -201,7 +201,7 @@ fn check_attributes(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// How often a worker ticks, and when next; in milliseconds.
+/// A worker's tick period and next tick, in milliseconds.
 #[derive(Debug, Default)]
 pub struct Pace {
     period: AtomicU64,
@@ -222,7 +222,7 @@ impl Pace {
 static CLOCK: Mutex<Option<Thread>> = Mutex::new(None);
 static SEATS: Mutex<Vec<Weak<Seat>>> = Mutex::new(Vec::new());
 
-/// Lets these workers tick.
+/// Registers the workers with the clock thread.
 fn start_clock(seats: &[Arc<Seat>]) -> Result<(), String> {
     lock(&SEATS).extend(seats.iter().map(Arc::downgrade));
     let mut clock = lock(&CLOCK);

@@ -1,10 +1,10 @@
 //! The embedded store: one table for each namespace, for all workers of the process.
 //!
-//! A record has its place in one of the table's shards, each under a lock of its own; no operation holds two. The rules are those of
-//! [`idempotency::record`]. Expired records go with later operations on their shard, or when room is needed.
+//! The table is sharded, with one lock per shard, and no operation holds two locks. It follows the rules of [`idempotency::record`].
+//! Expired records are removed by later operations on their shard, or when space is needed.
 //!
-//! `max_records` records always have room, and their responses share the rest of `max_bytes`. Of both, a caller gets what the rule in
-//! [`idempotency::share`] allows it.
+//! The table always fits `max_records` records, and their responses share the rest of `max_bytes`. [`idempotency::share`] limits each
+//! caller's use of both.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::{Entry as Account, RandomState};
@@ -27,19 +27,19 @@ use idempotency::store::shared_data::StoreEvents;
 use idempotency::store::transition::{changed, completed};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
-/// Records for which a table gets one more shard. A full shard's own table then has no half that is empty.
+/// Chosen so that a full shard's hash table is not half empty.
 const RECORDS_PER_SHARD: u32 = 1_600;
-/// Places of its shard at which one operation looks for expired records.
+/// The number of buckets that one operation checks for expired records.
 const SWEPT: usize = 8;
-/// How often an operation makes room for itself.
+/// The maximum attempts to free space per operation.
 const TRIES: usize = 1_024;
-/// Places that are looked at to find the record that makes room, and how often.
+/// The buckets per eviction sample, and the number of samples.
 const SAMPLE: usize = 64;
 const SAMPLES: usize = 64;
 
 static TABLES: Mutex<BTreeMap<String, Arc<Table>>> = Mutex::new(BTreeMap::new());
 
-/// A completed one has its response as [`idempotency::record::codec`] encodes it.
+/// A record whose response is encoded by [`idempotency::record::codec`].
 type Kept = Record<Arc<[u8]>>;
 
 struct Entry {
@@ -57,11 +57,11 @@ struct Shard {
 
 struct Table {
     shards: Vec<Mutex<Shard>>,
-    /// A secret seed places the keys, so that a client can't search for collisions.
+    /// A secret seed prevents clients from searching for collisions.
     hasher: RandomState,
     records: Sum,
     bytes: Sum,
-    /// The least of all shards, or less.
+    /// A lower bound of all shards' `first_end`.
     first_end: AtomicU64,
 }
 
@@ -85,11 +85,11 @@ pub struct TableStore {
 #[derive(Clone, Copy)]
 struct Limits {
     records: u64,
-    /// Of the responses.
+    /// The budget for responses.
     bytes: u64,
 }
 
-/// The memory of a record.
+/// The resource that a record needs.
 #[derive(Clone, Copy, PartialEq)]
 enum Room {
     Place,
@@ -99,12 +99,12 @@ enum Room {
 /// Why a record is not written.
 struct Lack {
     room: Room,
-    /// The caller that has to make the room itself.
+    /// The caller whose own records must be evicted.
     of: Option<Caller>,
     error: StoreError,
 }
 
-/// A panic under one of this module's locks leaves what it protects usable.
+/// Ignores poisoning, because a panic leaves this module's data usable.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -122,7 +122,7 @@ impl TableStore {
         Self { table, limits, when_full, next: 0, events: StoreEvents::default() }
     }
 
-    /// Makes room for a record that lacks it, or says why it has no room.
+    /// Frees space for a record, or returns why it cannot.
     fn make_room(&mut self, lack: &Lack, now: Timestamp) -> Result<(), StoreError> {
         if self.table.sweep_all(now) {
             return Ok(());
@@ -150,7 +150,7 @@ impl TableStore {
         Err(lack.error)
     }
 
-    /// Carries out a fenced operation; `change` makes the new record.
+    /// Applies a fenced write. `change` builds the new record.
     fn change(
         &mut self,
         claim_ref: &ClaimRef,
@@ -183,7 +183,7 @@ impl TableStore {
         Err(StoreError::Full)
     }
 
-    /// Keeps a response. `None` if it has no room.
+    /// Stores a response. Returns `None` if it does not fit.
     fn complete(
         &mut self,
         claim_ref: &ClaimRef,
@@ -203,12 +203,12 @@ impl TableStore {
 #[cfg(test)]
 #[allow(dead_code, reason = "not each test needs both")]
 impl TableStore {
-    /// The same table.
+    /// Returns another handle to the table.
     pub fn another_worker(&self) -> Self {
         Self { table: Arc::clone(&self.table), events: StoreEvents::default(), ..*self }
     }
 
-    /// How many records there are, and how much their responses take.
+    /// Returns the record count and the total response bytes.
     pub fn taken(&self) -> (u64, u64) {
         let Table { records, bytes, .. } = &*self.table;
         (records.whole.load(Ordering::Relaxed), bytes.whole.load(Ordering::Relaxed))
@@ -307,7 +307,7 @@ impl Table {
         &self.shards[number % self.shards.len()]
     }
 
-    /// The shard of a key, without some of what has expired. Within the shard, the hash's first and last bits count.
+    /// Locks and partly sweeps the shard chosen by the hash's middle bits. Its table uses the outer bits.
     fn shard(&self, hash: u64, now: Timestamp) -> MutexGuard<'_, Shard> {
         let mut shard = lock(self.shard_at((hash >> 24) as usize));
         // Each record that a sweep reads costs a cache miss.
@@ -317,7 +317,7 @@ impl Table {
         shard
     }
 
-    /// Removes the expired records of the next places; returns whether there were any.
+    /// Removes expired records from the next buckets. Returns whether it found any.
     fn sweep(&self, shard: &mut Shard, places: usize, now: Timestamp) -> bool {
         let mut has_swept = false;
         for place in shard.next_places(places) {
@@ -329,7 +329,7 @@ impl Table {
         has_swept
     }
 
-    /// Looks for expired records everywhere, until a shard has some.
+    /// Sweeps the shards until one yields expired records.
     fn sweep_all(&self, now: Timestamp) -> bool {
         let second = now.as_millis() / 1_000;
         if self.first_end.load(Ordering::Relaxed) > second {
@@ -415,14 +415,14 @@ impl Shard {
         self.entries.find(hash, |entry| entry.key == *key).map(|entry| &entry.record)
     }
 
-    /// The next places to be looked at, each once.
+    /// Advances the cursor over at most `most` distinct buckets.
     fn next_places(&mut self, most: usize) -> impl Iterator<Item = usize> + use<> {
         let (first, places) = (self.next, self.entries.num_buckets());
         self.next = first.wrapping_add(most);
         (0..most.min(places)).filter_map(move |step| first.wrapping_add(step).checked_rem(places))
     }
 
-    /// Of the next records, the oldest completed one of the caller that has to make room, or else of the one that has most.
+    /// Samples the oldest completed record of the caller in `lack`, or else of the largest caller.
     fn oldest(&mut self, lack: &Lack) -> Option<usize> {
         let places = self.next_places(SAMPLE);
         let looked_at = places.filter_map(|place| Some((place, self.entries.get_bucket(place)?)));
@@ -450,14 +450,14 @@ impl Sum {
         lock(&self.callers[caller.number() as usize % self.callers.len()])
     }
 
-    /// Takes more for a caller. Without room, it gives the caller that has to make room, and the error if that fails.
+    /// Reserves `more` for a caller. On failure, returns the caller to evict from and the error if eviction fails.
     fn take(&self, caller: Caller, more: u64, limit: u64) -> Result<(), (Option<Caller>, StoreError)> {
         let mut callers = self.of(caller);
         let held = callers.get(&caller).copied().unwrap_or_default();
         let free = limit.saturating_sub(self.whole.load(Ordering::Relaxed));
         let is_to_blame = is_heavy(held, limit);
         if caller.excess(held, free) > 0 && (more <= free || is_to_blame) {
-            // If no caller has too much, those that have most make room.
+            // If no caller exceeds its share, evict from the largest.
             return Err(if is_to_blame {
                 (Some(caller), StoreError::OverShare)
             } else {
@@ -496,7 +496,7 @@ const fn response_of(record: &Kept) -> Option<&Arc<[u8]>> {
     }
 }
 
-/// What a response takes beside its record.
+/// The bytes that a response adds to its record.
 const fn size(response: &[u8]) -> u64 {
     response.len().saturating_sub(EMPTY) as u64
 }
@@ -505,12 +505,12 @@ fn size_of(record: &Kept) -> u64 {
     response_of(record).map_or(0, |response| size(response))
 }
 
-/// The second in which a record expires, or the next.
+/// The expiry time in seconds, rounded up.
 const fn end_of(record: &Kept) -> u64 {
     record.expires.as_millis().div_ceil(1_000)
 }
 
-/// What is left of a response that has no room at all.
+/// Reduces a response that does not fit to its status.
 fn status_of(response: &[u8]) -> Arc<[u8]> {
     let status = StoredResponse::decode(response).map_or(0, |response| response.status);
     Arc::from(ResponseEncoder::tombstone(status, []).unwrap_or_default())

@@ -161,7 +161,7 @@ impl Given {
     }
 }
 
-/// `-XPOST` is `-X POST`, curl knows no `--request=POST`, and `-sS` has no value.
+/// Splits `-XPOST` into `-X POST`. curl has no `--request=POST` form, and `-sS` takes no value.
 fn split_option(word: String) -> Vec<String> {
     let takes_value = ["-X", "-H", "-d", "-u", "-b", "-A", "-o", "-m", "-w", "-x"];
     match word.split_at_checked(2) {
@@ -172,7 +172,7 @@ fn split_option(word: String) -> Vec<String> {
     }
 }
 
-/// `@FILE` names a file, whose line ends `-d` removes.
+/// Reads the file for `@FILE`. Like curl, `-d` strips its line endings.
 fn content(value: &str, is_text: bool) -> Result<Vec<u8>, Failure> {
     let Some(file) = value.strip_prefix('@') else { return Ok(value.as_bytes().to_vec()) };
     let mut bytes = File::read(Path::new(file))?.bytes;

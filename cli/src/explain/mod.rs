@@ -276,7 +276,7 @@ fn send(
     let asked = worker.next_request();
     if let (Some(asked), Some(answer)) = (&asked, answer) {
         worker.on_store_answer(asked.ticket, redis::Answer::Claim(answer));
-        // There is no redirect that led to the record.
+        // Reports that no internal redirect led to the record.
         if let Some(asked) = worker.next_request() {
             worker.on_store_answer(asked.ticket, redis::Answer::Write(Ok(WriteReply::Applied)));
         }
@@ -357,7 +357,7 @@ fn what_happens(rule: &Rule, done: &Done) -> String {
     }
 }
 
-/// Why each rule covers the request or doesn't. A part of a matcher is judged by a rule that has only that part.
+/// Explains why each rule matches or not. Each matcher condition is tested as a rule of its own.
 fn judge_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
     let coverage = request.covered_by(&config.rules, &request.route);
     let first = config.rules.iter().find(|rule| mismatch(rule, request).is_none());

@@ -27,9 +27,9 @@ pub struct Proxy<'r> {
 pub struct Done {
     pub reply: Option<LocalReply>,
     pub is_resumed: bool,
-    /// The worker sends the request itself, for at most this long.
+    /// The timeout of the detached execution, if one started.
     pub execution: Option<Duration>,
-    /// The request's header lines, where the worker changed or sent them.
+    /// The request headers, if the worker changed or sent them.
     pub lines: Vec<(String, String)>,
 }
 

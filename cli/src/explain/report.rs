@@ -39,15 +39,15 @@ pub struct RuleVerdict {
     pub why_not: Option<String>,
 }
 
-/// What happens before the store is asked.
+/// The decision before the store lookup.
 #[derive(Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Verdict {
-    /// The record decides.
+    /// The request tries to claim its key.
     Claims,
-    /// The request passes.
+    /// The request is forwarded unprotected.
     Bypassed { why: &'static str, text: &'static str },
-    /// The client is refused.
+    /// The filter rejects the request.
     Refused { reply: Refusal },
 }
 
@@ -89,7 +89,7 @@ struct Terms {
     failed_ttl: String,
 }
 
-/// What the request claims.
+/// The identifiers of the claim.
 #[derive(Serialize)]
 pub struct Claimed {
     pub store_key: String,
@@ -105,7 +105,7 @@ pub struct Answer {
     pub answer: String,
 }
 
-/// What becomes of the claim for some statuses.
+/// How the claim ends for a group of statuses.
 #[derive(Serialize)]
 pub struct Outcome {
     what: String,
@@ -147,7 +147,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// A result, as one field for its value and one for its error.
+/// Splits a result into its value and its error.
 fn apart<T>(result: Result<T, String>) -> (Option<T>, Option<String>) {
     match result {
         Ok(value) => (Some(value), None),
@@ -274,7 +274,7 @@ impl Report {
     }
 }
 
-/// What the fingerprint is made of, the body by its size only.
+/// Lists the fingerprint's inputs, showing only the size of the body.
 fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
     let head = request.head();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -366,7 +366,7 @@ fn scope(rule: &Rule, request: &Request) -> Result<Vec<Part>, String> {
     Ok(shown.map(|(source, value)| Part { source, value }).collect())
 }
 
-/// What becomes of the claim for every status that the upstream may answer with.
+/// Groups the upstream statuses by how they end the claim.
 pub fn outcomes(rule: &Rule) -> Vec<Outcome> {
     let mut groups: Vec<(String, Vec<u16>)> = Vec::new();
     for status in 200..600 {

@@ -12,7 +12,7 @@ pub struct Manifest {
     pub clusters: Vec<Placed>,
     /// Standalone route tables, and the mesh resources that configure retries and mirroring.
     pub routes: Vec<Placed>,
-    /// The resources of Kubernetes.
+    /// Kubernetes resources.
     pub resources: Vec<Placed>,
     /// The names of files that the documents refer to and that can't be read.
     pub unread: Vec<Placed>,
@@ -25,7 +25,7 @@ pub struct Manifest {
     discoveries: Vec<Discovery>,
 }
 
-/// A node and where it is.
+/// A node and its path.
 #[derive(Debug, Clone)]
 pub struct Placed {
     pub path: String,
@@ -74,7 +74,7 @@ pub struct Filter {
     pub plugin: Plugin,
     /// The index of the chain in the manifest, and the position in that chain.
     pub chain: Option<(usize, usize)>,
-    /// How an EnvoyFilter patch puts it into a chain, and the line that says so.
+    /// The EnvoyFilter patch operation that inserts the filter, and its line.
     pub insertion: Option<(String, usize)>,
     /// The `ExtensionWithMatcher` around it.
     pub matcher: Option<Node>,
@@ -114,7 +114,7 @@ impl Plugin {
         Self { json, tree: node.cloned(), lines_before: line.saturating_sub(1) }
     }
 
-    /// The line of the file that a message of the loader is about.
+    /// Returns the line that a loader message refers to.
     pub fn line_of(&self, path: &str, message: &str) -> usize {
         if let Some((line, column)) = place_in(message) {
             // The parser reports a trailing comma at the next token, often lines later.
@@ -137,7 +137,7 @@ impl Plugin {
         self.tree.as_ref().is_some_and(|tree| tree.find(path).is_ok())
     }
 
-    /// The line of a rule's setting: in the rule, or in `defaults`, or else the rule's own.
+    /// Returns the line of a setting in the rule or in `defaults`, falling back to the rule's line.
     pub fn setting_line(&self, rule: usize, setting: &str) -> usize {
         let (own, shared) = (format!("rules[{rule}].{setting}"), format!("defaults.{setting}"));
         self.line_at(if !self.has(&own) && self.has(&shared) { &shared } else { &own })
@@ -160,12 +160,11 @@ pub fn place_in(message: &str) -> Option<(usize, usize)> {
 pub struct Chain {
     pub path: String,
     pub manager: Node,
-    /// The listener it belongs to.
     pub listener: Option<Placed>,
 }
 
 impl Chain {
-    /// The type of each filter's configuration, or its name where that says nothing, with its line, in order.
+    /// Returns each filter's configuration type (or its name as a fallback) and line, in order.
     pub fn kinds(&self) -> Vec<(String, usize)> {
         self.manager
             .list("http_filters")
@@ -206,7 +205,7 @@ impl Manifest {
         manifest
     }
 
-    /// A plugin configuration by itself.
+    /// Wraps a standalone plugin configuration.
     pub fn of_plugin(plugin: Plugin) -> Self {
         let filter = Filter {
             name: String::new(),
@@ -230,13 +229,13 @@ impl Manifest {
         self.listeners.iter().find(|listener| listener.name() == name)
     }
 
-    /// The chain of the listener at `path`.
+    /// Returns the listener's filter chain.
     pub fn chain_of(&self, listener: &Placed) -> Option<&Chain> {
         let is_its = |chain: &&Chain| chain.listener.as_ref().is_some_and(|own| own.path == listener.path);
         self.chains.iter().find(is_its)
     }
 
-    /// The table of a chain: its own, or the one that it asks for by name.
+    /// Returns the chain's route table, inline or referenced by name.
     pub fn routes_of(&self, chain: &Chain) -> Option<Placed> {
         if let Some(table) = chain.manager.get("route_config") {
             return Some(Placed { path: format!("{}.route_config", chain.path), node: table.clone() });
@@ -378,7 +377,7 @@ struct Around {
     matcher: Option<Node>,
 }
 
-/// A configuration that a server hands out.
+/// Whether the source is an xDS server.
 fn is_remote(source: &Node) -> bool {
     source.get("ads").is_some() || source.get("api_config_source").is_some()
 }
@@ -401,7 +400,7 @@ fn is_route_patch(apply_to: &str) -> bool {
     matches!(apply_to, "HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION")
 }
 
-/// A filter of Envoy's own configuration, if it is this one.
+/// Parses an Envoy filter entry if it loads this module.
 fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around) -> Option<Filter> {
     let settings = settings?;
     let native = settings.get("filter_config");
@@ -423,7 +422,7 @@ fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around) -
     })
 }
 
-/// What a `google.protobuf.Any` gives to the module.
+/// Extracts the configuration from a `google.protobuf.Any`.
 fn plugin_in(configuration: &Node) -> Option<Plugin> {
     let (kind, typed) = configuration.typed()?;
     match kind {
@@ -436,14 +435,14 @@ fn plugin_in(configuration: &Node) -> Option<Plugin> {
     }
 }
 
-/// Whether a configuration is one of this filter; version 0.1 also had one for the link to Redis.
+/// Whether a configuration belongs to this filter, or to the Redis link of version 0.1.
 pub fn is_ours(configuration: &[u8]) -> bool {
     let text = String::from_utf8_lossy(configuration);
     text.contains("request_end_hold")
         || (text.contains("\"rules\"") && (text.contains("\"store\"") || text.contains("\"scope\"")))
 }
 
-/// Whether something that identifies the module has this filter's name in it.
+/// Whether any identifier of the module contains this filter's name.
 pub fn names_us(settings: &Node) -> bool {
     let names = [
         settings.text_of("name"),

@@ -3,7 +3,7 @@
 use super::find::{Filter, Host, Placed, Plugin, is_ours, names_us};
 use super::node::Node;
 
-/// Where an `EnvoyExtensionPolicy` has native modules.
+/// The `EnvoyExtensionPolicy` field for native modules.
 const NATIVE: &str = "dynamicModule";
 
 /// Finds the instances of this filter in a resource.
@@ -52,12 +52,12 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
     found
 }
 
-/// What Envoy Gateway calls the filter of a policy.
+/// Returns Envoy Gateway's name for a policy's filter.
 pub fn filter_name(policy: &Placed, index: usize) -> String {
     format!("envoy.filters.http.wasm/{}/wasm/{index}", policy_name(policy))
 }
 
-/// What Envoy Gateway calls the cluster of a policy's backend, on the Gateway that `patch` is attached to.
+/// Returns Envoy Gateway's cluster name for a policy's backend on the Gateway that `patch` targets.
 pub fn backend_cluster(policy: &Placed, alias: &str, patch: &Placed) -> Option<String> {
     let gateway = patch.node.at(&["spec", "targetRef", "name"])?.text()?;
     Some(format!("{}/backend/{alias}/gateway/{}/{gateway}/0", policy_name(policy), namespace(patch)))

@@ -1,7 +1,7 @@
 //! Reads files and finds the filter and its surrounding Envoy configuration in them.
 //!
-//! Every subcommand reads its files here, so each takes a plugin configuration by itself, Envoy's own files, and the
-//! resources of a mesh.
+//! All subcommands use this module, so all accept standalone plugin configurations, Envoy configurations and mesh
+//! resources.
 
 mod find;
 mod mesh;
@@ -18,7 +18,7 @@ pub use node::{Node, camel_case};
 
 use crate::exit::Failure;
 
-/// One file as it was given.
+/// An input file.
 #[derive(Debug)]
 pub struct File {
     pub name: String,
@@ -55,13 +55,13 @@ impl File {
                 let own = documents.into_iter().map(|document| (String::new(), document)).collect();
                 Ok(Manifest::new(own, referred, unread))
             }
-            // The loader says what is wrong with it.
+            // The loader reports the syntax error.
             Err(_) if is_json => Ok(Manifest::of_plugin(Plugin::alone(&self.bytes, None))),
             Err(error) => Err(Failure::usage(format!("{}: neither JSON nor YAML: {error}", self.name))),
         }
     }
 
-    /// The documents of the xDS files that these name, and the names of those that can't be read.
+    /// Reads the referenced xDS files. Returns their documents and the names of unreadable files.
     fn follow(&self, documents: &[Node]) -> (Vec<(String, Node)>, Vec<Placed>) {
         let (mut read, mut unread) = (Vec::new(), Vec::new());
         let mut named = Vec::new();
@@ -94,7 +94,7 @@ pub struct Loaded {
     pub config: Config,
 }
 
-/// The plugin configuration in a file, for commands that need a valid one. `filter` names it where there are several.
+/// Loads a valid plugin configuration from a file. `filter` selects one if there are several.
 pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
     let file = File::read(path)?;
     let mut filters = file.manifest()?.filters;
@@ -121,7 +121,7 @@ pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
     }
 }
 
-/// Whether a file is a plugin configuration by itself, and not one for Envoy or Kubernetes that may hold some.
+/// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
 fn is_plugin(documents: &[Node], is_json: bool) -> bool {
     const OWN: [&str; 3] = ["store", "rules", "defaults"];
     const MARKS: [&str; 10] = [

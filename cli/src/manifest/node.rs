@@ -27,7 +27,7 @@ pub enum Value {
 }
 
 impl Node {
-    /// Every document of a YAML stream; JSON is one.
+    /// Parses all documents of a YAML stream, or one JSON document.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, String> {
         // JSON may be indented with tabs, and YAML may not.
         let documents =
@@ -173,7 +173,7 @@ impl Node {
         self.text()?.strip_suffix('s')?.parse().ok()
     }
 
-    /// The last part of the `@type` of a typed extension, and where its fields are; a `TypedStruct` names them apart.
+    /// Returns the last segment of an extension's `@type` and its fields, unwrapping a `TypedStruct`.
     pub fn typed(&self) -> Option<(&str, &Self)> {
         fn short(url: &str) -> &str {
             url.rsplit('.').next().unwrap_or(url)
@@ -225,7 +225,6 @@ fn name_of(name: &MarkedYaml<'_>) -> String {
     }
 }
 
-/// The JSON spelling of a name.
 pub fn camel_case(name: &str) -> String {
     let mut camel = String::with_capacity(name.len());
     let mut upper = false;

@@ -54,7 +54,6 @@ pub struct Args {
     note: String,
 }
 
-/// What becomes of a record.
 #[derive(Clone, Copy)]
 pub enum Change<'a> {
     Forget {
@@ -139,7 +138,7 @@ pub fn run(
     Ok(if refused > 0 { Exit::Refused } else { Exit::Ok })
 }
 
-/// The record under a key, if it can be changed.
+/// Reads a record and checks that it can be changed.
 fn read(args: &Args, job: &Job<'_>, key: &str, link: &mut Link<'_>) -> Result<Found, Failure> {
     let Some(found) = record::read_one(link.node_of(key)?, key)? else {
         return Err(Failure { exit: Exit::Findings, message: format!("{key}: no record") });

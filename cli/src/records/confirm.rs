@@ -1,12 +1,12 @@
-//! The question before a change.
+//! The confirmation prompt.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Write as _};
 
 use crate::exit::Failure;
 
-/// Asks on standard error, unless `yes` has answered already. Only the whole word is a yes. Where standard input has been read for
-/// something else, the terminal is asked.
+/// Prompts on standard error unless `yes` is set. Only the full word "yes" confirms. Reads from the terminal if standard input is
+/// already consumed.
 pub fn confirm(question: &str, yes: bool, is_stdin_taken: bool) -> Result<(), Failure> {
     if yes {
         return Ok(());

@@ -13,12 +13,12 @@ use redis::{
 
 use crate::exit::Failure;
 
-/// Where a password is looked for first.
+/// The environment variable checked first for a password.
 const PASSWORD: &str = "REDIS_PASSWORD";
 /// The environment variable that replaces --redis.
 const URL: &str = "IDEMPOTENCY_REDIS_URL";
 
-/// Slots of a cluster.
+/// The number of hash slots in a cluster.
 const SLOTS: usize = 16_384;
 
 /// The address of Redis and the credentials.
@@ -76,7 +76,7 @@ struct Peer {
 /// Every server that holds records.
 pub struct Link<'a> {
     args: &'a Args,
-    /// The one that the URL names.
+    /// The server in the URL.
     seed: Node,
     /// Used only for a cluster.
     primaries: Option<Vec<Primary>>,
@@ -154,7 +154,7 @@ impl<'a> Link<'a> {
 
 impl Args {
     fn info(&self) -> Result<ConnectionInfo, Failure> {
-        // The URL is not repeated: it may hold a password.
+        // The message omits the URL, which may contain a password.
         let info = self.redis.as_str().into_connection_info().map_err(|error| {
             let why = error.detail().map_or_else(|| error.to_string(), str::to_owned);
             Failure::usage(format!("--redis or {URL}: expected redis://, rediss:// or unix:///: {why}"))
@@ -235,7 +235,6 @@ impl Node {
         answers.map_err(|error| self.peer.failure(&error))
     }
 
-    /// What a failed command means.
     pub fn failure(&self, error: &RedisError) -> Failure {
         self.peer.failure(error)
     }
@@ -287,7 +286,7 @@ impl Peer {
     }
 }
 
-/// An unexpected reply, without its content.
+/// Describes an unexpected reply without revealing its content.
 pub fn describe(value: &Value) -> &'static str {
     if matches!(value, Value::Nil) { "unexpected answer: nothing" } else { "unexpected answer" }
 }
@@ -319,7 +318,7 @@ fn at(seed: &ConnectionAddr, host: String, port: u16) -> ConnectionAddr {
 
 type Primaries = BTreeMap<(String, u16), Vec<RangeInclusive<u16>>>;
 
-/// Reads CLUSTER SLOTS: ranges, each with its primary first. A node without a name is the one that was asked.
+/// Parses CLUSTER SLOTS. Each range lists its primary first, and a missing host means the queried node.
 fn primaries(slots: &Value, seed_host: &str) -> Option<Primaries> {
     let Value::Array(ranges) = slots else { return None };
     let mut primaries = Primaries::new();

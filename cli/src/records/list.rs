@@ -112,7 +112,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             return;
         }
         found.push(record);
-        // Only the first ones are kept, so that a store of any size can be listed.
+        // Truncating during the scan bounds memory use.
         if let Some(limit) = args.limit
             && found.len() > limit.saturating_mul(2).saturating_add(1_000)
         {
@@ -157,7 +157,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// How many records there are of a state and a rule, and the age of the oldest.
+/// The record count and the greatest age, by state and rule.
 type Groups = BTreeMap<(String, String), (usize, Duration)>;
 
 impl Args {
@@ -190,7 +190,7 @@ impl Args {
             && self.newer_than.is_none_or(|most| found.age <= most)
     }
 
-    /// Sorts them as they are shown, and drops those beyond the limit.
+    /// Sorts the records for display and applies the limit.
     fn order(&self, found: &mut Vec<Found>) {
         found.sort_by(|a, b| (a.created_ms, &a.redis_key).cmp(&(b.created_ms, &b.redis_key)));
         if self.newest {
@@ -200,7 +200,7 @@ impl Args {
     }
 }
 
-/// A line for each record.
+/// Formats one row per record.
 pub fn table(records: &[Found]) -> String {
     let width = |of: fn(&Found) -> usize| records.iter().map(of).max().unwrap_or_default();
     let (key, rule) = (width(|found| found.redis_key.len()), width(|found| found.rule.len()).max(4));

@@ -1,7 +1,7 @@
 //! The subcommands that read and change records in Redis.
 //!
-//! A change is fenced like the filter's own writes: one script compares the record with the one that was shown and
-//! writes in the same step. Reading takes plain commands, so a user of Redis who may only read can `inspect` and `list`.
+//! A change is fenced like the filter's writes: one script compares the record with the one shown and writes atomically.
+//! Reads use plain commands, so a read-only Redis user can run `inspect` and `list`.
 
 mod change;
 mod confirm;

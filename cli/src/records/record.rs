@@ -9,7 +9,7 @@ use redis::{RedisError, Value};
 use super::link::{Node, has_moved};
 use crate::exit::Failure;
 
-/// The format of records that this version reads, as `record.lua` has it.
+/// The supported record format. It must match `record.lua`.
 const FORMAT: &str = "1";
 
 const FIELDS: [&str; 16] = [
@@ -100,7 +100,7 @@ pub struct Found {
     pub expires_in: Option<Duration>,
     /// Set if an operator completed the record.
     pub resolved: Option<Resolved>,
-    /// The rule that made it; empty for records of version 0.1.
+    /// The rule that created the record; empty for version 0.1.
     pub rule: String,
     /// The trace ID and request ID of the execution, if the request had them.
     pub trace: String,
@@ -119,7 +119,7 @@ pub struct Resolved {
     pub note: String,
 }
 
-/// The record under a key, response included.
+/// Reads one record, including its response.
 pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Failure> {
     let mut read = read(node, &[redis_key.to_owned()], true)?;
     if read.moved > 0 {
@@ -137,7 +137,7 @@ pub struct Read {
     pub moved: usize,
 }
 
-/// Reads the records under `keys`, in one round trip. One that is gone is left out.
+/// Reads the records under `keys` in one round trip, skipping missing ones.
 pub fn read(node: &mut Node, keys: &[String], with_response: bool) -> Result<Read, Failure> {
     let mut commands = redis::pipe();
     for key in keys {

@@ -1,4 +1,4 @@
-//! `idempotency resolve`: says how an execution of unknown outcome ended.
+//! `idempotency resolve`: sets the result of an execution with an unknown outcome.
 
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -172,7 +172,7 @@ impl Args {
     }
 }
 
-/// A field line (RFC 9110 sections 5.1 and 5.5), its name in lower case as Envoy has it.
+/// Parses a header (RFC 9110 sections 5.1 and 5.5) and lowercases its name, as Envoy does.
 fn parse_line(line: &str) -> Result<(String, String), Failure> {
     let refused = || Failure::usage("--header: expected 'name: value', without control characters");
     let (name, value) = line.split_once(':').ok_or_else(refused)?;

@@ -1,4 +1,4 @@
-//! Every record of a store, found by SCAN.
+//! Iterates over a store's records with SCAN.
 
 use std::collections::HashSet;
 
@@ -7,9 +7,9 @@ use super::progress::Progress;
 use super::record::{self, Found};
 use crate::exit::Failure;
 
-/// Keys that Redis looks at in one step: some tens of microseconds, in which Redis serves no other client.
+/// The number of keys per SCAN call. Each call blocks Redis for tens of microseconds.
 const STEP: usize = 500;
-/// Digits of a store key.
+/// The length of a store key in hex digits.
 const DIGITS: usize = 64;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub struct Scanned {
     pub moved: usize,
 }
 
-/// Returns `take` each record whose key begins with `prefix`, each once.
+/// Calls `take` once for each record whose key begins with `prefix`.
 pub fn scan(link: Link<'_>, prefix: &str, mut take: impl FnMut(Found)) -> Result<Scanned, Failure> {
     let (mut scanned, mut seen, mut progress) = (Scanned::default(), HashSet::new(), Progress::default());
     for node in &mut link.into_nodes()? {
@@ -45,7 +45,7 @@ fn scan_node(
         command.arg(cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(STEP);
         let (next, keys): (u64, Vec<Vec<u8>>) = node.query(&command)?;
         looked_at = looked_at.saturating_add(STEP as u64);
-        // SCAN may name a key more than once.
+        // SCAN may return duplicates.
         let keys: Vec<String> = keys
             .into_iter()
             .filter_map(|key| String::from_utf8(key).ok())
@@ -68,7 +68,7 @@ fn scan_node(
     }
 }
 
-/// Whether a key is one of the filter's: some prefix, and a hash.
+/// Whether a key has the filter's format: a prefix and a hash.
 fn is_record_key(key: &str) -> bool {
     key.len().checked_sub(DIGITS).and_then(|at| key.get(at..)).is_some_and(is_hexadecimal)
 }

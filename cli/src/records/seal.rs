@@ -1,4 +1,4 @@
-//! Responses that are sealed in Redis. The keys are in the command's environment, under the names that the configuration gives.
+//! Handles encrypted responses. The keys come from the environment variables named in the configuration.
 
 use idempotency::fingerprint::Fingerprint;
 use idempotency::key::{StoreKey, parse_hex};
@@ -27,7 +27,7 @@ pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a seal binds a response to.
+/// Returns the key and fingerprint that a sealed response is bound to.
 pub fn identity(found: &Found) -> Result<(StoreKey, Fingerprint), Failure> {
     let key = found.redis_key.as_bytes().last_chunk::<64>().and_then(|digits| parse_hex(digits));
     let fingerprint = parse_hex(found.fingerprint.as_bytes());

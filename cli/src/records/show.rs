@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::record::{Found, Resolved, State};
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
-/// As JSON: docs/command.md says what each member means.
+/// Formats a record as the JSON described in docs/command.md.
 pub fn to_json(found: &Found, show_body: bool) -> Value {
     let mut json = json!({
         "redis_key": found.redis_key,
@@ -53,7 +53,7 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
     json
 }
 
-/// `null` if the record has no value.
+/// Maps an empty field to `null`.
 fn named(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
@@ -162,7 +162,7 @@ pub fn state(state: &State) -> String {
     }
 }
 
-/// Whole seconds, or milliseconds below one.
+/// Formats whole seconds, or milliseconds if under a second.
 pub fn span(duration: Duration) -> String {
     let shown = if duration < Duration::from_secs(1) {
         Duration::from_millis(millis(duration))

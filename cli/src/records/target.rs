@@ -51,7 +51,7 @@ pub struct Args {
     redis_key: Option<String>,
 }
 
-/// The records of a change.
+/// The keys of the records to change.
 pub struct Keys {
     pub keys: Vec<String>,
     /// If set, standard input is not available for the confirmation.
@@ -257,7 +257,7 @@ struct Given {
     metadata: Metadata,
 }
 
-/// `envoy.config.core.v3.Metadata`, by which the filter knows the type of a claim.
+/// `envoy.config.core.v3.Metadata`, from which the filter reads a claim's type.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Metadata {
     #[prost(btree_map = "string, message", tag = "1")]

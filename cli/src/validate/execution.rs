@@ -61,7 +61,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// The address of a socket or a pipe, to be compared.
+/// Returns a socket or pipe address in comparable form.
 fn address_of(node: &Node) -> Option<String> {
     if let Some(path) = node.at(&["pipe", "path"]).and_then(Node::text) {
         return Some(path.to_owned());
@@ -71,7 +71,7 @@ fn address_of(node: &Node) -> Option<String> {
     Some(format!("{host}:{}", socket.get("port_value").and_then(Node::integer)?))
 }
 
-/// The listener that the cluster leads to: an internal one, or for the native module one on a socket.
+/// Finds the cluster's target: an internal listener, or a socket listener for the native module.
 fn listener_behind<'a>(
     manifest: &'a Manifest,
     name: &str,

@@ -1,8 +1,8 @@
-//! What to do about the mistakes in a plugin configuration that need more than the loader's message.
+//! Hints for configuration errors that need more than the loader's message.
 
 use crate::manifest::{Plugin, place_in};
 
-/// Advice for a message of the loader; empty where the message says enough.
+/// Returns the hint for a loader message, or an empty string.
 pub fn for_message(message: &str, plugin: &Plugin) -> &'static str {
     if message.starts_with("not valid JSON") {
         return for_syntax(message, plugin);

@@ -1,4 +1,4 @@
-//! The link to Redis, piece by piece: the cluster that carries the filter's stream as TCP, its framing filter, `redis_proxy`, Redis.
+//! Checks each part of the Redis link: the TCP cluster, its framing filter, `redis_proxy` and Redis.
 
 use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
@@ -49,7 +49,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     }
     let Some((target, target_line)) = internal_target(&cluster.node) else {
         if sends_tcp(&cluster.node) {
-            // The stream leads to Redis itself.
+            // The stream goes directly to Redis.
             check_way(&cluster.path, &cluster.node, report);
             return;
         }
@@ -108,7 +108,7 @@ fn sends_tcp(cluster: &Node) -> bool {
     upstream.is_some_and(|(kind, _)| kind == "TcpConnectionPoolProto")
 }
 
-/// The cluster takes gRPC's framing off, and sends the rest as TCP.
+/// Checks that the cluster strips the gRPC framing and forwards raw TCP.
 fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     check_sockets(path, cluster, report);
     if !sends_tcp(cluster) {
@@ -147,7 +147,7 @@ fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
     }
 }
 
-/// The link must outlive a drain that lets requests end.
+/// The link must stay up while requests drain.
 fn drained(path: &str, listener: &Node, report: &mut Report) {
     report.warn(
         "link-drained",

@@ -1,7 +1,7 @@
 //! Checks whether a matcher lets covered requests skip the filter.
 //!
-//! Envoy's `ExtensionWithMatcher` can skip a filter. What it skips runs unprotected, and nothing counts that. So all paths are followed
-//! through the rule and through the matcher's conditions at once, byte by byte.
+//! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and uncounted. This check runs the automata of
+//! the rule and of the matcher in lockstep over all paths.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,7 +15,7 @@ use crate::manifest::{Filter, Node};
 
 const ADVICE: &str =
     "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
-/// Paths that a service may read as another one: with escapes, parameters, backslashes, bytes beyond ASCII, empty segments or dot segments.
+/// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII bytes, empty segments or dot segments.
 const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
@@ -24,7 +24,7 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let at = (filter.path.as_str(), matcher.line);
     for rule in active(config) {
         let name = &rule.name;
-        // The filter refuses another spelling of a method, which a service may take for the same.
+        // The filter refuses case variants of a method, which a service may treat as equal.
         let methods =
             rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
         let found = methods.into_iter().find_map(|method| Some((skipped(matcher, rule, &method)?, method)));
@@ -93,7 +93,7 @@ fn skipped(matcher: &Node, rule: &Rule, method: &str) -> Option<Skipped> {
     None
 }
 
-/// Every condition on the path, by its place in the tree, as a pattern of the whole path.
+/// Collects each path condition with its node, as a whole-path pattern.
 fn collect<'n>(node: &'n Node, found: &mut Vec<(&'n Node, String)>) {
     if node.get("input").is_some_and(|input| header(input) == Some(":path")) {
         if let Some(condition) = node.get("value_match") {

@@ -26,7 +26,7 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
     }
 }
 
-/// Checks a store behind `backends` of Envoy Gateway 1.10. `false`: the store doesn't refer to a backend of this file.
+/// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns `false` if it names no backend in this file.
 pub fn check_backend(
     manifest: &Manifest,
     redis: &RedisConfig,
@@ -72,7 +72,7 @@ fn backends(manifest: &Manifest) -> Vec<(&str, String)> {
     found
 }
 
-/// The patches name the filter and the listener by the names that Envoy Gateway gives them.
+/// Patches must use Envoy Gateway's generated filter and listener names.
 fn check_patches(manifest: &Manifest, patch: &Placed, report: &mut Report) {
     const GENERATED: &str = "envoy.filters.http.wasm/envoyextensionpolicy/";
     let policies = manifest.resources.iter().filter(|resource| resource.kind() == "EnvoyExtensionPolicy");
@@ -116,7 +116,7 @@ fn check_patches(manifest: &Manifest, patch: &Placed, report: &mut Report) {
     }
 }
 
-/// A policy is in the namespace of what it is attached to.
+/// A policy must be in its target's namespace.
 fn check_target(manifest: &Manifest, policy: &Placed, target: &Node, report: &mut Report) {
     let (kind, name) =
         (target.text_of("kind").unwrap_or_default(), target.text_of("name").unwrap_or_default());
@@ -137,7 +137,7 @@ fn check_target(manifest: &Manifest, policy: &Placed, target: &Node, report: &mu
     }
 }
 
-/// An `EnvoyFilter` reaches the workloads of its own namespace, or those of all from Istio's root namespace.
+/// An `EnvoyFilter` applies to its own namespace, or to all if it is in Istio's root namespace.
 fn check_envoy_filter(manifest: &Manifest, filter: &Placed, report: &mut Report) {
     const ROOT: &str = "istio-system";
     let (_, own) = filter.identity();
@@ -180,7 +180,7 @@ pub fn check_limits(manifest: &Manifest, filter: &Filter, config: &Config, repor
     }
 }
 
-/// Each by its name, with its value and the place of the resource.
+/// Returns each limit's name, value and resource path.
 fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
     const BUFFER: &str = "per_connection_buffer_limit_bytes";
     const WINDOW: &str = "initial_stream_window_size";

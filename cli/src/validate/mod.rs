@@ -64,7 +64,7 @@ impl Severity {
 #[derive(Debug, Clone)]
 pub struct Finding {
     severity: Severity,
-    /// Stable, for filters and suppressions.
+    /// A stable identifier for filtering and suppression.
     code: &'static str,
     path: String,
     line: Option<usize>,
@@ -89,12 +89,11 @@ pub struct Report {
     filters: Vec<Found>,
 }
 
-/// A filter of a file.
 #[derive(Debug)]
 struct Found {
     name: String,
     path: String,
-    /// `None` where its configuration is wrong.
+    /// `None` if the configuration is invalid.
     config: Option<Summary>,
 }
 
@@ -289,7 +288,7 @@ pub fn internal_target(cluster: &Node) -> Option<(&str, usize)> {
     })
 }
 
-/// Where a cluster says which protocol it speaks.
+/// Returns the line that sets a cluster's protocol.
 pub fn protocol_line(cluster: &Node) -> usize {
     http_options(cluster).map_or(cluster.line, |options| options.line_at(&["explicit_http_config"]))
 }

@@ -82,7 +82,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     }
 }
 
-/// Envoy leaves out the filter whose module it could not download.
+/// Envoy skips a filter if its module fails to download.
 fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     let module = filter.settings.get("dynamic_module_config");
     let own = module

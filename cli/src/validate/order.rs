@@ -1,4 +1,4 @@
-//! The filters in front of this one, and behind it.
+//! Checks the order of the filter chain.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

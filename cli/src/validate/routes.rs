@@ -35,7 +35,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// A route configuration, a virtual host, or one route.
+/// Checks a route configuration, virtual host or route.
 fn check_table(
     table: &Node,
     path: &str,
@@ -191,7 +191,7 @@ fn may_be(pattern: &HostPattern, domain: &str) -> bool {
     }
 }
 
-/// Whether a rule can cover a request of the route; if that is unknown, it can.
+/// Whether a rule can cover a request on the route. Returns `true` if unknown.
 pub fn may_cover(rule: &Rule, route: &Node) -> bool {
     let Some(condition) = route.get("match") else { return true };
     let (route_path, route_is_exact) = match (condition.text_of("path"), condition.text_of("prefix")) {

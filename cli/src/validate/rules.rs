@@ -1,4 +1,4 @@
-//! Rules that cover nothing, or less than they seem to.
+//! Finds rules that match nothing, or less than they seem to.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,9 @@ use regex_syntax::escape;
 use super::{Report, routes};
 use crate::manifest::{Filter, Manifest};
 
-/// Bound of an automaton's memory, in bytes; a larger expression is not checked.
+/// The memory limit of an automaton in bytes. Larger expressions are not checked.
 const LARGEST: usize = 4 * 1024 * 1024;
-/// Bound of the search through two automata.
+/// The state limit when comparing two automata.
 pub const MOST_STATES: usize = 50_000;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -78,7 +78,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// What looks like a placeholder in a path that is compared as text.
+/// Finds an apparent placeholder in a literal path.
 fn pattern_in(path: &str) -> Option<&str> {
     let end =
         path.find('{').and_then(|begin| path.get(begin..)).and_then(|rest| rest.get(..=rest.find('}')?));
@@ -125,7 +125,7 @@ impl Paths {
         }
     }
 
-    /// Those that match a regular expression as a whole.
+    /// Compiles a regular expression that must match the whole path.
     pub fn of_pattern(pattern: &str) -> Option<Self> {
         let config = dense::Config::new()
             .start_kind(StartKind::Anchored)
@@ -133,7 +133,6 @@ impl Paths {
             .determinize_size_limit(Some(LARGEST));
         // Classes such as \d match only ASCII, as in regex-lite.
         let syntax = syntax::Config::new().unicode(false).utf8(false);
-        // Both ends are anchored: a match is one of the whole path.
         dense::Builder::new()
             .configure(config)
             .syntax(syntax)
@@ -146,7 +145,7 @@ impl Paths {
         self.0.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()
     }
 
-    /// The state behind the "/" that every path begins with.
+    /// Returns the state after the leading "/".
     pub fn begin(&self) -> Option<StateID> {
         Some(self.next(self.start()?, b'/'))
     }
@@ -164,13 +163,13 @@ impl Paths {
         self.0.is_dead_state(state)
     }
 
-    /// Whether it matches any other text.
+    /// Whether the automaton accepts `text`, which need not be a path.
     pub fn takes(&self, text: &[u8]) -> bool {
         let end = self.start().map(|start| text.iter().fold(start, |state, byte| self.next(state, *byte)));
         end.is_some_and(|end| self.is_match(end))
     }
 
-    /// Whether a path is covered here and not by `other`. `true` where that takes too long to find out.
+    /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
     fn has_path_without(&self, other: Option<&Self>) -> bool {
         let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
         let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);

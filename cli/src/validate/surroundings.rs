@@ -1,4 +1,4 @@
-//! How the filter is loaded, and what its connection manager and listener do to a request.
+//! Checks the filter's loading options, connection manager and listener.
 
 use std::rc::Rc;
 
@@ -27,7 +27,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
     check_buffers(chain, largest, report);
     check_upgrades(chain, filter, report);
-    // A list of filters by itself says nothing of its connection manager.
+    // A bare filter list has no connection manager settings.
     let is_manager = chain.manager.get("stat_prefix").is_some() || chain.manager.get("@type").is_some();
     let matches_path = active(config).any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if !is_manager || !matches_path {
@@ -129,7 +129,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
         filter.settings.members().iter().find(|(name, _)| !did_you_mean(name, [SETTING]).is_empty());
     let line = match misspelt {
         Some((_, setting)) => setting.line,
-        // It can't be set there, so the rule has to change.
+        // Istio does not expose this setting, so the rule must change.
         None if filter.host == Host::Istio => filter.plugin.setting_line(index, "fingerprint.body"),
         None => filter.settings.line_at(&[SETTING]),
     };
