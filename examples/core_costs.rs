@@ -1,5 +1,5 @@
-//! One operation of the core, over and over: for `make callgrind`, which counts instructions. Two runs of different
-//! length differ by exactly the operations, so whatever the beginning costs falls out.
+//! Repeats one core operation for `make callgrind`. Subtracting the instruction counts of two runs of different
+//! length cancels the startup cost.
 //!
 //! `core_costs OPERATION TIMES`
 
@@ -32,7 +32,7 @@ use idempotency::store::shared_data::SharedDataStore;
 use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, Write, WriteReply};
 
-/// The host's map, as simple as it can be.
+/// A minimal in-memory version of shared data.
 #[derive(Default)]
 struct MapCas(RefCell<BTreeMap<String, (Vec<u8>, u32)>>);
 
@@ -109,7 +109,7 @@ impl Core {
 
     fn fingerprint(&self, body: &[u8]) -> Taken {
         let mut hasher = FingerprintHasher::start(&self.config.rules[0], &self.head());
-        // As Envoy hands it over.
+        // Envoy delivers the body in chunks.
         for chunk in body.chunks(16 << 10) {
             hasher.update_body(chunk);
         }
@@ -118,7 +118,7 @@ impl Core {
 
     fn claim_ref(number: u32) -> ClaimRef {
         let mut key = [0; 32];
-        // Spread as a hash is, at next to no cost (SplitMix64).
+        // SplitMix64 spreads keys like a hash, but cheaply.
         let mut state = u64::from(number);
         for bytes in key.chunks_exact_mut(8) {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -20,19 +20,19 @@ use crate::{text, wait};
 /// What a listener does with a request.
 #[derive(Debug, Clone)]
 pub enum Action {
-    /// Sends it to the service.
+    /// Forwards it to the service.
     Forward,
-    /// Answers as the service would, by Envoy's own `direct_response`.
+    /// Imitates the service with `direct_response`.
     Answer,
 }
 
-/// A filter in front of that.
+/// The filter that runs before the action.
 #[derive(Debug, Clone)]
 pub enum Filter {
     None,
-    /// This project's, with its plugin configuration.
+    /// The idempotency filter and its configuration.
     Idempotency(Value),
-    /// Another module, of this name in `target/bench`: the least that any filter costs.
+    /// A minimal module in `target/bench` that measures the base cost of any filter.
     Floor(&'static str),
     /// A script for Envoy's Lua filter.
     Lua(String),
@@ -42,7 +42,7 @@ pub enum Filter {
 #[derive(Debug, Clone)]
 pub struct Variant {
     pub name: &'static str,
-    /// What its figures are compared with.
+    /// The name of the baseline variant.
     pub against: &'static str,
     pub filter: Filter,
     pub action: Action,
@@ -50,7 +50,7 @@ pub struct Variant {
     pub keys: Keys,
     pub content: Content,
     pub expected: Expected,
-    /// Another build of the filter than the one that was just made.
+    /// A module to load instead of the current build.
     pub build: Option<PathBuf>,
     /// The native module in place of the Wasm module.
     pub is_native: bool,
@@ -75,29 +75,29 @@ impl Variant {
         }
     }
 
-    /// The same with a GET.
+    /// Switches to GET requests.
     pub fn get(mut self) -> Self {
         self.method = "GET";
         self
     }
 
-    /// The same with such a body.
+    /// Sets the request body.
     pub fn of(mut self, content: Content) -> Self {
         self.content = content;
         self
     }
 
-    /// The same with the module of version 0.1.0, if `OLD` names its file.
+    /// Returns a copy that uses version 0.1.0, if `OLD` names its module.
     pub fn old(&self, name: &'static str) -> Option<Self> {
         Some(Self { name, build: Some(text("OLD")?.into()), ..self.clone() })
     }
 
-    /// The same with the native module, under another name.
+    /// Returns a copy that uses the native module.
     pub fn native(&self, name: &'static str) -> Self {
         Self { name, is_native: true, ..self.clone() }
     }
 
-    /// Envoy's own `direct_response` of the bytes that a replay has.
+    /// A `direct_response` with the same bytes as a replay.
     pub fn direct() -> Self {
         Self {
             name: "direct_response",
@@ -129,19 +129,19 @@ impl Variant {
         }
     }
 
-    /// The same behind the matcher of `envoy-snippet --skip-uncovered` for the prefix `/other`, under another name.
+    /// Returns a copy behind the matcher of `envoy-snippet --skip-uncovered` for the prefix `/other`.
     pub fn matched(&self, name: &'static str) -> Self {
         Self { name, has_matcher: true, ..self.clone() }
     }
 
-    /// The same, compared with another.
+    /// Sets the baseline variant.
     pub fn against(mut self, name: &'static str) -> Self {
         self.against = name;
         self
     }
 }
 
-/// The plugin configuration of the variants: one rule, with these fields set over the usual ones.
+/// Builds a plugin configuration with one rule. `rule` overrides the defaults.
 pub fn plugin(store: Value, rule: Value) -> Value {
     let mut whole = json!({
         "name": "bench", "match": {"path": {"prefix": "/"}}, "scope": [{"header": "x-account-id"}],
@@ -164,17 +164,16 @@ pub fn embedded() -> Value {
     json!({"shared_data": {"max_records": 2_097_152, "max_bytes": 4_294_967_296_u64}})
 }
 
-/// The Redis store.
 pub fn on_redis(prefix: &str) -> Value {
     through("redis-link", prefix)
 }
 
-/// The Redis store by this cluster: `redis-direct` has no `redis_proxy` in it.
+/// Configures a Redis store on `cluster`. `redis-direct` bypasses `redis_proxy`.
 pub fn through(cluster: &str, prefix: &str) -> Value {
     json!({"redis": {"cluster": cluster, "timeout": "2s", "key_prefix": prefix}})
 }
 
-/// What Envoy reaches.
+/// The servers behind Envoy.
 #[derive(Clone, Copy)]
 pub struct Around<'a> {
     pub upstream: SocketAddr,
@@ -183,7 +182,7 @@ pub struct Around<'a> {
 
 pub struct Proxy {
     pub envoy: Envoy,
-    /// From its start to its readiness.
+    /// The startup time.
     pub started_in: Duration,
 }
 
@@ -192,7 +191,7 @@ impl Proxy {
         Self::start_with(workers, around, variants, &[])
     }
 
-    /// `clusters` are those that scripts call.
+    /// `clusters` lists the clusters that Lua scripts call.
     pub fn start_with(
         workers: u32,
         around: Around,
@@ -263,7 +262,7 @@ fn forward() -> Value {
 pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
     let mut listener = ListenerSpec::new(variant.name, None);
     match &variant.filter {
-        // Without it Envoy answers at the request's head, and then closes the connection.
+        // Without buffering, Envoy responds after the headers and closes the connection.
         Filter::None if matches!(variant.action, Action::Answer) => {
             listener.filters_before = vec![json!({"name": "buffer", "typed_config": {
                 "@type": "type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer",
@@ -305,7 +304,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
         "status": 200, "body": {"inline_string": "a".repeat(ANSWER)}}});
     listener.routes = vec![if matches!(variant.action, Action::Answer) { answer } else { forward() }];
     listener.per_connection_buffer_limit_bytes = Some(4_194_304);
-    // Nothing but the variant is measured.
+    // Disable features that would skew the measurement.
     listener.hcm_patch = json!({"stream_idle_timeout": "0s", "access_log": null});
     listener
 }

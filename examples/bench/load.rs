@@ -15,33 +15,33 @@ use crate::{Fallible, RUNTIME, upstream, wait};
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {
     pub workers: u32,
-    /// On HTTP/2, streams of one connection.
+    /// On HTTP/2, the number of streams on one connection.
     pub connections: u32,
     pub body: usize,
     pub protocol: Protocol,
 }
 
 impl Setting {
-    /// What most requests look like.
+    /// A typical workload.
     pub const USUAL: Self = Self { workers: 1, connections: 32, body: 200, protocol: Protocol::Http1 };
 }
 
 /// Which keys a load uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
-    /// Each request has its own.
+    /// A new key per request.
     New,
-    /// The same 64, each of which was executed before.
+    /// A fixed set of 64 already executed keys.
     Executed,
-    /// The requests have none.
+    /// No key.
     Absent,
 }
 
-/// What the body of each request is.
+/// The kind of request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
     Text,
-    /// As many items as there is room for, in which a number stands for each `#`.
+    /// Repeats `item` to fill the body, replacing each `#` with a number.
     Items {
         media_type: &'static str,
         begin: &'static str,
@@ -58,7 +58,7 @@ impl Content {
         }
     }
 
-    /// A body of up to so many bytes.
+    /// Builds a body of at most `size` bytes.
     fn body(self, size: usize) -> String {
         let Self::Items { begin, item, end, .. } = self else { return "x".repeat(size) };
         let mut body = begin.to_owned();
@@ -87,9 +87,9 @@ pub enum Expected {
 /// The source of the service's execution count.
 #[derive(Debug, Clone, Copy)]
 pub enum Counter {
-    /// The service of this program.
+    /// The built-in upstream.
     Upstream,
-    /// A service of its own, on this port at `/count`.
+    /// An external service that serves `/count` on this port.
     Own(u16),
 }
 
@@ -117,11 +117,11 @@ impl Counter {
     }
 }
 
-/// What is measured.
+/// A benchmark target.
 #[derive(Debug, Clone)]
 pub struct Subject {
     pub name: String,
-    /// The subject that its figures are compared with.
+    /// The name of the baseline subject.
     pub against: String,
     pub port: u16,
     pub path: String,
@@ -130,16 +130,16 @@ pub struct Subject {
     pub keys: Keys,
     pub expected: Expected,
     pub counter: Counter,
-    /// Further header lines of each request, each with its line end.
+    /// Extra request headers, each with its line ending.
     pub headers: String,
     pub content: Content,
-    /// The header that is `true` in a replay; nothing where the peer doesn't mark it.
+    /// The header that is `true` in a replay, if the peer sets one.
     pub replay_mark: Option<&'static str>,
-    /// Whose processor time counts.
+    /// The processes whose CPU time is measured.
     pub processes: Vec<u32>,
 }
 
-/// What one run gave.
+/// The result of one run.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
     pub requests: f64,
@@ -154,7 +154,7 @@ pub struct Sample {
 
 const EXECUTED_KEYS: u32 = 64;
 
-/// What the clients saw.
+/// Client-side statistics.
 struct Seen {
     requests: f64,
     micros: f64,
@@ -164,15 +164,15 @@ struct Seen {
     refused: f64,
 }
 
-/// The answer to one request.
+/// The result of one request.
 #[derive(Debug, Clone, Copy)]
 pub struct Shot {
     pub took: Duration,
-    /// None where the connection broke.
+    /// `None` if the connection failed.
     pub status: Option<u16>,
 }
 
-/// So many clients, each with the next request as soon as it has an answer, for so long. On HTTP/2 they share a connection.
+/// Runs `clients` closed-loop clients for `time`. On HTTP/2 they share a connection.
 pub async fn shoot(
     port: u16,
     protocol: Protocol,
@@ -211,12 +211,12 @@ pub async fn shoot(
     Ok(shots)
 }
 
-/// The time within which this share of sorted shots was answered, in microseconds.
+/// Returns a latency percentile in microseconds. `shots` must be sorted.
 pub fn percentile(shots: &[Shot], percent: usize) -> f64 {
     shots.get(shots.len() * percent / 100).map_or(f64::NAN, |shot| shot.took.as_secs_f64() * 1e6)
 }
 
-/// One request by itself, which may take as long as it likes.
+/// Sends a single request without a timeout.
 pub fn send(port: u16, request: &Request) -> Fallible<Response> {
     let send = async { H1::connect(([127, 0, 0, 1], port).into()).await?.send(request).await };
     wait(send).map_err(|error| format!("port {port}: {error:?}").into())
@@ -251,7 +251,7 @@ impl Subject {
         own.fold(request, |request, (name, value)| request.header(name, value)).body(self.content.body(body))
     }
 
-    /// Does it replay to the keys of [`Keys::Executed`]?
+    /// Checks that the keys of [`Keys::Executed`] are replayed.
     pub fn prepare(&self, body: usize) -> Fallible<()> {
         if self.keys != Keys::Executed {
             return Ok(());
@@ -277,7 +277,7 @@ impl Subject {
         }
     }
 
-    /// Runs for whole seconds, and checks what came of it.
+    /// Runs the load for whole seconds and validates the result.
     pub fn run(&self, setting: Setting, time: Duration) -> Fallible<Sample> {
         let spent = || -> Duration { self.processes.iter().map(|id| cpu_time(*id)).sum() };
         let (executed_before, cpu_before) = (self.counter.settled()?, spent());
@@ -292,7 +292,7 @@ impl Subject {
         #[allow(clippy::cast_precision_loss, reason = "counts of some seconds")]
         let executed = executed as f64;
         let as_expected = match self.expected {
-            // Those that wrk had sent when its time was up are executed, but not among its answers.
+            // Requests in flight when wrk stops are executed, but wrk does not count them.
             Expected::Executions => refused == 0.0 && executed >= requests && executed <= most,
             Expected::NoExecutions => refused == 0.0 && executed == 0.0,
         };
@@ -348,7 +348,7 @@ impl Subject {
         Ok(Seen { requests, micros, p50, p99, broken, refused })
     }
 
-    /// With new keys.
+    /// Runs an HTTP/2 load with new keys.
     fn run_http2(&self, setting: Setting, time: Duration) -> Fallible<Seen> {
         let (prefix, count) = (unique_prefix()?, Arc::new(AtomicU64::new(0)));
         let request = self.request("", setting.body).without("idempotency-key");
@@ -369,7 +369,7 @@ impl Subject {
     }
 }
 
-/// The beginning of keys that no other load has.
+/// Returns a key prefix unique to this load.
 fn unique_prefix() -> Fallible<String> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     Ok(format!("new-{}-", now.as_nanos()))

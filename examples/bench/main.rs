@@ -1,12 +1,11 @@
-//! `make bench`: what the filter costs, measured side by side. The subjects of a section take turns, round after round;
-//! what counts are ratios of medians within one run. Each run proves that it was the load that it says, by how often the
-//! service ran.
+//! `make bench`: measures the filter's overhead. The subjects of a section alternate over several rounds, and results
+//! are ratios of medians within one run. The service's execution count validates each run.
 //!
 //! | file | owns |
 //! |---|---|
-//! | `envoy` | Envoy with what is compared |
+//! | `envoy` | Envoy and the variants |
 //! | `upstream` | the service behind it, which answers at once |
-//! | `load` | wrk, and proof of what it did |
+//! | `load` | load generation and validation |
 //! | `turns` | rounds and medians |
 //! | `section` | the sections, one file each |
 //! | `plot` | line charts as SVG |
@@ -41,7 +40,7 @@ type Fallible<T> = Result<T, Error>;
 static RUNTIME: LazyLock<tokio::runtime::Runtime> =
     LazyLock::new(|| tokio::runtime::Runtime::new().expect("a runtime"));
 
-/// Runs a future to its end.
+/// Blocks on a future.
 pub fn wait<T>(future: impl Future<Output = T>) -> T {
     RUNTIME.block_on(future)
 }
@@ -51,7 +50,7 @@ pub struct Bench {
     pub upstream: SocketAddr,
     /// How long and how often each subject is measured.
     pub effort: Effort,
-    /// The whole matrix instead of the part that fits into some minutes.
+    /// Whether to run the full matrix instead of a short subset.
     pub full: bool,
 }
 

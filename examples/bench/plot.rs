@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-/// One line.
 pub struct Series {
     pub name: String,
     pub points: Vec<(f64, f64)>,
@@ -16,7 +15,7 @@ const RIGHT: f64 = 190.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 55.0;
 
-/// Decades that hold every value.
+/// A range of powers of ten that spans all values.
 struct Axis {
     from: f64,
     to: f64,
@@ -30,7 +29,7 @@ impl Axis {
         Self { from, to: most.log10().ceil().max(from + 1.0) }
     }
 
-    /// Where a value lies, from 0 to 1.
+    /// Maps a value to a position from 0 to 1.
     fn place(&self, value: f64) -> f64 {
         (value.max(1.0).log10() - self.from) / (self.to - self.from)
     }

@@ -1,4 +1,4 @@
-//! The results: a JSON file for each section, and the tables of all.
+//! Writes a JSON file per section and the combined tables.
 
 use std::collections::BTreeMap;
 use std::fs;

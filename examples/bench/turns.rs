@@ -1,4 +1,4 @@
-//! Subjects that take turns, round after round; what counts are medians, and their ratios within one run.
+//! Alternates subjects over several rounds, and reports medians and their ratios.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::Fallible;
 use crate::load::{Sample, Setting, Subject};
 
-/// How long, and how often.
+/// The number and length of rounds.
 #[derive(Debug, Clone, Copy)]
 pub struct Effort {
     pub rounds: u32,
@@ -18,7 +18,7 @@ pub struct Effort {
 pub struct Measured {
     pub setting: Setting,
     rows: Vec<(Subject, Sample)>,
-    /// For each row, its rounds.
+    /// The per-round samples of each row.
     samples: Vec<Vec<Sample>>,
 }
 
@@ -56,7 +56,7 @@ fn medians(samples: &[Sample]) -> Sample {
     }
 }
 
-/// The middle one; of an even number the upper of the two.
+/// Returns the median, or the upper median for an even count.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
@@ -68,7 +68,7 @@ impl Measured {
         self.rows.iter().find(|(subject, _)| subject.name == name).map(|(_, sample)| sample)
     }
 
-    /// A figure of a subject, as a multiple of the one that it is compared with: the median of the rounds.
+    /// Returns the median ratio of a subject's figure to its baseline's.
     fn times(&self, subject: &Subject, figure: fn(&Sample) -> f64) -> f64 {
         let of = |name: &str| {
             let row = self.rows.iter().position(|(subject, _)| subject.name == name);

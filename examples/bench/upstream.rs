@@ -1,5 +1,5 @@
-//! The service behind the proxies. It counts each request and returns the same 200 bytes at once, unless a header makes it
-//! take its time.
+//! The benchmark's upstream. It counts requests and returns the same 200 bytes, immediately unless a header asks for a
+//! delay.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ pub const ANSWER: usize = 200;
 
 /// A request with this header waits for [`release`].
 pub const HOLD: &str = "x-hold";
-/// A request with this header takes so many milliseconds.
+/// This header delays the response, in milliseconds.
 pub const WORK: &str = "x-work-ms";
 
 static EXECUTED: AtomicU64 = AtomicU64::new(0);
 static HELD: AtomicU64 = AtomicU64::new(0);
 
-/// How often it ran.
+/// Returns the execution count.
 pub fn executed() -> u64 {
     EXECUTED.load(Ordering::SeqCst)
 }
@@ -39,7 +39,7 @@ pub fn held() -> u64 {
     HELD.load(Ordering::SeqCst)
 }
 
-/// Lets all that wait go.
+/// Releases all held requests.
 pub fn release() {
     barrier().send_modify(|passed| *passed += 1);
 }
@@ -49,7 +49,7 @@ fn barrier() -> &'static watch::Sender<u64> {
     BARRIER.get_or_init(|| watch::Sender::new(0))
 }
 
-/// Starts it on a thread of its own, which ends with the process.
+/// Starts the service on a background thread.
 pub fn start() -> Fallible<SocketAddr> {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || -> Fallible<()> {

@@ -5,7 +5,7 @@ use testkit::{PATIENCE, Protocol, ask_until_decided, begin};
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 
-/// The number of Envoy's workers: duplicates must meet across them.
+/// Several workers, so that duplicates race across them.
 pub const WORKERS: usize = 4;
 const DUPLICATES: usize = 50;
 

@@ -37,7 +37,7 @@ struct Running {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // The message is for users; the place in the source is not.
+    // Print only the message, without the source location.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("\ndemo: {}", panic.payload_as_str().unwrap_or("it failed"));
     }));
@@ -73,7 +73,7 @@ fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The first signal that means "stop".
+/// Waits for a termination signal.
 async fn stopped() {
     let [mut interrupt, mut terminate, mut hangup] =
         [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
@@ -85,14 +85,14 @@ async fn stopped() {
     }
 }
 
-/// Until an Envoy ends by itself.
+/// Waits until an Envoy exits.
 async fn ended(envoys: &mut [Envoy]) {
     while envoys.iter_mut().all(Envoy::is_running) {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
 
-/// An Envoy on its usual ports where they are free: `PORT` or 10000, and 9901 for its admin interface.
+/// Starts Envoy on its default ports if they are free: `PORT` or 10000, and 9901 for admin.
 async fn start_envoy(bootstrap: serde_json::Value) -> Envoy {
     let usual = |port| {
         if Port::is_free(port) {
@@ -158,7 +158,7 @@ async fn on_the_embedded_store() -> Option<Running> {
 
 async fn on_redis() -> Option<Running> {
     let service = Service::start();
-    // What Redis acknowledged is on its disk.
+    // Redis syncs each write before acknowledging it.
     let mut redis = Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
     let start = async || {
         let (service, redis) = ([service.origin().addr()], [redis.addr()]);

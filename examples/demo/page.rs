@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use serde_json::Value;
 use testkit::{Request, Response};
 
-/// Headers worth reading.
+/// The headers to print.
 const SHOWN: [&str; 4] = ["location", "idempotent-replayed", "x-idempotency-refusal", "retry-after"];
 
 /// The output so far.
@@ -27,7 +27,7 @@ impl Page {
         println!("\n{}", self.paint("1", &format!("{:>2}  {title}", self.chapters)));
     }
 
-    /// What is sent, and how many times.
+    /// Prints a request and its repeat count.
     pub fn request(&self, request: &Request, times: usize) {
         println!(
             "    > POST {path:<28} key {key:<12} account {account:<7} {body}{times}",
@@ -39,7 +39,7 @@ impl Page {
         );
     }
 
-    /// What came back. `count` stands before it.
+    /// Prints a response, prefixed with `count`.
     pub fn response(&self, count: &str, response: &Response) {
         let shown = |name: &&str| Some(format!("{name}: {}", response.header(name)?));
         let headers: Vec<String> = SHOWN.iter().filter_map(shown).collect();
@@ -52,12 +52,12 @@ impl Page {
         );
     }
 
-    /// What happened in place of a response.
+    /// Prints an event in place of a response.
     pub fn event(&self, text: &str) {
         println!("    < ({text})");
     }
 
-    /// Whether a block met its expectations.
+    /// Prints whether a block met its expectations.
     pub fn verdict(&mut self, what: &str, differences: &[String]) {
         let (tint, mark) = if differences.is_empty() { ("32", "✓") } else { ("31", "✗") };
         println!("    {} {what}", self.paint(tint, mark));
@@ -67,7 +67,7 @@ impl Page {
         }
     }
 
-    /// The end. Returns whether everything met its expectations.
+    /// Prints the summary. Returns whether all expectations were met.
     pub fn conclude(&self, counters: &[String]) -> bool {
         println!("\nThe filter counted: {}.", counters.join(", "));
         if self.differences.is_empty() {

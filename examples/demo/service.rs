@@ -49,7 +49,7 @@ impl Service {
         self.origin.executions(|seen| seen.method == "POST")
     }
 
-    /// `/payments` executes from now on, and keeps its responses back until [`Service::let_go`].
+    /// Makes `/payments` execute but withhold its responses until [`Service::let_go`].
     pub fn hold(&self) {
         self.held.send_replace(true);
     }

@@ -1,4 +1,4 @@
-//! What the stories share: requests are sent through an Envoy, and each response and execution count is checked.
+//! Helpers that send requests through Envoy and check each response and execution count.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,9 +9,8 @@ use testkit::{Envoy, PATIENCE, Protocol, Request, Response, all_at_once, ask, bu
 use crate::page::Page;
 use crate::service::Service;
 
-/// What a response must be.
 pub enum Expected<'a> {
-    /// The service's own, with this status.
+    /// A response from the service with this status.
     Executed(u16),
     /// An earlier response, byte for byte.
     Replayed(&'a Response),
@@ -52,7 +51,7 @@ impl Story {
         response
     }
 
-    /// Repeats a request while it is refused in this way; then it must be executed.
+    /// Retries a request while it gets `refusal`, then expects it to execute.
     pub async fn play_after(
         &mut self,
         via: usize,
@@ -84,8 +83,8 @@ impl Story {
         response
     }
 
-    /// Sends a request many times at once, through all Envoys. The service answers only when a duplicate was refused, so that
-    /// they do meet. Returns the one response that was executed.
+    /// Sends concurrent duplicates through all Envoys and returns the executed response. The service waits until a duplicate
+    /// is refused, which guarantees an overlap.
     pub async fn play_duplicates(&mut self, request: &Request, count: usize) -> Response {
         self.page.request(request, count);
         self.service.hold();
@@ -180,7 +179,7 @@ impl Story {
         sum
     }
 
-    /// What the filters counted. Returns whether everything met its expectations; if not, shows the logs of Envoy.
+    /// Prints the counters and returns whether all expectations were met. Prints Envoy's logs on failure.
     pub async fn conclude(&self) -> bool {
         let mut sums = BTreeMap::<String, u64>::new();
         for envoy in &self.envoys {
@@ -200,7 +199,7 @@ impl Story {
     }
 }
 
-/// A, B …
+/// Returns an Envoy's letter.
 pub fn name(via: usize) -> char {
     char::from(b'A' + u8::try_from(via).unwrap_or_default())
 }

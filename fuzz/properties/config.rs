@@ -27,14 +27,14 @@ fn paths(errors: &ConfigErrors) -> BTreeSet<&str> {
     errors.0.iter().map(|error| error.path.as_str()).collect()
 }
 
-/// Bytes that are said to be a configuration in JSON.
+/// Loads arbitrary bytes as a JSON configuration.
 pub fn config(data: &[u8]) {
     let loaded = shown(load(data));
     assert_eq!(shown(load(data)), loaded, "a second time");
     if let Err(errors) = &loaded {
         check(errors);
     }
-    // The same tree as Envoy hands a Struct over. A Struct can't say a member twice, and knows no integers.
+    // Compare with the same tree as a Struct, which has no duplicate members and no integers.
     let Ok(serde_json::Value::Object(tree)) = serde_json::from_slice(data) else { return };
     let is_exact = |number: &serde_json::Number| number.as_i64().is_none_or(|whole| whole.abs() < 1 << 53);
     if tree.is_empty() || !numbers_of(&tree.clone().into()).iter().all(is_exact) {
@@ -57,7 +57,7 @@ fn numbers_of(value: &serde_json::Value) -> Vec<serde_json::Number> {
     }
 }
 
-/// As another implementation of protobuf writes it.
+/// Encodes with an independent protobuf implementation.
 pub fn encode(tree: serde_json::Map<String, serde_json::Value>) -> Vec<u8> {
     to_struct(tree).encode_to_vec()
 }
@@ -91,7 +91,7 @@ fn from_value(value: Value) -> Option<serde_json::Value> {
         None | Some(Kind::NullValue(_)) => serde_json::Value::Null,
         Some(Kind::BoolValue(truth)) => truth.into(),
         Some(Kind::NumberValue(number)) => {
-            // Some are read as their neighbour.
+            // Some floats do not round-trip.
             let text = serde_json::Number::from_f64(number)?;
             let again: f64 = serde_json::from_str(&text.to_string()).ok()?;
             (again == number).then_some(text)?.into()
@@ -104,7 +104,7 @@ fn from_value(value: Value) -> Option<serde_json::Value> {
     })
 }
 
-/// Bytes that are said to be a serialized Struct.
+/// Loads arbitrary bytes as a serialized Struct.
 pub fn config_struct(data: &[u8]) {
     let loaded = shown(load(data));
     if let Err(errors) = &loaded {
@@ -119,7 +119,7 @@ pub fn config_struct(data: &[u8]) {
         assert_eq!(shown(load(tree.to_string().as_bytes())).as_ref(), Ok(loaded));
         return;
     }
-    // What another implementation writes again is taken as its JSON is.
+    // A re-encoded Struct must load like its JSON equivalent.
     let Some(tree) = decoded.filter(|tree| !tree.fields.is_empty()) else { return };
     let again = shown(load(&tree.encode_to_vec()));
     if let Some(json) = from_struct(tree) {
@@ -131,13 +131,13 @@ pub fn config_struct(data: &[u8]) {
     }
 }
 
-/// A pattern, an authority and a path, one a line: the pattern is read as a regular expression, a literal path, a
-/// prefix, and a host.
+/// Input: a pattern, an authority and a path, one per line. The pattern is tried as a regular expression, a
+/// literal path, a prefix and a host.
 pub fn path_match(data: &[u8]) {
     let [pattern, authority, path] = super::lines(data);
     let Ok(pattern) = std::str::from_utf8(pattern) else { return };
     let bare = path.split(|byte| *byte == b'?').next().unwrap_or_default();
-    // Of a path with one spelling, a rule covers what its pattern says; of any other path, that and more.
+    // A rule matches canonical paths exactly as its pattern does. For other paths it may match more.
     let is_plain = !bare.ends_with(b"/")
         && bare.starts_with(b"/")
         && !bare.windows(2).any(|pair| pair == b"//")
@@ -158,7 +158,7 @@ pub fn path_match(data: &[u8]) {
         && let optional = if pattern.ends_with('/') { "?" } else { "" }
         && let Ok(regex) = regex::Regex::new(&format!(r"\A(?i:{pattern}{optional})\z"))
     {
-        // Of ASCII alone, both engines mean the same by every class.
+        // The engines' character classes agree only on ASCII.
         assert!(agrees(covers, regex.is_match(std::str::from_utf8(bare).unwrap())), "{pattern:?}");
     }
     if let Some(covers) = covers(&serde_json::json!({"hosts": [pattern]}), authority, path) {
@@ -190,7 +190,7 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     let authority = authority.to_ascii_lowercase();
     let (name, port) = split_port(&authority);
     let has_colon = name.contains(&b':') && !name.ends_with(b"]");
-    // No clear host: the request is refused.
+    // A request with an ambiguous host is refused.
     if pattern == "*" || has_colon || authority.iter().any(|byte| b"@,/\\?#% ".contains(byte)) {
         return true;
     }
@@ -207,7 +207,7 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     }
 }
 
-/// A port is digits behind the last colon, unless the colon is one of an IPv6 address without brackets.
+/// Splits off the digits after the last colon, except in an unbracketed IPv6 address.
 fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
     let Some(colon) = authority.iter().rposition(|byte| *byte == b':') else { return (authority, None) };
     let (name, port) = (&authority[..colon], &authority[colon + 1..]);

@@ -1,4 +1,4 @@
-//! Header maps as the host hands them over, and what becomes of a response's head.
+//! Properties of serialized header maps and stored response headers.
 
 use idempotency::headers::{HeaderBlock, serialize_pairs, trim_ows};
 use idempotency::policy::protocol_bypass;
@@ -8,7 +8,7 @@ use idempotency::reply::replay::{kept_headers, replay, tombstone_headers};
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Bytes that are said to be a header map.
+/// Parses arbitrary bytes as a header map.
 pub fn header_map(data: &[u8]) {
     let _ = protocol_bypass(&text_block(data));
     let (begin, trimmed) = trim_ows(data);
@@ -44,7 +44,7 @@ fn borrowed(pairs: &Pairs) -> Vec<(&[u8], &[u8])> {
     pairs.iter().map(|(name, value)| (name.as_slice(), value.as_slice())).collect()
 }
 
-/// The format by its description, one integer at a time.
+/// A naive parser written from the format's description.
 fn reference_parse(data: &[u8]) -> Option<Pairs> {
     if data.is_empty() {
         return Some(Pairs::new());
@@ -76,7 +76,7 @@ pub(super) fn text_block(data: &[u8]) -> HeaderBlock {
     HeaderBlock::from_pairs(lines.map(|line| super::split_once(line, b": ").unwrap_or((line, b""))))
 }
 
-/// The `name: value` lines of a response that is kept, a line `---`, and those that Envoy made of its replay.
+/// Input: a stored response's `name: value` headers, a `---` line, and Envoy's headers for the replay.
 pub fn response_head(data: &[u8]) {
     let (response, made) = super::split_once(data, b"\n---\n").unwrap_or((data, b""));
     let (response, made) = (text_block(response), text_block(made));
@@ -125,7 +125,7 @@ pub fn response_head(data: &[u8]) {
     }
 }
 
-/// Of the names that `own` has, `head` has the lines of `expected`.
+/// Asserts that `head` matches `expected` for each header name in `own`.
 fn assert_same_lines(own: &HeaderBlock, head: &HeaderBlock, expected: &HeaderBlock) {
     let lines = |block: &HeaderBlock| -> Pairs {
         pairs_of(block).into_iter().filter(|(name, _)| is_own(own, name)).collect()

@@ -1,4 +1,4 @@
-//! Two callers on one worker. One of them sends what the input says, and the other one must not notice.
+//! Two callers share a worker. The input drives the attacker, who must not affect the victim.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ const KEY: &str = "k";
 const BODY: &str = "amount=1";
 /// Steps of the attacker for one input.
 const MOST_STEPS: usize = 32;
-/// Its time in all is far below any `record_ttl`.
+/// All steps together take far less than any `record_ttl`.
 const STEP: Duration = Duration::from_millis(700);
 
 fn configuration() -> Rc<Config> {
@@ -38,7 +38,7 @@ fn victims(key: &str) -> Request {
     Request::post(key, BODY).with("x-account-id", "victim")
 }
 
-/// What a client has of a response.
+/// Returns the status and body that a client received.
 fn seen(proxy: &Proxy, id: StreamId) -> Option<(u16, &[u8])> {
     proxy.received.get(&id).map(|Message { status, body, .. }| (*status, body.as_slice()))
 }
@@ -73,7 +73,7 @@ pub fn isolation(data: &[u8]) {
 /// What the attacker sees of a request: whether it ran, and the response.
 type Sight = (bool, Option<(u16, Vec<u8>)>);
 
-/// Plays the attacker, and gives what it sees of each of its requests.
+/// Runs the attacker's steps and returns its observations.
 fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
     let mut sent = Vec::new();
     for step in steps {
@@ -95,7 +95,7 @@ fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
     }
     let answer = |id: &StreamId| {
         let seen = seen(proxy, *id).map(|(status, body)| {
-            // It says how long requests of the rule usually take, those of all callers.
+            // This body reveals the rule's typical request duration across all callers.
             let is_in_flight = status == 409 && body.windows(10).any(|part| part == b"/in-flight");
             (status, if is_in_flight { b"in flight".to_vec() } else { body.to_vec() })
         });
@@ -110,7 +110,7 @@ fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
     answers
 }
 
-/// `key|body|name: value|…`: any bytes but those that end a line, as HTTP has them. Authentication has set the account.
+/// Parses `key|body|name: value|…`. As in HTTP, values exclude line endings. Authentication sets the account.
 fn request(fields: &[u8]) -> Request {
     let mut fields = fields.split(|byte| *byte == b'|');
     let mut next = || fields.next().unwrap_or_default();
@@ -121,7 +121,7 @@ fn request(fields: &[u8]) -> Request {
         let Some((name, value)) = super::split_once(field, b": ") else { continue };
         let Ok(name) = std::str::from_utf8(name) else { continue };
         let name = name.to_ascii_lowercase();
-        // One method, one path: the proxy refuses anything else.
+        // The proxy rejects repeated pseudo-headers.
         let is_repeated_pseudo = name.starts_with(':') && !set.insert(name.clone());
         if name.is_empty() || name == "x-account-id" || is_repeated_pseudo {
             continue;

@@ -1,4 +1,4 @@
-//! The key header, against an RFC 9651 parser; and its refusals, which tell nothing of the key.
+//! Compares key parsing with an RFC 9651 parser, and checks that refusals do not leak the key.
 
 use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax};
 use idempotency::headers::HeaderBlock;
@@ -21,7 +21,7 @@ fn bytes(key: IdempotencyKey) -> Vec<u8> {
     key.as_bytes().to_vec()
 }
 
-/// Lines of a key header, one a line.
+/// Input: key header values, one per line.
 pub fn key_header(data: &[u8]) {
     let lines: Vec<&[u8]> = data.split(|byte| *byte == b'\n').collect();
     let lenient = parse(&lines, KeySyntax::Lenient);
@@ -36,7 +36,7 @@ pub fn key_header(data: &[u8]) {
         Ok(key) => {
             let key = key.as_ref().expect("a line is a key or an error");
             assert!(is_fit(key));
-            // Only what is inside a parameter's Byte Sequence is taken more freely than the RFC has it.
+            // The parser is more lenient than the RFC only inside a parameter's Byte Sequence.
             if string.is_some() || !value.contains(&b':') {
                 assert_eq!(string.as_ref(), Some(key));
             }
@@ -55,7 +55,7 @@ pub fn key_header(data: &[u8]) {
         assert_eq!(lenient.clone().ok().flatten().as_deref(), is_bare.then_some(value));
     }
     if let Ok(Some(key)) = &lenient {
-        // As a String, it is the same key, whatever parameters follow.
+        // Quoting the key and adding parameters must not change it.
         let mut quoted = b" \"".to_vec();
         for byte in key {
             if matches!(byte, b'"' | b'\\') {
@@ -94,12 +94,12 @@ fn rfc_9651_string(value: &[u8]) -> Option<Vec<u8>> {
     Some(text.as_str().as_bytes().to_vec())
 }
 
-/// A line of a key header, then text that an operator chose, then a response's Location.
+/// Input lines: a key header value, operator-defined text, and a Location.
 pub fn problem_detail(data: &[u8]) {
     let [key, text, location] = super::lines(data);
     let text = String::from_utf8_lossy(text).into_owned();
     if let Some(why) = refusal(key) {
-        // What is said is the same for every key that breaks the same rule at the same place.
+        // The message depends only on the violated rule and its position.
         let masked = masked(key);
         assert_eq!(refusal(&masked).as_ref(), Some(&why));
         check(Problem::InvalidKey { why }, &text, &[]);

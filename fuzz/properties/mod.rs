@@ -1,8 +1,7 @@
-//! What must hold for every input, whoever wrote it: each function takes bytes and panics where a property is broken.
+//! Properties that must hold for all inputs. Each function takes bytes and panics on a violation.
 //!
-//! The fuzz targets look for inputs that break one, and `tests/corpus.rs` runs the inputs found so far in the ordinary
-//! tests. Where the product is compared with a reference, the reference is a library, or written for its simplicity
-//! without a look at the product.
+//! The fuzz targets search for violations, and `tests/corpus.rs` replays the corpus in the ordinary tests. Reference
+//! implementations are libraries, or simple code written independently of the product.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
 
@@ -38,7 +37,6 @@ pub use stored::{embedded_record, outbox_spill, record_codec};
 /// A property, by the name of its target and its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// Every one.
 pub const TARGETS: [Target; 19] = [
     ("config", config),
     ("config_struct", config_struct),
@@ -61,7 +59,7 @@ pub const TARGETS: [Target; 19] = [
     ("scope", scope),
 ];
 
-/// Up to `N` lines; the last one has the rest, line feeds and all.
+/// Splits into `N` lines. The last holds the remaining input.
 fn lines<const N: usize>(data: &[u8]) -> [&[u8]; N] {
     let mut lines = data.splitn(N, |byte| *byte == b'\n');
     std::array::from_fn(|_| lines.next().unwrap_or_default())

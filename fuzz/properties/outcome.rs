@@ -1,4 +1,4 @@
-//! What is concluded from how Envoy says that an execution ended.
+//! Properties of classifying an execution's outcome from Envoy's signals.
 
 use idempotency::outcome::{
     ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, TELLTALE_BYTES, claim_end, closed_reason,
@@ -6,7 +6,7 @@ use idempotency::outcome::{
 };
 use idempotency::record::Reason;
 
-/// Details, then attempts, flags and status as numbers, then another hop's mark, one a line; then a body.
+/// Input lines: the details; attempts, flags and status; another hop's mark; the body.
 pub fn outcome(data: &[u8]) {
     let [details, numbers, mark, body] = super::lines(data);
     let mut numbers = numbers.split(|byte| *byte == b' ').map(|number| {
@@ -27,13 +27,13 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
         let (unknown, known) = (of(None, trust), of(Some(attempts), trust));
         for source in [unknown, known] {
             assert_eq!(source == ResponseSource::Upstream, details == b"via_upstream");
-            // A claim is given back only if it is sure that nothing ran.
+            // A claim is released only if the request certainly did not run.
             if source == ResponseSource::NotSent {
                 assert!(!details.starts_with(b"upstream_reset_after_response_started"));
                 assert!(details != b"response_timeout" && !details.starts_with(b"upstream_per_try"));
             }
         }
-        // One attempt more proves less.
+        // An extra attempt never increases certainty.
         let more = of(Some(attempts.saturating_add(1)), trust);
         assert!(more != ResponseSource::NotSent || known == ResponseSource::NotSent);
         if attempts >= 1 && known == ResponseSource::NotSent {
@@ -67,17 +67,17 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
         assert!(!matches!(claim_end(&release.rules[0], outcome), ClaimEnd::Fail(_)));
         assert_eq!(outcome == Outcome::Completed, claim_end(rule, outcome) == ClaimEnd::Complete);
     }
-    // An answer of 500 is a failure anyway: only its reason is in question.
+    // A 500 is always a failure, so only the reason varies.
     let is_lost_text =
         |body: &[u8]| upstream_outcome(rule, 500, None, body) == Outcome::Failed(Reason::Intermediary);
     let is_lost = is_lost_text(body);
-    // A proxy's text takes nothing away from an answer that is kept, and never frees a claim.
+    // A proxy's error body never discards a storable response or releases a claim.
     assert!(unmarked != Outcome::NotProcessed || !is_lost);
     assert_eq!(
         unmarked == Outcome::Completed,
         upstream_outcome(rule, status, None, b"") == Outcome::Completed
     );
-    // Read piece by piece, a proxy's text is never passed by: no shorter beginning looks like something else.
+    // Each prefix of a proxy's error body must remain a candidate, so chunking cannot hide it.
     if is_lost {
         for end in 0..body.len().min(TELLTALE_BYTES) {
             let begun = &body[..end];

@@ -1,4 +1,4 @@
-//! Which bodies are the same value. The reference is a tree that `serde_json` reads, with numbers as large integers.
+//! Properties of comparing bodies by value. The reference is a `serde_json` tree with big integers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use num_bigint::BigInt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// JSON pointers with spaces between them, a line with one JSON text, and another text.
+/// Input lines: space-separated JSON pointers, then two JSON texts.
 pub fn payload(data: &[u8]) {
     let [pointers, one, other] = super::lines(data);
     let mut selected: Vec<Pointer> = Vec::new();
@@ -54,7 +54,7 @@ pub fn payload(data: &[u8]) {
     }
 }
 
-/// A line that is a boundary, one with a form, and another form. The fields of both are sent as parts, too.
+/// Input lines: a boundary, then two forms. Both are also tested as multipart bodies.
 pub fn form(data: &[u8]) {
     let [boundary, one, other] = super::lines(data);
     let forms = [one, other].map(|text| canonical_of(&Kind::Form, text, &Selection::All));
@@ -116,7 +116,7 @@ fn unescaped(text: &[u8]) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// What each name's head has more, and its content.
+/// The extra headers and content of the parts, by name.
 type Parts = BTreeMap<String, Vec<(&'static str, Vec<u8>)>>;
 
 fn parts(form: &[u8]) -> Parts {
@@ -155,7 +155,7 @@ fn path(pointer: &Pointer) -> Vec<String> {
 #[derive(Debug, Clone, PartialEq)]
 enum Value {
     Word(String),
-    /// Digits that don't end with 0, and how many zeros follow.
+    /// The significand without trailing zeros, and the exponent.
     Number(BigInt, i64),
     Text(String),
     /// `None` for an item that is left out.
@@ -236,7 +236,7 @@ impl Value {
         (zeros.unsigned_abs() < 10_u64.pow(18)).then_some(Self::Number(number, zeros))
     }
 
-    /// What is left of it if only these values count, or only the others.
+    /// Keeps only the values at `paths`, or only the others.
     fn select(&self, paths: &[&[String]], only: bool, is_kept: bool) -> Option<Self> {
         let is_kept = if paths.iter().any(|path| path.is_empty()) { only } else { is_kept };
         let below = |name: &str| -> Vec<&[String]> {

@@ -1,4 +1,4 @@
-//! What comes back from Redis, or from whoever else answered.
+//! Properties of parsing untrusted Redis replies.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use idempotency::store::redis::resp::{DecodeError, Value, decode, encode_command
 use idempotency::store::redis::{Answer, Cause, Context, Errand, Job, Lane, Operation, SCRIPTS, Settled};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
-/// Bytes that are said to begin with a RESP value.
+/// Decodes arbitrary bytes as RESP.
 pub fn resp(data: &[u8]) {
     let argv: Vec<&[u8]> = data.split(|byte| *byte == b' ').take(60).collect();
     let mut command = Vec::new();
@@ -26,7 +26,7 @@ pub fn resp(data: &[u8]) {
     let (value, rest) = match &decoded {
         Ok(decoded) => decoded,
         Err(error) => {
-            // What only ended too early is found whole or wrong once there is more, and never sooner.
+            // More input can resolve an incomplete value, but never a malformed one.
             if *error == DecodeError::Malformed {
                 assert_eq!(decode(&[data, b"\r\n:1\r\n"].concat()), Err(DecodeError::Malformed));
             }
@@ -85,9 +85,9 @@ fn read(data: &[u8], depth: usize) -> Option<(usize, usize)> {
     }
 }
 
-/// Bytes that arrive on the stream to Redis while three operations are out, in two pieces.
+/// Feeds the input in two chunks to a Redis stream with three pending operations.
 ///
-/// Every ticket is answered once, by its own kind, and nothing is believed that does not name its operation.
+/// Each ticket gets one answer of the right kind. A reply is accepted only if it identifies its operation.
 pub fn redis_reply(data: &[u8]) {
     const TIMEOUT: Duration = Duration::from_millis(100);
     for cut in [0, data.len() / 2] {

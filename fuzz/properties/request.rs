@@ -1,4 +1,4 @@
-//! What makes two requests the same one, and two callers the same caller.
+//! Properties of request fingerprints and caller scopes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use idempotency::scope::{ScopeValues, resolve_scope};
 use super::headers::text_block;
 use super::key::trim;
 
-/// One attribute, whatever is asked for.
+/// Returns the same value for every attribute.
 struct Attribute<'a>(&'a [u8]);
 
 impl Attributes for Attribute<'_> {
@@ -29,12 +29,12 @@ fn take(config: &Config, headers: &HeaderBlock, chunks: &[&[u8]]) -> Fingerprint
     plain.as_hashed(*plain.bytes())
 }
 
-/// Two request targets, one a line.
+/// Input: two request targets, one per line.
 pub fn query(data: &[u8]) {
     let [one, other] = super::lines(data);
     let config = super::plugin(r#""scope": "shared""#);
     compare_targets(&config, one, other);
-    // Neighbours that differ in little, and permutations that may mean the same.
+    // Also try small mutations and possibly equivalent permutations.
     let Some((path, query)) = super::split_once(one, b"?") else { return };
     let mut pairs: Vec<&[u8]> = query.split(|byte| *byte == b'&').collect();
     let target = |pairs: &[&[u8]]| [path, b"?", &pairs.join(&b'&')].concat();
@@ -65,7 +65,7 @@ fn compare_targets(config: &Config, one: &[u8], other: &[u8]) {
 
 type Values = Vec<Option<Vec<u8>>>;
 
-/// What a target means: its path, and for each name of the query its values in order.
+/// Normalises a target to its path and each query parameter's ordered values.
 fn means(target: &[u8]) -> (Vec<u8>, Option<BTreeMap<Vec<u8>, Values>>) {
     let Some((path, query)) = super::split_once(target, b"?") else { return (target.to_vec(), None) };
     let mut names: BTreeMap<Vec<u8>, Values> = BTreeMap::new();
@@ -85,7 +85,7 @@ pub fn fingerprint(data: &[u8]) {
     let config =
         super::plugin(r#""scope": "shared", "fingerprint": {"headers": ["content-type", "x-part"]}"#);
     compare_requests(&config, one, other);
-    // A byte that crosses from one piece to the next.
+    // Move a byte across each field boundary.
     for at in one.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at) {
         let mut moved = one.to_vec();
         if at > 0 {
@@ -100,7 +100,7 @@ fn compare_requests(config: &Config, one: &[u8], other: &[u8]) {
         let (head, body) = super::split_once(request, b"\n\n").unwrap_or((request, b""));
         let headers = text_block(head);
         let whole = take(config, &headers, &[body]);
-        // How the body is cut makes no difference.
+        // Chunk boundaries must not matter.
         let bytes: Vec<&[u8]> = body.chunks(1).collect();
         let (left, right) = body.split_at(body.len() / 3);
         assert_eq!(take(config, &headers, &bytes), whole);
@@ -184,7 +184,7 @@ fn resolve(config: &Config, of: &Caller<'_>) -> Option<ScopeValues> {
     let head = RequestHead { headers: &of.1, attributes: &attribute };
     let resolved = resolve_scope(&config.rules[0], &head);
     if let Err(error) = &resolved {
-        // A text that is free of what the caller sent: it is one of few.
+        // The message comes from a fixed set and never echoes the input.
         let known = [
             "missing",
             "empty",
@@ -200,8 +200,7 @@ fn resolve(config: &Config, of: &Caller<'_>) -> Option<ScopeValues> {
     resolved.ok()
 }
 
-/// The scope is had when the reference has one, and two are the same when the reference says so: for the values and
-/// for the store keys made of them.
+/// Checks that scopes resolve and compare as in the reference, both as values and as store keys.
 fn compare<const N: usize>(
     config: &Config,
     one: &Caller<'_>,

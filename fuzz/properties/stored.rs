@@ -1,4 +1,4 @@
-//! Bytes that an earlier version, another worker or somebody else may have left in a store.
+//! Properties of decoding untrusted data from a store.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use idempotency::store::shared_data::SharedDataStore;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use testkit::fake_cas::FakeCas;
 
-/// Bytes that are said to be a kept response.
+/// Decodes arbitrary bytes as a stored response.
 pub fn record_codec(data: &[u8]) {
     let stored = match StoredResponse::decode(data) {
         Ok(stored) => stored,
@@ -24,7 +24,7 @@ pub fn record_codec(data: &[u8]) {
     if let Some(text) = stored.seal {
         return assert_eq!(seal(stored.status, text, stored.body.unwrap()).as_deref(), Some(data));
     }
-    // What is accepted is what the encoder writes, to the byte.
+    // Accepted input must re-encode to the same bytes.
     let headers = stored.headers.iter().copied();
     let encode = |cut: usize| {
         let mut encoder = ResponseEncoder::begin(stored.status, headers.clone(), stored.origin).unwrap();
@@ -50,7 +50,7 @@ pub fn record_codec(data: &[u8]) {
     let expected =
         StoredResponse { status: stored.status, headers: kept, origin: None, body: None, seal: None };
     assert_eq!(tombstone, expected);
-    // Neither less nor more is the same record.
+    // Truncated or extended input must be rejected.
     for cut in (0..data.len()).rev().take(40) {
         assert!(StoredResponse::decode(&data[..cut]).is_err(), "cut at {cut}");
     }
@@ -79,7 +79,7 @@ impl Store for Taking {
     }
 }
 
-/// Bytes that are said to be what an outbox left behind.
+/// Adopts arbitrary bytes as an outbox spill.
 pub fn outbox_spill(data: &[u8]) {
     let now = Timestamp::from_millis(5_000);
     let adopt = |bytes: &[u8]| {
@@ -90,12 +90,12 @@ pub fn outbox_spill(data: &[u8]) {
     let mut outbox = adopt(data);
     assert!(outbox.len() <= data.len() / 100, "{} entries of {} bytes", outbox.len(), data.len());
     let count = outbox.len();
-    // What is left behind again is taken over again, the same.
+    // Spilling and adopting must round-trip.
     let spilled = adopt(data).spill(u64::MAX, now);
     assert_eq!(adopt(&spilled.bytes).spill(u64::MAX, now), spilled);
-    // Two that left theirs under one name: the version leads once.
+    // Two spills under one name share a single version byte.
     assert_eq!(adopt(&[&spilled.bytes[..], &spilled.bytes[1..]].concat()).len(), 2 * count);
-    // Every write is tried once it may be, and kept until the store takes it.
+    // Each write is tried when due, and kept until the store accepts it.
     let mut store = Taking { refuses: true, keys: Vec::new() };
     let mut later = now.after(Duration::from_secs(30));
     outbox.flush(&mut store, later, &mut |_| {});
@@ -110,7 +110,7 @@ pub fn outbox_spill(data: &[u8]) {
     assert!(store.keys.iter().all(|key| tried.contains(key)));
 }
 
-/// The number of a value that is spoilt and where, in the first line; then the bytes that are put there.
+/// Input: a line with the index of the value to corrupt and an offset, then the bytes to write.
 pub fn embedded_record(data: &[u8]) {
     let [head, bytes] = super::lines(data);
     let mut numbers = head.split(|byte| *byte == b' ').map(|number| {

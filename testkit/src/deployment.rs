@@ -29,7 +29,7 @@ pub fn on_redis(mut plugin: Value, pace: Pace) -> Value {
     plugin
 }
 
-/// The link to a Redis for a plugin of this pace.
+/// Adds a Redis link with the timeouts of `pace`.
 pub fn linked(builder: Builder, redis: SocketAddr, pace: Pace) -> Builder {
     with_link(builder, redis, &json!({"settings": {"op_timeout": pace.op_timeout}}))
 }
@@ -71,7 +71,7 @@ impl Deployment {
         self.envoys.last().expect("an Envoy")
     }
 
-    /// All Envoys together.
+    /// Sums a metric over all Envoys.
     pub async fn metric(&self, name: &str) -> u64 {
         let mut sum = 0;
         for envoy in &self.envoys {
@@ -95,13 +95,13 @@ impl Deployment {
     }
 }
 
-/// One request, answered.
+/// Sends a request and returns the response.
 pub async fn ask(envoy: &Envoy, proto: Protocol, request: &Request) -> Response {
     let answer = send_once(envoy.addr(), proto, request).await;
     answer.unwrap_or_else(|e| panic!("{proto:?} {} {}: {e:?}", request.method, request.path))
 }
 
-/// One request, sent whole; its answer is still to be read.
+/// Sends a request without reading the response.
 pub async fn begin(envoy: &Envoy, proto: Protocol, request: &Request) -> Pending {
     Client::connect(envoy.addr(), proto).await.start(request).await.expect("a connection")
 }
@@ -112,7 +112,7 @@ pub fn new_payment(path: &str) -> (String, Request) {
     (key.clone(), Request::post(path).key(key).body("amount=1"))
 }
 
-/// Pays with new keys until the store takes one. Gives that key and its answer.
+/// Sends payments with new keys until the store accepts one. Returns its key and response.
 pub async fn first_payment(envoy: &Envoy) -> (String, Response) {
     poll_until(PATIENCE, "the store works", async || {
         let (key, request) = new_payment("/pay");
@@ -122,7 +122,7 @@ pub async fn first_payment(envoy: &Envoy) -> (String, Response) {
     .await
 }
 
-/// A retry gets the replay of `first` at once, and the service has run once for its key.
+/// Asserts that a retry immediately replays `first`, and that the key executed once.
 pub async fn assert_replayed(
     envoy: &Envoy,
     origin: &Origin,
@@ -135,7 +135,7 @@ pub async fn assert_replayed(
     assert_eq!(origin.executions_of(request.value("idempotency-key").expect("a key")), 1, "{what}");
 }
 
-/// The first answer that is not "in flight", and how many of those came before it.
+/// Retries while the key is in flight. Returns the final response and the refusal count.
 pub async fn ask_until_decided(envoy: &Envoy, proto: Protocol, request: &Request) -> (Response, usize) {
     let mut refused = 0;
     let decided = poll_until(PATIENCE, "an answer but in-flight", async || {

@@ -16,7 +16,7 @@ pub fn with_execution(builder: Builder, routes: &[Value]) -> Builder {
     with_changed_execution(builder, routes, |_, _| {})
 }
 
-/// The same; `change` may do anything to each part: `listener` and `cluster`.
+/// Like `with_execution`, but `change` edits the `listener` and `cluster` parts.
 pub fn with_changed_execution(
     builder: Builder,
     routes: &[Value],
@@ -33,7 +33,7 @@ pub fn execution_cluster() -> Value {
     value_of(&Parts::new(&[EXECUTION]).text("execution_cluster"))
 }
 
-/// `filters` stand between the one that says how an execution ended and the router. It logs no requests: tests read the log.
+/// Inserts `filters` between the outcome-reporting filter and the router. Access logging is off because tests read the log.
 pub fn execution_listener(routes: &[Value], filters: Value) -> Value {
     let mut listener = value_of(&Parts::new(&[EXECUTION]).text("execution_listener"));
     let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];

@@ -1,4 +1,4 @@
-//! Envoy's shared data as the table sees it, shared by any number of workers, with seams for races and faults.
+//! A fake of Envoy's shared data for any number of workers, with hooks to inject races and faults.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ struct Map {
     forgets_versions: Cell<bool>,
 }
 
-/// What goes wrong at this handle's steps.
+/// The faults injected into one handle.
 #[derive(Default)]
 struct Fault {
     before: RefCell<Option<Hook>>,
@@ -54,12 +54,12 @@ impl FakeCas {
         Self { map: Rc::clone(&self.map), fault: Rc::default() }
     }
 
-    /// Runs before each step of this handle, whose own steps inside it are not hooked.
+    /// Runs `hook` before each step of this handle, except steps within the hook.
     pub fn before_each_step(&self, hook: impl FnMut(Step, &str) + 'static) {
         *self.fault.before.borrow_mut() = Some(Box::new(hook));
     }
 
-    /// Counts this handle's steps from zero again, without faults.
+    /// Clears the step count and the faults.
     pub fn reset(&self) {
         *self.fault.before.borrow_mut() = None;
         self.fault.steps.set(0);
@@ -77,17 +77,17 @@ impl FakeCas {
         self.fault.values.get()
     }
 
-    /// That step, if it is a swap, is lost, as if another worker had written the same value.
+    /// Makes a swap at `step` fail, as if another worker had written the same value.
     pub fn lose_at(&self, step: usize) {
         self.fault.lost.borrow_mut().insert(step);
     }
 
-    /// From that step on nothing happens any more: the worker's VM trapped.
+    /// Simulates a VM trap: no step from `step` on takes effect.
     pub fn die_at(&self, step: usize) {
         self.fault.dies_at.set(Some(step));
     }
 
-    /// A swap overwrites whatever is there, as with the host's "no version".
+    /// Makes swaps unconditional, like the host's "no version".
     pub fn forget_versions(&self) {
         self.map.forgets_versions.set(true);
     }
@@ -101,7 +101,7 @@ impl FakeCas {
         self.map.bytes.get()
     }
 
-    /// The largest sum there ever was.
+    /// The peak total size.
     pub fn peak_bytes(&self) -> u64 {
         self.map.peak.get()
     }
@@ -114,12 +114,12 @@ impl FakeCas {
         self.map.values.borrow().get(name).map(|(value, _)| value.clone())
     }
 
-    /// Writes as somebody outside the table would.
+    /// Writes a value, bypassing the table.
     pub fn overwrite(&self, name: &str, value: &[u8]) {
         self.map.insert(name, value);
     }
 
-    /// A step begins: says whether it is lost.
+    /// Starts a step and returns whether it must lose its race.
     fn begin(&self, step: Step, name: &str) -> Result<bool, CasError> {
         let number = self.fault.steps.get();
         self.fault.steps.set(number + 1);
@@ -165,7 +165,7 @@ impl Cas for FakeCas {
             }
             return Err(CasError::Lost);
         }
-        // As the host's binding passes it on; an absent name is inserted whatever the cas.
+        // Mirrors the host binding. An absent name is inserted regardless of the CAS value.
         let cas = match seen {
             Seen::Absent => u32::MAX,
             Seen::Version(cas) => cas,

@@ -170,7 +170,7 @@ fn result_of(result: &Resp<'_>, is_base64: bool) -> Value {
 
 fn json_of(value: &Resp<'_>, is_base64: bool) -> Value {
     match value {
-        // The status OK stays as it is, says the documentation.
+        // Upstash documents that the status OK is not encoded.
         Resp::Simple(text) if *text == b"OK" || !is_base64 => json!(String::from_utf8_lossy(text)),
         Resp::Simple(text) | Resp::Bulk(text) if is_base64 => json!(BASE64_STANDARD.encode(text)),
         Resp::Simple(text) | Resp::Bulk(text) => json!(String::from_utf8_lossy(text)),

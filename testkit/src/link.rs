@@ -1,4 +1,4 @@
-//! The link through which a test's filter reaches Redis: the shipped one.
+//! Adds the shipped Redis link to a test's Envoy.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use super::merge::{deep_merge, value_of};
 const PARTS: [(&str, &str); 3] =
     [("proxy", "proxy_listener"), ("link_cluster", "link_cluster"), ("redis_cluster", "redis_cluster")];
 
-/// How long the store in Redis may take in all, and the link's `redis_proxy` for one command.
+/// The store's total timeout and `redis_proxy`'s per-command timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     pub timeout: &'static str,
@@ -20,13 +20,13 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// So long that a busy machine is no store failure; a lease is 32 s or more.
+    /// Tolerates a busy machine. For leases of 32 s or more.
     pub const PATIENT: Pace = Pace { timeout: "8s", op_timeout: "3s" };
     /// For leases of 4.8 s or more.
     pub const STEADY: Pace = Pace { timeout: "1200ms", op_timeout: "0.5s" };
     /// For leases of 1.6 s or more.
     pub const BRISK: Pace = Pace { timeout: "400ms", op_timeout: "0.15s" };
-    /// A quarter, as in envoy/redis-cluster.yaml. For leases of 3.2 s or more.
+    /// A 4:1 ratio, as in envoy/redis-cluster.yaml. For leases of 3.2 s or more.
     pub const CLUSTER: Pace = Pace { timeout: "800ms", op_timeout: "0.2s" };
 }
 
@@ -43,12 +43,12 @@ pub fn with_link(builder: Builder, redis: SocketAddr, patch: &Value) -> Builder 
     })
 }
 
-/// The same; `change` may do anything to each part, inside its arrays too.
+/// Like `with_link`, but `change` edits each part, including its arrays.
 pub fn with_changed_link(builder: Builder, redis: SocketAddr, change: impl Fn(&str, &mut Value)) -> Builder {
     with_parts(builder, &parts(&[LINK], &[redis]), change)
 }
 
-/// The link without `redis_proxy`: this cluster leads to Redis itself.
+/// Adds a link that connects directly to Redis, without `redis_proxy`.
 pub fn with_direct_link(builder: Builder, name: &str, redis: SocketAddr) -> Builder {
     let mut cluster = value_of(&parts(&[LINK], &[redis]).text("link_cluster"));
     cluster["name"] = json!(name);
@@ -58,7 +58,7 @@ pub fn with_direct_link(builder: Builder, name: &str, redis: SocketAddr) -> Buil
     builder.extra_cluster(cluster)
 }
 
-/// The link to a Redis Cluster, of which Envoy knows these nodes at first.
+/// Adds a link to a Redis Cluster with these seed nodes.
 pub fn linked_to_cluster(builder: Builder, nodes: &[SocketAddr], pace: Pace) -> Builder {
     let mut parts = parts(&[LINK, REDIS_CLUSTER], nodes);
     parts.set("op_timeout", pace.op_timeout);

@@ -22,7 +22,7 @@ pub fn deep_merge(target: &mut Value, patch: &Value) {
     }
 }
 
-/// A part of a configuration as a value.
+/// Parses a YAML fragment.
 pub fn value_of(yaml: &str) -> Value {
     serde_saphyr::from_str(yaml).unwrap_or_else(|error| panic!("{error}\n{yaml}"))
 }

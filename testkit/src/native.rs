@@ -1,5 +1,4 @@
-//! Turns an Envoy configuration with the Wasm module into one with the native module, as an operator does who moves from one to the
-//! other. So every test, demo and shipped file can run on both.
+//! Converts an Envoy configuration from the Wasm module to the native one, so that every test, demo and shipped file runs on both.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +11,7 @@ use super::merge::value_of;
 /// The type of an HTTP filter in Wasm.
 const WASM: &str = "type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm";
 
-/// What `make … HOST=…` asks for: whether the Envoy of this number among those on one Redis loads the native module.
+/// Whether `make … HOST=…` selects the native module for Envoy `number` of a deployment.
 pub fn is_asked_for(number: usize) -> bool {
     match std::env::var("IDEMPOTENCY_HOST").as_deref() {
         Err(_) | Ok("" | "wasm") => false,
@@ -22,7 +21,7 @@ pub fn is_asked_for(number: usize) -> bool {
     }
 }
 
-/// Where the module is: `dist/`, unless the environment says so.
+/// Returns the module's folder, `dist/` by default.
 pub fn folder() -> PathBuf {
     std::env::var_os("ENVOY_DYNAMIC_MODULES_SEARCH_PATH")
         .map_or_else(|| repository().join("dist"), PathBuf::from)
@@ -66,7 +65,7 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     }
 }
 
-/// The filter that copies the claims for the native module, as its page shows it.
+/// Returns the claim-copying filter from docs/native.md.
 pub fn claims_filter() -> Value {
     let page = std::fs::read_to_string(repository().join("docs/native.md")).expect("the page");
     let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
@@ -89,7 +88,7 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
     let settings = &mut filter["typed_config"];
     settings["filter_name"] = plugin["name"].clone();
     settings["filter_config"] = plugin["configuration"].clone();
-    // The tests read the metrics of both by one name.
+    // Both modules use the same metric names in tests.
     settings["dynamic_module_config"]["metrics_namespace"] = json!("wasmcustom");
     if let Some(redis) = redis {
         let configuration = &mut settings["filter_config"]["value"];
@@ -106,7 +105,7 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
     filter
 }
 
-/// Puts the URL in the place of the cluster.
+/// Replaces the store's cluster with a URL.
 fn name_redis(plugin: &mut Value, redis: &str) {
     if let Some(store) = plugin.pointer_mut("/store/redis").and_then(Value::as_object_mut)
         && store.remove("cluster").is_some()

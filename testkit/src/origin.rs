@@ -28,19 +28,19 @@ static EXECUTION: AtomicU64 = AtomicU64::new(1);
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub method: String,
-    /// With the query.
+    /// Includes the query.
     pub path: String,
     pub authority: String,
-    /// In order; the lines of one name stand together.
+    /// The headers in order, grouped by name.
     pub headers: Vec<(String, Vec<u8>)>,
     pub body: Vec<u8>,
     pub trailers: Vec<(String, Vec<u8>)>,
-    /// False if the request broke off; such a request isn't an execution.
+    /// False for an aborted request, which is not an execution.
     pub complete: bool,
 }
 
 impl Seen {
-    /// The first line of that name, if it is UTF-8.
+    /// Returns a header's first value, if it is UTF-8.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.header_lines(name).first().and_then(|value| std::str::from_utf8(value).ok())
     }
@@ -55,19 +55,19 @@ impl Seen {
     }
 }
 
-/// What was seen, shared by the servers that record it.
+/// A request log shared between servers.
 #[derive(Clone, Default)]
 pub struct Recorder(Arc<Mutex<Recorded>>);
 
 #[derive(Default)]
 struct Recorded {
     requests: Vec<Seen>,
-    /// By key and path: long runs must not search all requests for each.
+    /// Counts by key and path, which avoid scanning all requests.
     executions: HashMap<(Option<Vec<u8>>, String), usize>,
 }
 
 impl Recorder {
-    /// Adds a request; returns which execution of its key and path this is, from 1.
+    /// Records a request and returns the 1-based execution number for its key and path.
     pub fn record(&self, seen: &mut Seen) -> usize {
         let mut recorded = self.0.lock().unwrap();
         recorded.requests.push(seen.clone());
@@ -77,7 +77,7 @@ impl Recorder {
         *count
     }
 
-    /// Every request, broken-off ones included.
+    /// Returns all requests, including aborted ones.
     pub fn requests(&self) -> Vec<Seen> {
         self.0.lock().unwrap().requests.clone()
     }
@@ -101,7 +101,7 @@ impl Barrier {
         Barrier(Arc::new(watch::Sender::new((0, false))))
     }
 
-    /// How many have come to it so far.
+    /// Returns the number of arrivals so far.
     pub fn arrived(&self) -> usize {
         self.0.borrow().0
     }
@@ -113,7 +113,7 @@ impl Barrier {
         .await;
     }
 
-    /// Lets all pass, those yet to come too.
+    /// Releases all current and future waiters.
     pub fn open(&self) {
         self.0.send_modify(|state| state.1 = true);
     }
@@ -132,7 +132,7 @@ enum Piece {
     Abort,
 }
 
-/// A response to give.
+/// A scripted response.
 #[derive(Clone)]
 pub struct Reply {
     pub status: u16,
@@ -167,7 +167,7 @@ impl Reply {
         Reply { hangs_up: true, ..Self::status(200) }
     }
 
-    /// `{"execution":N}`, N unlike any other.
+    /// Responds with `{"execution":N}` for a unique N.
     pub fn echo(status: u16) -> Reply {
         let execution = EXECUTION.fetch_add(1, Ordering::Relaxed);
         Self::status(status)
@@ -175,13 +175,13 @@ impl Reply {
             .chunk(format!("{{\"execution\":{execution}}}"))
     }
 
-    /// Adds a header line; the same name again makes a second line.
+    /// Appends a header, keeping others of the same name.
     pub fn header(mut self, name: &str, value: impl AsRef<[u8]>) -> Reply {
         self.headers.push((name.to_owned(), value.as_ref().to_vec()));
         self
     }
 
-    /// One more piece of the body, written on its own.
+    /// Appends a separately written body chunk.
     pub fn chunk(mut self, data: impl Into<Bytes>) -> Reply {
         self.pieces.push_back(Piece::Data(data.into()));
         self
@@ -193,7 +193,7 @@ impl Reply {
         self
     }
 
-    /// Breaks off here: the connection closes (HTTP/1.1), or the stream is reset (HTTP/2).
+    /// Aborts here by closing the connection (HTTP/1.1) or resetting the stream (HTTP/2).
     pub fn abort(mut self) -> Reply {
         self.pieces.push_back(Piece::Abort);
         self
@@ -205,14 +205,14 @@ impl Reply {
         self
     }
 
-    /// A trailer line, without `content-length`. (On HTTP/1.1 only for a request with `te: trailers`: see `RawOrigin`.)
+    /// Adds a trailer and drops `content-length`. HTTP/1.1 requests need `te: trailers` (see `RawOrigin`).
     pub fn trailer(mut self, name: &str, value: impl AsRef<[u8]>) -> Reply {
         self.with_content_length = false;
         self.trailers.get_or_insert_default().push((name.to_owned(), value.as_ref().to_vec()));
         self
     }
 
-    /// An upstream that works for so long before it answers.
+    /// Delays the response.
     pub fn after(mut self, delay: Duration) -> Reply {
         self.delay = delay;
         self
@@ -237,7 +237,7 @@ pub enum Behaviour {
 }
 
 impl Behaviour {
-    /// `answer` gets the request and which execution of its key and path it is, from 1.
+    /// `answer` receives the request and the 1-based execution number for its key and path.
     pub fn func<F, Fut>(answer: F) -> Behaviour
     where
         F: Fn(Seen, usize) -> Fut + Send + Sync + 'static,
@@ -251,7 +251,7 @@ impl Behaviour {
         Self::first_waits_and_gets(barrier, || Reply::echo(200))
     }
 
-    /// The same, with another reply to the first execution.
+    /// Like `first_waits`, with a custom first reply.
     pub fn first_waits_and_gets(
         barrier: &Barrier,
         reply: impl Fn() -> Reply + Send + Sync + 'static,
@@ -324,7 +324,7 @@ impl Origin {
         Self::start_at(([127, 0, 0, 1], 0).into()).await
     }
 
-    /// On a port that another origin had before.
+    /// Starts at `addr`, which an earlier origin may have used.
     pub async fn start_at(addr: SocketAddr) -> Origin {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
@@ -332,7 +332,7 @@ impl Origin {
         Self::serve(socket.listen(1024).unwrap())
     }
 
-    /// On a listener of the caller's.
+    /// Serves on an existing listener.
     pub fn serve(listener: TcpListener) -> Origin {
         let addr = listener.local_addr().unwrap();
         let recorder = Recorder::default();
@@ -358,7 +358,7 @@ impl Origin {
         self.addr
     }
 
-    /// Sets what is done with paths of that prefix; the longest prefix wins. Without any, the origin echoes.
+    /// Sets the behaviour for a path prefix. The longest prefix wins, and the default is to echo.
     pub fn on(&self, path_prefix: &str, behaviour: Behaviour) -> &Origin {
         self.behaviours.lock().unwrap().insert(path_prefix.to_owned(), behaviour);
         self
@@ -371,7 +371,7 @@ impl Origin {
         barrier
     }
 
-    /// Closes the port and cuts every connection; what was recorded stays.
+    /// Closes the port and all connections, but keeps the recorded requests.
     pub async fn stop(&self) {
         self.server.accept.abort();
         let _ = self.server.stop.send(true);
@@ -403,7 +403,7 @@ async fn serve_connection(stream: TcpStream, handler: Handler) {
         let handler = handler.clone();
         async move { handler.answer(request).await }
     });
-    // A connection that ends in an error is what many tests are about.
+    // Many tests cause connection errors on purpose.
     let _ = if http2 {
         hyper::server::conn::http2::Builder::new(TokioExecutor::new())
             .max_concurrent_streams(4096)
@@ -528,7 +528,7 @@ impl Body for ReplyBody {
             }
             match this.pieces.pop_front() {
                 Some(Piece::Data(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
-                // What came before must be on the wire when the next piece waits or breaks off, so the task yields.
+                // Yield so that earlier chunks are flushed before a wait or an abort.
                 Some(Piece::Wait(barrier)) => {
                     this.waiting = Some(Box::pin(async move {
                         tokio::task::yield_now().await;

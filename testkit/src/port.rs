@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use tokio::net::TcpSocket;
 
-/// A port that stays ours for as long as this lives. The socket is bound and never listens: connections are refused until a
-/// server with SO_REUSEADDR or SO_REUSEPORT, as all servers here have, listens on the same port.
+/// A port reserved until drop. The socket is bound but never listens, so connections are refused until a server listens on
+/// the port with SO_REUSEADDR or SO_REUSEPORT, as all test servers do.
 pub struct Port(TcpSocket);
 
 impl Port {
@@ -13,7 +13,7 @@ impl Port {
         Port::at(0)
     }
 
-    /// This one; 0 is any free one. Panics if somebody listens on it.
+    /// Reserves a port, or any free one for 0. Panics if it is in use.
     pub fn at(number: u16) -> Port {
         assert!(Port::is_free(number), "port {number} is taken");
         let socket = TcpSocket::new_v4().expect("a socket");

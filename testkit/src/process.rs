@@ -1,4 +1,4 @@
-//! Child processes: started so that they can't outlive this process, awaited until they serve, ended by their id.
+//! Manages child processes that cannot outlive this process.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use crate::wait::{PATIENCE, PAUSE};
 
 const LOG_TAIL: usize = 60;
 
-/// A running child. It ends with this value, and with this process, however that ends.
+/// A child process, killed on drop or when this process dies.
 pub struct Process {
     name: String,
     child: Child,
@@ -38,7 +38,7 @@ impl Process {
         Process { name, child, log, told_to_end: false }
     }
 
-    /// Starts a server and waits until it listens at `addr`. `Err`: it ended or took too long, with the end of its log.
+    /// Starts a server and waits until it listens at `addr`. Fails with the log's tail on exit or timeout.
     pub async fn serving(
         command: Command,
         log: impl Into<PathBuf>,
@@ -52,7 +52,7 @@ impl Process {
         .await
     }
 
-    /// Blocks until `is_ready`. `Err`: the process ended or took too long, with the end of its log.
+    /// Blocks until `is_ready`. Fails with the log's tail on exit or timeout.
     pub fn wait_ready(&mut self, mut is_ready: impl FnMut() -> bool) -> Result<(), String> {
         let end = Instant::now() + PATIENCE;
         while !is_ready() {
@@ -71,12 +71,12 @@ impl Process {
         self.child.id()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, if any.
     pub fn exited(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("waiting for the child")
     }
 
-    /// SIGTERM: an orderly end.
+    /// Sends SIGTERM.
     pub fn terminate(&mut self) {
         self.told_to_end = true;
         if self.exited().is_none() {
@@ -84,18 +84,18 @@ impl Process {
         }
     }
 
-    /// SIGSTOP: it sleeps, its connections stay.
+    /// Sends SIGSTOP. Connections stay open.
     pub fn pause(&self) {
         self.signal(libc::SIGSTOP);
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) {
         self.signal(libc::SIGCONT);
     }
 
     fn signal(&self, signal: i32) {
-        // SAFETY: the child isn't waited for yet, so the id is still its own.
+        // SAFETY: the child has not been reaped, so its pid is still valid.
         assert_eq!(unsafe { libc::kill(self.pid().cast_signed(), signal) }, 0, "{}", self.name);
     }
 
@@ -141,7 +141,7 @@ fn name_of(command: &Command) -> String {
     Path::new(command.get_program()).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Runs a command to its end; its output, or a panic with all that it said.
+/// Runs a command and returns its output. Panics with the output on failure.
 pub fn run(command: &mut Command) -> String {
     let name = name_of(command);
     let output = command
@@ -152,7 +152,7 @@ pub fn run(command: &mut Command) -> String {
     out.into_owned()
 }
 
-/// How long the scheduler has run a process so far, its ended threads included.
+/// Returns a process's CPU time, including exited threads.
 pub fn cpu_time(pid: u32) -> Duration {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     // SAFETY: both pointers are valid for the calls.
@@ -172,7 +172,7 @@ pub fn resident_bytes(pid: u32) -> u64 {
     kib * 1024
 }
 
-/// Work that blocks, away from the tasks of the runtime.
+/// Runs `work` on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work)
         .await

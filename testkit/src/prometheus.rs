@@ -1,4 +1,4 @@
-//! A real Prometheus of a test's own: fed with scrapes that the test dates itself, and scraping Envoys live.
+//! A per-test Prometheus that loads backdated scrapes and scrapes live Envoys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -26,7 +26,7 @@ pub fn tools() -> PathBuf {
 pub struct History(String);
 
 impl History {
-    /// `at` is in seconds. Only the filter's metrics are taken, and Envoy's about Wasm.
+    /// Adds the filter's metrics and Envoy's Wasm metrics at `at` seconds.
     pub fn add(&mut self, scrape: &str, instance: &str, at: u64) {
         for line in scrape.lines() {
             if !["idempotency_", "envoy_wasm_"].iter().any(|own| line.starts_with(own)) {
@@ -48,12 +48,12 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// With the project's alert rules. It scrapes the admin addresses of `live` under the job `live`, four times a second.
+    /// Starts with the project's alert rules, and scrapes the `live` admin addresses four times a second as job `live`.
     pub async fn start(history: &History, live: &[SocketAddr]) -> Prometheus {
         Self::with_rules(history, live, &repository().join("observability/alerts.yaml")).await
     }
 
-    /// The same with other alert rules.
+    /// Like `start`, with custom alert rules.
     pub async fn with_rules(history: &History, live: &[SocketAddr], rules: &Path) -> Prometheus {
         let tools = tools();
         let directory = tempfile::tempdir().unwrap();
@@ -103,7 +103,7 @@ impl Prometheus {
         self.directory.path()
     }
 
-    /// The `data` of an answer.
+    /// Returns the `data` of an API response.
     pub async fn get(&self, path: &str) -> Value {
         let answer = send_once(self.port.addr(), Protocol::Http1, &Request::get(path)).await.unwrap();
         let value: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
@@ -119,7 +119,7 @@ impl Prometheus {
         firing.filter_map(|alert| alert["labels"]["alertname"].as_str()).map(str::to_owned).collect()
     }
 
-    /// An instant query, `at` in seconds (`None`: by the clock): labels and value of each series.
+    /// Runs an instant query at `at` seconds, or now. Returns each series' labels and value.
     pub async fn query(&self, expr: &str, at: Option<u64>) -> Vec<(BTreeMap<String, String>, f64)> {
         let mut path = format!("/api/v1/query?query={}", percent_encode(expr));
         if let Some(at) = at {

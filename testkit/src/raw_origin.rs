@@ -1,4 +1,4 @@
-//! The raw upstream: a TCP server whose answer is exact bytes and a chosen way to end.
+//! A TCP upstream that sends exact bytes and then ends the connection as configured.
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -14,16 +14,16 @@ use super::origin::{Recorder, Seen};
 /// What happens to the connection after the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The next request may follow on it.
+    /// Stays open for the next request.
     KeepOpen,
     Close,
     /// A TCP reset; bytes that the kernel has not sent yet are lost.
     Reset,
-    /// Open, and silent.
+    /// Stays open and sends nothing.
     HangForever,
 }
 
-/// Exact bytes, then an end.
+/// The bytes to send and how to end the connection.
 #[derive(Clone, Debug)]
 pub struct RawReply {
     pub bytes: Vec<u8>,
@@ -47,7 +47,7 @@ impl RawReply {
         Self::new("", End::HangForever)
     }
 
-    /// A 200 that announces `length` bytes of body and gives only `body`.
+    /// A 200 that declares `length` body bytes but sends only `body`.
     pub fn truncated(length: usize, body: &[u8], end: End) -> RawReply {
         let mut bytes = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n").into_bytes();
         bytes.extend_from_slice(body);
@@ -92,12 +92,12 @@ impl Deref for RawOrigin {
 }
 
 impl RawOrigin {
-    /// Gives every request the same reply.
+    /// Sends the same reply to every request.
     pub async fn start(reply: RawReply) -> RawOrigin {
         Self::start_with(move |_, _| reply.clone()).await
     }
 
-    /// `answer` gets the request and which execution of its key and path it is, from 1.
+    /// `answer` receives the request and the 1-based execution number for its key and path.
     pub async fn start_with(answer: impl Fn(&Seen, usize) -> RawReply + Send + Sync + 'static) -> RawOrigin {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let addr = listener.local_addr().unwrap();
@@ -146,7 +146,7 @@ async fn serve(stream: TcpStream, recorder: Recorder, answer: Arc<Mutex<Answer>>
     }
 }
 
-/// None if no request came, or none that can be read.
+/// Returns `None` if no readable request arrives.
 async fn read_request(connection: &mut H1) -> Option<Seen> {
     let named = |(name, value): HeaderLine| (String::from_utf8_lossy(&name).to_ascii_lowercase(), value);
     let (start, headers) = connection.read_request_head().await.ok()?;

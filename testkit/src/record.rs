@@ -1,4 +1,4 @@
-//! Operations on records, and records in a Redis as the filter's operations make them.
+//! Builds store operations and uses them to create records in Redis.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub const PREFIX: &str = "idem:";
 pub const LEASE: Duration = Duration::from_secs(60);
 pub const LIFE: Duration = Duration::from_secs(3_600);
 
-/// For a request of which the proxy knows only the headers.
+/// An empty set of request attributes.
 pub struct NoAttributes;
 
 impl Attributes for NoAttributes {
@@ -70,7 +70,7 @@ pub fn response(body: &[u8]) -> Vec<u8> {
     encoder.finish()
 }
 
-/// 201, with a content type and a location.
+/// Builds a write that stores a 201 with a content type and a location.
 pub fn completion(body: &[u8]) -> Write {
     let lines: [(&[u8], &[u8]); 2] =
         [(b"content-type", b"application/json"), (b"location", b"/payments/pay-1")];
@@ -84,7 +84,7 @@ pub fn failure() -> Write {
 }
 
 impl RedisServer {
-    /// Everything in a record, for "nothing was changed". Redis gives fields in any order.
+    /// Returns a comparable snapshot of a record, independent of field order.
     pub fn record(&self, key: &str) -> String {
         let all = self.command(&["HGETALL", key]);
         let mut lines: Vec<&str> = all.lines().collect();
@@ -95,7 +95,7 @@ impl RedisServer {
     fn operate<T>(&self, operation: &Operation, read: fn(&[Value<'_>]) -> T) -> T {
         let reply = send(self.addr(), &operation.argv(PREFIX, &SCRIPTS, Call::Text, 0, u64::MAX));
         let Value::Array(words) = reply_of(&reply) else { panic!("{}", reply.escape_ascii()) };
-        // Behind the nonce and the time.
+        // Skip the nonce and the time.
         read(&words[2..])
     }
 
@@ -107,7 +107,7 @@ impl RedisServer {
         self.operate(&Operation::Write(*claim_ref, write), read_write)
     }
 
-    /// The key in Redis of a new record in flight.
+    /// Creates an in-flight record and returns its Redis key.
     pub fn in_flight(&self, key: u64) -> String {
         assert_eq!(self.claim(&claim(&claim_ref(key, 1))), Ok(ClaimReply::Claimed { attempt: 1 }));
         name(&claim_ref(key, 1))

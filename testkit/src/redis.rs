@@ -1,4 +1,4 @@
-//! A real Redis: blocking for tests without a runtime, and async for those between Envoys.
+//! A real Redis server with blocking and async interfaces.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use crate::wait::eventually;
 /// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A `redis-server` that keeps nothing on disk by default. Every call blocks. It ends with this value.
+/// A `redis-server` with a blocking interface, killed on drop. Persistence is off by default.
 pub struct RedisServer {
     process: Process,
     port: Port,
@@ -29,7 +29,7 @@ impl RedisServer {
         RedisServer::start_with(&[])
     }
 
-    /// `arguments` are those of `redis-server`; they come after the usual ones.
+    /// Appends `arguments` to the default `redis-server` arguments.
     pub fn start_with(arguments: &[&str]) -> RedisServer {
         RedisServer::start_owned(arguments.iter().map(|argument| (*argument).to_owned()).collect())
     }
@@ -48,7 +48,7 @@ impl RedisServer {
         format!("redis://{}", self.addr())
     }
 
-    /// Sends commands, and gives their replies.
+    /// Sends commands and returns the replies.
     pub fn call(&self, commands: &[u8]) -> Vec<u8> {
         // Redis answers the QUIT last, and closes.
         let mut replies = exchange(self.addr(), &[commands, b"*1\r\n$4\r\nQUIT\r\n"].concat(), PATIENCE)
@@ -58,12 +58,12 @@ impl RedisServer {
         replies
     }
 
-    /// One command: its reply as text, arrays as lines. Panics if the reply is an error.
+    /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub fn command(&self, argv: &[&str]) -> String {
         text(&reply_of(&send(self.addr(), argv)))
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill();
     }
@@ -72,7 +72,7 @@ impl RedisServer {
         self.process.pid()
     }
 
-    /// SIGSTOP: it accepts connections, and answers nothing.
+    /// Sends SIGSTOP. Connections succeed but get no replies.
     pub fn pause(&self) {
         self.process.pause();
     }
@@ -86,7 +86,7 @@ impl Redis {
         Redis::start_with(&[]).await
     }
 
-    /// `arguments` are those of `redis-server`; they come after the usual ones.
+    /// Appends `arguments` to the default `redis-server` arguments.
     pub async fn start_with(arguments: &[&str]) -> Redis {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         Redis(blocking(move || RedisServer::start_owned(arguments)).await)
@@ -96,7 +96,7 @@ impl Redis {
         self.0.addr()
     }
 
-    /// One inline command; the raw reply.
+    /// Runs an inline command and returns the raw reply.
     pub async fn command(&self, line: &str) -> String {
         let (addr, body) = (self.addr(), format!("{line}\r\nQUIT\r\n"));
         let reply = blocking(move || exchange(addr, body.as_bytes(), PATIENCE)).await;
@@ -108,14 +108,14 @@ impl Redis {
         eventually(&format!("{text} in {line}"), async || self.command(line).await.contains(text)).await;
     }
 
-    /// A replica of the server at this address, once it is in sync.
+    /// Starts a replica of `primary` and waits until it is in sync.
     pub async fn replica_of(primary: SocketAddr) -> Redis {
         let replica = Redis::start_with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]).await;
         replica.wait_reply("INFO replication", "master_link_status:up").await;
         replica
     }
 
-    /// One command: its reply as text, arrays as lines. Panics if the reply is an error.
+    /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub async fn ask(&self, argv: &[&str]) -> String {
         let (addr, argv) = (self.addr(), argv.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
         blocking(move || text(&reply_of(&send(addr, &argv)))).await
@@ -128,12 +128,12 @@ impl Redis {
         ping.is_ok_and(|reply| !reply.is_empty())
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&mut self) {
         self.0.kill();
     }
 
-    /// Starts again on the same port: empty, unless its arguments make it keep its data.
+    /// Restarts on the same port. Data is lost unless persistence is on.
     pub async fn restart(&mut self) {
         self.kill();
         let RedisServer { directory, port, arguments, .. } = &self.0;
@@ -141,12 +141,12 @@ impl Redis {
         self.0.process = blocking(move || serve(directory, addr, &arguments)).await;
     }
 
-    /// SIGSTOP: connections stay, nothing is answered.
+    /// Sends SIGSTOP. Connections stay open.
     pub fn pause(&self) {
         self.0.pause();
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) {
         self.0.process.resume();
     }
@@ -155,7 +155,7 @@ impl Redis {
 /// What a [`Sentinel`] calls its primary.
 pub const PRIMARY: &str = "idem";
 
-/// A Sentinel that decides alone, within a second.
+/// A Sentinel with a quorum of one that reacts within a second.
 pub struct Sentinel {
     port: Port,
     _process: Process,
@@ -185,7 +185,7 @@ impl Sentinel {
         self.port.addr()
     }
 
-    /// One command; the raw reply.
+    /// Runs a command and returns the raw reply.
     pub async fn command(&self, argv: &'static [&str]) -> String {
         let addr = self.addr();
         let mut body = Vec::new();
@@ -197,7 +197,7 @@ impl Sentinel {
     }
 }
 
-/// Starts it, and waits until it has read what it kept.
+/// Starts Redis and waits until it has loaded its data.
 fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process {
     let mut command = Command::new("redis-server");
     command

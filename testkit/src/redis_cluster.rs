@@ -1,4 +1,4 @@
-//! A real Redis Cluster of a test's own: three primaries and a replica of each.
+//! A per-test Redis Cluster of three primaries with one replica each.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub const SLOTS: usize = 16_384;
 pub struct RedisCluster {
     pub nodes: Vec<Redis>,
     ids: Vec<String>,
-    /// Where they speak to each other.
+    /// The cluster bus ports.
     _buses: Vec<Port>,
 }
 
@@ -30,7 +30,7 @@ impl RedisCluster {
     pub async fn start(arguments: &[&str]) -> RedisCluster {
         let buses: Vec<Port> = (0..2 * SHARDS).map(|_| Port::new()).collect();
         let nodes = all_at_once(buses.iter().map(async |bus| {
-            // A dead shard refuses its own keys only. The timeout is longer than a busy machine stalls: then every node would look dead.
+            // A dead shard fails only its own keys. The timeout must outlast stalls of a busy machine, or all nodes would look dead.
             let bus = bus.number().to_string();
             let own = [
                 "--cluster-enabled",
@@ -77,7 +77,7 @@ impl RedisCluster {
         cluster
     }
 
-    /// Every replica is in sync, and every node knows it.
+    /// Waits until all replicas are in sync and known to every node.
     pub async fn wait_replicas(&self) {
         for replica in &self.nodes {
             if !replica.command("ROLE").await.contains("master") {
@@ -97,14 +97,14 @@ impl RedisCluster {
         self.nodes.iter().map(Redis::addr).collect()
     }
 
-    /// The node that serves a slot, as another one sees it.
+    /// Returns the node that serves a slot.
     pub async fn owner_of(&self, slot: usize) -> usize {
         poll_until(PATIENCE, "somebody serves the slot", async || {
             for (at, node) in self.nodes.iter().enumerate() {
                 if !node.answers().await {
                     continue;
                 }
-                // A primary serves the slots that it calls its own.
+                // Use each primary's own view of its slots.
                 let nodes = node.command("CLUSTER NODES").await;
                 let own = nodes.lines().find(|line| line.contains("myself,master"));
                 if own.is_some_and(|line| {
@@ -123,13 +123,13 @@ impl RedisCluster {
         all_at_once(self.nodes.iter().map(async |node| node.ask(&["DBSIZE"]).await.parse().unwrap())).await
     }
 
-    /// Begins to move a slot: what is asked of `from` and not there is answered ASK, and of `to` without ASKING, MOVED.
+    /// Starts migrating a slot. `from` replies ASK for missing keys, and `to` replies MOVED without ASKING.
     pub async fn begin_move(&self, slot: usize, from: usize, to: usize) {
         ok(&self.nodes[to], &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.ids[from])).await;
         ok(&self.nodes[from], &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.ids[to])).await;
     }
 
-    /// Moves the keys of a slot, and ends its move.
+    /// Moves a slot's keys and completes the migration.
     pub async fn end_move(&self, slot: usize, from: usize, to: usize) {
         let port = self.nodes[to].addr().port();
         loop {
@@ -149,7 +149,7 @@ impl RedisCluster {
     }
 }
 
-/// Tells in which slot the record of a client's key is.
+/// Maps idempotency keys to hash slots.
 #[derive(Clone)]
 pub struct Slots {
     scope: ScopeValues,
@@ -157,7 +157,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// Under the first rule of this plugin configuration, whose scope is a constant.
+    /// Uses the configuration's first rule, whose scope must be constant.
     pub fn under(plugin: &Value) -> Slots {
         let config = load(plugin.to_string().as_bytes()).unwrap();
         let headers = HeaderBlock::from_pairs([(":method", "POST")]);
@@ -172,7 +172,7 @@ impl Slots {
         slot_of(format!("idem:{}", store_key.hex()).as_bytes())
     }
 
-    /// The shard that has it while nothing was moved.
+    /// Returns the key's shard before any migration.
     pub fn shard_of(&self, key: &str) -> usize {
         let slot = self.of(key);
         (0..SHARDS).find(|shard| slot < (shard + 1) * SLOTS / SHARDS).unwrap()
@@ -194,7 +194,7 @@ async fn ok(node: &Redis, command: &str) {
     assert!(reply.starts_with("+OK"), "{command}: {reply}");
 }
 
-/// The slots at the end of a line of CLUSTER NODES, but for those that move.
+/// Parses the slot ranges of a CLUSTER NODES line, skipping migrations.
 fn ranges(line: &str) -> Vec<(usize, usize)> {
     let words = line.split_whitespace().skip(8).filter(|word| !word.starts_with('['));
     words

@@ -1,4 +1,4 @@
-//! The contract in its plainest form: a map, and the rules of `record` applied to it.
+//! The reference store, which applies the rules of `record` to a map.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ impl Store for ReferenceStore {
                 self.0.remove(&claim_ref.key);
                 return Ok(WriteReply::Applied);
             }
-            // The next attempt has to know of the first.
+            // Keep the record to preserve the attempt count.
             Write::Release => {
                 (RecordState::InFlight { lease_until: now }, live.map_or(now, |live| live.expires))
             }

@@ -1,4 +1,4 @@
-//! The network between Envoy and Redis: a TCP relay that a test can cut, silence, slow down, or lead to another server.
+//! A TCP relay between Envoy and Redis that a test can cut, mute, delay or redirect.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ enum Road {
     Cut,
 }
 
-/// One relay. It is gone, with its connections, when it is dropped.
+/// Dropping the relay closes its connections.
 pub struct Relay {
     addr: SocketAddr,
     road: watch::Sender<Road>,
@@ -30,7 +30,7 @@ pub struct Relay {
     accept: JoinHandle<()>,
 }
 
-/// Until when what is sent on each open connection waits.
+/// The time until which each open connection is delayed.
 type Connections = Arc<Mutex<Vec<watch::Sender<Instant>>>>;
 
 #[derive(Default)]
@@ -41,10 +41,10 @@ struct Counts {
     damaged: AtomicUsize,
 }
 
-/// What can happen to a reply.
+/// A fault injected into a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Damage {
-    /// Only a half arrives, and then the connection ends.
+    /// The connection closes after half of the reply.
     Torn,
     Dropped,
     Repeated,
@@ -85,23 +85,23 @@ impl Relay {
         self.addr
     }
 
-    /// Ends every connection; new ones end at once.
+    /// Closes all current and new connections.
     pub fn cut(&self) {
         self.road.send_replace(Road::Cut);
     }
 
-    /// Ends every connection; new ones lead to `target`.
+    /// Closes all connections and forwards new ones to `target`.
     pub fn lead_to(&self, target: SocketAddr) {
         self.road.send_replace(Road::To(target));
     }
 
-    /// Connections stay, and what is asked arrives at `target`; nothing comes back any more.
+    /// Keeps forwarding requests to `target`, but drops the replies.
     pub fn mute(&self, target: SocketAddr) {
         self.road.send_replace(Road::Mute(target));
     }
 
-    /// For so long nothing passes on the connections that are open now. What is sent arrives afterwards, even if its sender has closed
-    /// the connection meanwhile. New connections are not delayed. Returns how many there are.
+    /// Stalls the currently open connections for `time` and returns their count. Delayed data still arrives if its sender has
+    /// disconnected.
     pub fn delay(&self, time: Duration) -> usize {
         let mut connections = self.connections.lock().unwrap();
         connections.retain(|held_until| !held_until.is_closed());
@@ -126,7 +126,7 @@ impl Relay {
     }
 }
 
-/// What holds the bytes of one connection.
+/// Delays the data of one connection.
 #[derive(Clone)]
 struct Gate {
     held_until: watch::Receiver<Instant>,
@@ -141,7 +141,7 @@ impl Gate {
         }
     }
 
-    /// Carries requests. They are read at once: a reset would drop what waits in the socket.
+    /// Forwards requests. Reads eagerly, because a reset would discard unread data.
     async fn carry_requests(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
         let (queue, mut queued) = mpsc::unbounded_channel();
         let read = async move {
@@ -180,7 +180,7 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
         while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
             gate.pass().await;
             let mut bytes = buffer[..length].to_vec();
-            // Whole replies only: no protocol notices bytes that change their place within one.
+            // Reorder only whole replies, since no protocol detects reordering within one.
             let is_one = matches!(decode(&bytes), Ok((Value::Array(_), [])));
             if let Some(earlier) = overtaken.take() {
                 gate.counts.damaged.fetch_add(usize::from(is_one), Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The tests' seeded randomness: the same bytes in every run, so that a failure can be repeated.
+//! A seeded random number generator for reproducible tests.
 
 /// SplitMix64.
 pub struct Rng(u64);
@@ -16,7 +16,7 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// Below `bound`, which is not 0.
+    /// Returns a number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: usize) -> usize {
         (self.next() % bound as u64) as usize
     }

@@ -1,4 +1,4 @@
-//! The shipped configurations as tests read them, and what a test's machine must have of its own in them.
+//! Loads the shipped configurations and adapts them to the test machine.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ pub fn documents_of(path: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(&text).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
-/// Replaces `from` in every text of `value`; panics if it is nowhere.
+/// Replaces `from` in all strings of `value`. Panics if it never occurs.
 pub fn replace_text(value: &mut Value, from: &str, to: &str) {
     fn replace(value: &mut Value, from: &str, to: &str) -> usize {
         match value {
@@ -37,7 +37,7 @@ pub fn shipped(path: &str, clusters: &[(&str, &[SocketAddr])]) -> Value {
     bootstrap
 }
 
-/// Gives the static cluster `name` of a bootstrap another address.
+/// Changes the address of the static cluster `name`.
 pub fn move_cluster(bootstrap: &mut Value, name: &str, addr: SocketAddr) {
     lead_cluster(bootstrap, name, &[addr]);
 }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::port::Port;
 use crate::process::run;
 
-/// A certificate that signed itself, and a port for a Redis that has it.
+/// A self-signed certificate and a TLS port for Redis.
 pub struct Tls {
     directory: TempDir,
     port: Port,
@@ -17,7 +17,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// `name` is what the certificate is for, such as `IP:127.0.0.1` or `DNS:redis.test`.
+    /// `name` is the subject alternative name, such as `IP:127.0.0.1` or `DNS:redis.test`.
     pub fn new(name: &str) -> Tls {
         let (directory, port) = (tempfile::tempdir().expect("a temporary directory"), Port::new());
         let mut tls = Tls { directory, port, arguments: vec![] };
@@ -39,12 +39,11 @@ impl Tls {
         tls
     }
 
-    /// Where Redis speaks TLS.
     pub fn addr(&self) -> SocketAddr {
         self.port.addr()
     }
 
-    /// For `redis-server`.
+    /// Returns the TLS arguments for `redis-server`.
     pub fn arguments(&self) -> Vec<&str> {
         self.arguments.iter().map(String::as_str).collect()
     }

@@ -1,4 +1,4 @@
-//! Waiting: polling a condition up to a deadline, in place of sleeps.
+//! Polls conditions up to a deadline, instead of sleeping.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
-/// Calls `probe` until it gives a value; panics with `what` at the deadline.
+/// Calls `probe` until it returns a value. Panics with `what` at the deadline.
 pub async fn poll_until<T>(deadline: Duration, what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     let end = Instant::now() + deadline;
     loop {
@@ -26,7 +26,7 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     poll_until(PATIENCE, what, async || holds().await.then_some(())).await;
 }
 
-/// The same for code without a runtime: it blocks.
+/// The blocking version of `poll_until`.
 pub fn wait_until<T>(deadline: Duration, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + deadline;
     loop {

@@ -1,5 +1,5 @@
-//! What it costs to compare bodies as values, beside the same requests compared byte by byte: Envoy's processor time for first
-//! executions with 1 MiB of JSON, of a form, or of several parts.
+//! Compares the CPU cost of fingerprinting bodies by value and by bytes, for first executions with 1 MiB of JSON, form or
+//! multipart data.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ const PARTS: &str = "multipart/form-data; boundary=----FormBoundary7MA4YWxkTrZu0
 /// Each kind of body, and the names of its two variants.
 const BODIES: [([&str; 2], Content); 7] = [
     (
-        // In the order in which a program builds it, with objects in objects.
+        // Nested objects with unsorted members, as applications send them.
         ["order_bytes", "order_value"],
         json(concat!(
             r##",{"order_id":"ord_#","customer":{"name":"Jürgen Müller #","email":"j#@example.com","address":{"street":"Hauptstraße #","##,

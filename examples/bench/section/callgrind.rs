@@ -1,5 +1,5 @@
-//! Instructions that the core takes, counted by callgrind: the same in every run, whatever else the machine does. The core
-//! is built natively, so these are not the wasm's own; they grow and shrink together.
+//! Counts the core's instructions with callgrind, independent of machine load. The counts come from a native build, so
+//! they are only a proxy for those of Wasm.
 
 use std::process::Command;
 
@@ -21,7 +21,7 @@ const OPERATIONS: [(&str, u32); 10] = [
     ("fingerprint-16384", 20),
     ("fingerprint-524288", 2),
 ];
-/// More than this share over the kept count is a regression.
+/// The allowed relative increase over the baseline.
 const TOLERANCE: f64 = 0.05;
 
 pub fn measure(_: &Bench) -> Fallible<Value> {
@@ -54,7 +54,7 @@ fn count(program: &str, operation: &str, times: u32) -> Fallible<u64> {
     }
 }
 
-/// Against the counts that were kept last.
+/// Compares the counts with the saved baseline.
 fn check(rustc: &str, counts: &Value) -> Fallible<()> {
     let file = repository().join("bench/results/callgrind.json");
     let kept: Value = serde_json::from_str(&std::fs::read_to_string(&file)?)?;

@@ -24,7 +24,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
     let lua = Variant { name: "lua_webdis", filter: Filter::Lua(WEBDIS.to_owned()), ..Variant::plain() };
-    // Each stands near what it is compared with: the speed of a shared machine changes within seconds.
+    // Each variant runs next to its baseline, because a shared machine's speed varies within seconds.
     let mut variants = Vec::from_iter(get.old("old_get"));
     variants.extend([
         get.clone(),

@@ -45,7 +45,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     Ok(json!({"settings": settings.iter().map(Measured::json).collect::<Vec<_>>(), "adds": adds}))
 }
 
-/// What each variant adds to a request without the filter: to the median latency, and to Envoy's processor time.
+/// Computes each variant's added median latency and CPU time over plain Envoy.
 fn what_redis_adds(measured: &Measured, variants: &[Variant]) -> Value {
     let mut added = json!({"connections": measured.setting.connections});
     for variant in variants.iter().filter(|variant| variant.name != variant.against) {

@@ -31,7 +31,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         let variant = variants.iter().find(|variant| variant.name == name).ok_or("no such variant")?;
         Ok::<_, crate::Error>(envoy.subject(variant))
     };
-    // The order matters: only the last of them writes many records.
+    // The order matters: only the last measurement writes many records.
     let body = with_body(bench, &[subject("plain")?, subject("head_only")?, subject("first")?])?;
     let in_flight = with_keys_in_flight(bench, &subject("first")?)?;
     let on_redis =
@@ -45,7 +45,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     }))
 }
 
-/// One line of the plots: the subjects at one size.
+/// The samples of all subjects at one size.
 struct Point {
     size: u64,
     samples: Vec<(String, Sample)>,
@@ -83,7 +83,7 @@ fn with_records(bench: &Bench, subjects: &[Subject; 2]) -> Fallible<Value> {
     Ok(describe(&points))
 }
 
-/// Fills Redis with copies of a record under other names, which Redis makes itself.
+/// Fills Redis with server-side copies of one record.
 fn with_records_on_redis(bench: &Bench, redis: &RedisServer, subjects: &[Subject; 2]) -> Fallible<Value> {
     const COPY: &str = "local keys = redis.call('SCAN', '0', 'MATCH', 'bench:*', 'COUNT', '1000')[2] \
         local bytes = redis.call('DUMP', keys[1]) \
@@ -105,7 +105,7 @@ fn with_records_on_redis(bench: &Bench, redis: &RedisServer, subjects: &[Subject
     Ok(describe(&points))
 }
 
-/// Other requests that wait at the service meanwhile.
+/// Measures while other requests are held at the service.
 fn with_keys_in_flight(bench: &Bench, first: &Subject) -> Fallible<Value> {
     let mut points = Vec::new();
     let mut held = Vec::new();
@@ -151,7 +151,7 @@ fn with_body(bench: &Bench, subjects: &[Subject; 3]) -> Fallible<Value> {
     }
     draw("body", "Latency against the request's body, 1 connection", "bytes", &points, true)?;
     let mut described = describe(&points);
-    // What a body costs beyond the head is what `first` takes more than `head_only`: into the VM, and hashed.
+    // `first` minus `head_only` is the cost of copying the body into the VM and hashing it.
     if let Some(point) = points.iter().find(|point| point.size == 512 << 10) {
         let cpu = |name| {
             point

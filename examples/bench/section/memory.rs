@@ -71,7 +71,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 
 struct Memory {
     resident: u64,
-    /// As Envoy's `/memory` tells: its own heap, without that of the VMs.
+    /// Envoy's heap according to `/memory`, excluding the VMs.
     allocated: u64,
 }
 
@@ -81,7 +81,7 @@ struct Grown {
     allocated: u64,
 }
 
-/// After each worker has served.
+/// Measures memory once every worker is warm.
 fn idle(around: Around, variant: &Variant, workers: u32) -> Fallible<Memory> {
     let envoy = Proxy::start(workers, around, std::slice::from_ref(variant));
     let setting = Setting { workers, connections: 8 * workers, ..Setting::USUAL };
@@ -98,7 +98,7 @@ fn memory(envoy: &Proxy) -> Fallible<Memory> {
     })
 }
 
-/// What so many records add to an Envoy that has served before.
+/// Measures the memory that records add to a warm Envoy.
 fn per_record(envoy: &Proxy, variant: &Variant) -> Fallible<(Memory, Grown)> {
     let subject = envoy.subject(variant);
     subject.run(Setting::USUAL, Duration::from_secs(1))?;

@@ -15,7 +15,7 @@ use crate::{Bench, Fallible};
 
 type Measure = fn(&Bench) -> Fallible<Value>;
 
-/// All, in the order in which they run.
+/// The sections in execution order.
 pub const ALL: &[(&str, Measure)] = &[
     ("cpu", cpu::measure),
     ("body", body::measure),

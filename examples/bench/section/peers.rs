@@ -1,5 +1,5 @@
-//! What others have for the same work. Each is first made to prove that it does it: 20 duplicates, one execution, the same
-//! answer again. One that can't be run or doesn't prove it is reported with the reason, and not measured.
+//! Benchmarks other idempotency implementations. Each must first execute 20 duplicates once and replay the response. A
+//! peer that cannot run or fails this check is reported with the reason and skipped.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ function envoy_on_response(handle)
 end
 "#;
 
-/// One program that does this project's work.
+/// Another idempotency implementation.
 struct Peer {
     name: &'static str,
     /// Which of this project's subjects has the same store.
@@ -145,7 +145,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     }
     let mut running = Vec::new();
     for peer in &PEERS {
-        // What duplicates that come together leave behind must not weigh on the measurement.
+        // Use a separate instance, so that leftovers of the duplicates do not skew the measurement.
         let together = (peer.start)(bench, redis.addr()).and_then(|started| at_once(&started.first));
         match together.and_then(|together| Ok((together, (peer.start)(bench, redis.addr())?))) {
             Ok((together, started)) => {
@@ -196,7 +196,7 @@ fn try_out(
     }
 }
 
-/// Proves that it does its work.
+/// Checks that the peer deduplicates.
 fn admit(
     first: &Subject,
     like: &str,
@@ -230,7 +230,7 @@ fn admit(
     }))
 }
 
-/// What comes of 20 duplicates that are sent together, and of one later.
+/// Sends 20 concurrent duplicates and one retry, and reports the results.
 fn at_once(first: &Subject) -> Fallible<Value> {
     let before = first.counter.read()?;
     let together = Barrier::new(20);
@@ -258,7 +258,7 @@ fn at_once(first: &Subject) -> Fallible<Value> {
     Ok(json!({"executions": first.counter.read()? - before, "answers": statuses}))
 }
 
-/// What has to be installed for a peer; the path of its program.
+/// Installs a peer and returns the path of its program.
 fn install(name: &str) -> Fallible<PathBuf> {
     let output = Command::new(repository().join("bench/peers/install.sh")).arg(name).output()?;
     if output.status.success() {
@@ -336,7 +336,7 @@ fn idempotent_proxy(bench: &Bench, redis: SocketAddr) -> Fallible<Running> {
     let port = Port::new();
     let folder = repository().join("target/peers/idempotent-proxy");
     std::fs::create_dir_all(&folder)?;
-    // It doesn't start without one.
+    // The peer requires this file.
     std::fs::write(folder.join(".env"), "")?;
     let mut command = Command::new(program);
     command.current_dir(&folder);

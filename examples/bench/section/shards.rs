@@ -1,5 +1,5 @@
-//! What a shard that hangs costs the others: clients whose keys are on two of the three shards of a Redis Cluster, beside clients whose
-//! keys are on the third, which is stopped in every other turn.
+//! Measures how one hung shard of a Redis Cluster affects clients of the other two. The third shard also has clients, and is paused in
+//! every other turn.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
                     let shard = [&cluster.nodes[SHARDS - 1], &cluster.nodes[2 * SHARDS - 1]];
                     if hangs {
                         shard.iter().for_each(|node| node.pause());
-                        // Until Envoy and the filter have noticed.
+                        // Let Envoy and the filter detect the hang.
                         load(port, &slots, Duration::from_secs(2)).await?;
                     }
                     let turn = load(port, &slots, 2 * bench.effort.time).await;
@@ -61,7 +61,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     })
 }
 
-/// One turn: what the clients of the two shards saw.
+/// One turn's results for the two healthy shards.
 struct Turn {
     rate: f64,
     shots: Vec<Shot>,

@@ -1,4 +1,5 @@
-//! Raw HTTP/1.1, for the client and the raw upstream: exact bytes out, header lines in order and unaltered in.
+//! Raw HTTP/1.1 for the client and the raw upstream. It writes exact bytes and reads headers unaltered and in
+//! order.
 
 use std::net::SocketAddr;
 
@@ -40,7 +41,7 @@ impl H1 {
         H1 { stream, unread: vec![], rest: Rest::Head, head_only: false, partial: Response::default() }
     }
 
-    /// The first line and the header lines of a request. [`Self::read_response`] then reads its body.
+    /// Reads a request line and headers. [`Self::read_response`] then reads the body.
     pub(crate) async fn read_request_head(&mut self) -> Result<(String, Vec<HeaderLine>)> {
         let (start, headers) = self.read_one_head().await?;
         let head = Response { status: 0, headers, ..Response::default() };
@@ -53,7 +54,7 @@ impl H1 {
 
     /// Sends the request and reads its response. A connection that stays open can be used again.
     pub async fn send(&mut self, request: &Request) -> Result<Response> {
-        // A server may answer and close before it has read everything, so the answer counts more than the write.
+        // A server may respond and close early, so a response takes precedence over a write error.
         let written = self.write_request(request).await;
         match self.read_response().await {
             Err(ClientError::Closed(why)) => Err(written.err().unwrap_or(ClientError::Closed(why))),

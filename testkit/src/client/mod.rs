@@ -101,7 +101,7 @@ pub enum Pending {
 }
 
 impl Pending {
-    /// The response's head, as soon as it is there.
+    /// Waits for the response headers.
     pub async fn head(&mut self) -> Result<Response> {
         within(CLIENT_TIMEOUT, async {
             match self {
@@ -112,7 +112,7 @@ impl Pending {
         .await
     }
 
-    /// The next bytes of the body as they arrive; `None` at its proper end. Only after `head`.
+    /// Returns the next body chunk, or `None` at a clean end. Call `head` first.
     pub async fn chunk(&mut self) -> Result<Option<Vec<u8>>> {
         within(CLIENT_TIMEOUT, async {
             match self {
@@ -123,7 +123,7 @@ impl Pending {
         .await
     }
 
-    /// Reads until so many more bytes of the body are there, however they are cut. Only after `head`.
+    /// Reads `length` more body bytes across chunks. Call `head` first.
     pub async fn read_exactly(&mut self, length: usize) -> Result<Vec<u8>> {
         let mut got = Vec::new();
         while got.len() < length {
@@ -132,7 +132,7 @@ impl Pending {
         Ok(got)
     }
 
-    /// The whole response, what was already read included.
+    /// Returns the whole response, including parts already read.
     pub async fn finish(self) -> Result<Response> {
         within(CLIENT_TIMEOUT, async {
             match self {
@@ -152,7 +152,7 @@ impl Pending {
     }
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 pub async fn send_once(addr: SocketAddr, protocol: Protocol, request: &Request) -> Result<Response> {
     Client::try_connect(addr, protocol).await?.send(request).await
 }

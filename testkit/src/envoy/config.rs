@@ -16,7 +16,7 @@ pub const DEFAULT_ACCESS_LOG: &str =
 /// Which build of the filter runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wasm {
-    /// What is shipped.
+    /// The release build.
     Dist,
     /// The build with the `test-hooks` feature.
     TestHooks,
@@ -24,7 +24,7 @@ pub enum Wasm {
 }
 
 impl Wasm {
-    /// The module's path; panics with the command that makes it.
+    /// Returns the module's path. Panics with the build command if it is missing.
     pub fn path(&self) -> PathBuf {
         let (variable, default) = match self {
             Wasm::Dist => ("IDEMPOTENCY_WASM", "dist/idempotency.wasm"),
@@ -85,7 +85,7 @@ impl FilterSpec {
         let configuration = if self.plugin_as_struct {
             json!({"@type": "type.googleapis.com/google.protobuf.Struct", "value": plugin})
         } else {
-            // A string is taken as the text itself, so that a test can pass what isn't JSON.
+            // A string is passed verbatim, so that tests can supply invalid JSON.
             let text = plugin.as_str().map_or_else(|| plugin.to_string(), str::to_owned);
             json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": text})
         };
@@ -141,7 +141,7 @@ impl ListenerSpec {
         }
     }
 
-    /// The filter, to be changed; panics in a listener without one.
+    /// Panics if the listener has no filter.
     pub fn filter_mut(&mut self) -> &mut FilterSpec {
         self.filter.as_mut().expect("a listener with the filter")
     }

@@ -1,4 +1,4 @@
-//! A real Envoy for one test: its options, start, reload, restart, and what can be read from it.
+//! Configures, runs and inspects a real Envoy for one test.
 
 pub mod config;
 
@@ -48,7 +48,7 @@ pub fn binary() -> PathBuf {
         .expect("no Envoy: run `make setup`, or set ENVOY_PATH")
 }
 
-/// What the binary says of itself, for what depends on it before it runs.
+/// Returns the version that `envoy --version` reports.
 pub fn binary_version() -> [u32; 3] {
     let said = run(Command::new(binary()).arg("--version"));
     // `PATH  version: COMMIT/1.40.0/Clean/RELEASE/BoringSSL`
@@ -103,7 +103,7 @@ impl Builder {
         self
     }
 
-    /// The plugin's configuration. A JSON string is passed as it is, for what isn't JSON.
+    /// Sets the plugin configuration. A string is passed verbatim, to allow invalid JSON.
     pub fn plugin(mut self, plugin: Value) -> Builder {
         self.main.filter_mut().plugin = plugin;
         self
@@ -125,7 +125,7 @@ impl Builder {
         self
     }
 
-    /// Runs the native module in place of the Wasm module, or not. The default is what `make … HOST=…` asks for.
+    /// Selects the native or the Wasm module. The default comes from `make … HOST=…`.
     pub fn native(mut self, is_native: bool) -> Builder {
         self.is_native = is_native;
         self
@@ -184,19 +184,19 @@ impl Builder {
         self
     }
 
-    /// Whatever else is to change in the main listener.
+    /// Applies `change` to the main listener.
     pub fn main(mut self, change: impl FnOnce(&mut ListenerSpec)) -> Builder {
         change(&mut self.main);
         self
     }
 
-    /// A further listener; it gets an address of its own, see `Envoy::addr_of`.
+    /// Adds a listener with its own address (see `Envoy::addr_of`).
     pub fn listener(mut self, listener: ListenerSpec) -> Builder {
         self.listeners.push(listener);
         self
     }
 
-    /// A further listener as Envoy reads it, address included.
+    /// Adds a raw Envoy listener, including its address.
     pub fn extra_listener(mut self, mut listener: Value) -> Builder {
         listener["@type"] = json!("type.googleapis.com/envoy.config.listener.v3.Listener");
         self.extra_listeners.push(listener);
@@ -245,14 +245,13 @@ impl Builder {
         self
     }
 
-    /// How long what a reload replaces lives on, 1 s by default; connections still on it are cut then.
+    /// Sets the drain time (1 s by default), after which a replaced listener closes its connections.
     pub fn drain_time_s(mut self, seconds: u32) -> Builder {
         self.drain_time_s = seconds;
         self
     }
 
-    /// Ports for the main listener and, of a shipped configuration, the admin interface; 0 is any free one. Panics if the
-    /// first is taken.
+    /// Sets the main port and a shipped configuration's admin port; 0 picks a free one. Panics if `main` is taken.
     pub fn ports(mut self, main: u16, admin: u16) -> Builder {
         self.ports = [main, admin];
         self
@@ -262,7 +261,7 @@ impl Builder {
         self.try_start().await.unwrap_or_else(|log| panic!("Envoy did not start:\n{}", tail(&log)))
     }
 
-    /// Like `start`, but an Envoy that refuses its configuration gives its log text.
+    /// Like `start`, but returns the log if Envoy rejects the configuration.
     pub async fn try_start(self) -> Result<Envoy, String> {
         let dir =
             tempfile::Builder::new().prefix("idempotency-envoy-").tempdir().expect("a temporary directory");
@@ -286,7 +285,7 @@ impl Builder {
     }
 }
 
-/// A running Envoy. It ends with this value; if the test fails, the end of its log is printed.
+/// A running Envoy, killed on drop. A failing test prints the tail of its log.
 pub struct Envoy {
     options: Builder,
     reserved: BTreeMap<String, Port>,
@@ -307,7 +306,7 @@ impl Envoy {
     pub fn shipped(mut bootstrap: Value) -> Builder {
         const CONFIG: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config";
         const CAPABILITIES: &str = "capability_restriction_config";
-        // Before 1.40, it stands beside `vm_config`, as the shipped file says.
+        // Before 1.40, this setting is a sibling of `vm_config`.
         if binary_version() < [1, 40, 0]
             && let Some(config) = bootstrap.pointer_mut(CONFIG).and_then(Value::as_object_mut)
             && let Some(capabilities) =
@@ -378,7 +377,7 @@ impl Envoy {
         self.wait_stat(&format!("wasmcustom.idempotency.{name}"), at_least, deadline).await;
     }
 
-    /// Nothing is in flight any more, and nothing waits to be written.
+    /// Waits until no request is in flight and no write is pending.
     pub async fn settled(&self) {
         poll_until(PATIENCE, "gauges back at zero", async || {
             let mut sum = 0;
@@ -390,7 +389,7 @@ impl Envoy {
         .await;
     }
 
-    /// It settles, no store operation failed, and nothing happened that can't.
+    /// Waits until idle, then asserts that no store or internal error occurred.
     pub async fn assert_sound(&self) {
         self.settled().await;
         for name in ["unexpected_events", "host_errors", "stale_writes", "store_errors", "outbox_dropped"] {
@@ -407,11 +406,11 @@ impl Envoy {
     pub fn access_log_lines(&self) -> Vec<String> {
         let text = std::fs::read(self.access_log(MAIN)).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        // A last line without its end is still being written.
+        // Skip a partially written last line.
         text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect()
     }
 
-    /// The first line of the main listener's access log that `matches`, once it is there.
+    /// Waits for a matching line in the main listener's access log.
     pub async fn wait_access_log(&self, matches: impl Fn(&str) -> bool, deadline: Duration) -> String {
         poll_until(deadline, "the line in the access log", async || {
             self.access_log_lines().into_iter().find(|line| matches(line))
@@ -419,7 +418,7 @@ impl Envoy {
         .await
     }
 
-    /// The bootstrap that it runs with.
+    /// Returns the path of the bootstrap file.
     pub fn configuration(&self) -> PathBuf {
         self.dir.path().join("envoy.json")
     }
@@ -456,12 +455,12 @@ impl Envoy {
         self.report(death);
     }
 
-    /// SIGSTOP: the process sleeps, its connections stay.
+    /// Sends SIGSTOP. Connections stay open.
     pub fn pause(&self) {
         self.running().pause();
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) {
         self.running().resume();
     }
@@ -470,18 +469,17 @@ impl Envoy {
         self.process.as_ref().expect("a running Envoy")
     }
 
-    /// Stops Envoy if it still runs, and starts it again: same configuration, same ports, nothing remembered.
+    /// Restarts Envoy with the same configuration and ports. In-memory state is lost.
     pub async fn restart(&mut self) {
         self.kill9();
         self.boot().await.unwrap_or_else(|log| panic!("Envoy did not start again:\n{}", tail(&log)));
     }
 
-    /// A crash of Envoy is what this test is about, not a failure.
+    /// Allows Envoy to crash without failing the test.
     pub fn expect_death(&mut self) {
         self.death_expected = true;
     }
 
-    /// Whether Envoy still runs.
     pub fn is_running(&mut self) -> bool {
         self.process.as_mut().is_some_and(|process| process.exited().is_none())
     }
@@ -492,7 +490,7 @@ impl Envoy {
         self.reload(|main| main.filter_mut().plugin = plugin).await
     }
 
-    /// Pushes the main listener with any change. A refused change is forgotten again.
+    /// Updates the main listener. A rejected change is rolled back.
     pub async fn reload(&mut self, change: impl FnOnce(&mut ListenerSpec)) -> Result<(), String> {
         let old = self.options.main.clone();
         change(&mut self.options.main);
@@ -503,7 +501,7 @@ impl Envoy {
         pushed
     }
 
-    /// Replaces the listeners of the link to Redis by others that do the same. Returns how many.
+    /// Replaces the Redis link's listeners with equivalent ones. Returns their count.
     pub async fn replace_link(&mut self) -> usize {
         let prefix = json!(format!("push_{}", self.pushes));
         let of_link =
@@ -514,7 +512,7 @@ impl Envoy {
         replaced
     }
 
-    /// Pushes all listeners, of which so many have changed.
+    /// Pushes all listeners, expecting `changed` updates.
     async fn push(&mut self, changed: usize) -> Result<(), String> {
         assert!(self.options.shipped.is_none(), "static listeners can't be reloaded");
         let stats = async |envoy: &Envoy| envoy.try_listener_stats().await.expect("the admin port of Envoy");
@@ -528,7 +526,7 @@ impl Envoy {
         if refused { Err(self.log_text().split_off(log_before)) } else { Ok(()) }
     }
 
-    /// Waits until nothing of the replaced listeners is left.
+    /// Waits until the replaced listeners have drained.
     pub async fn wait_drained(&self, deadline: Duration) {
         poll_until(deadline, "the old listeners drained", async || {
             let stats = self.stats("listener_manager.").await;
@@ -538,7 +536,7 @@ impl Envoy {
         .await;
     }
 
-    /// A crash fails the test, whatever else the test saw.
+    /// Fails the test if Envoy crashed unexpectedly.
     fn report(&self, death: Option<String>) {
         if let Some(death) = death.filter(|_| !self.death_expected) {
             panic!("{death}; the end of its log:\n{}", tail(&self.log_text()));
@@ -550,7 +548,7 @@ impl Envoy {
         self.dir.path().join(name)
     }
 
-    /// What Envoy reads, with the module that is to run.
+    /// Adapts a configuration to the selected module.
     fn for_host(&self, mut part: Value) -> Value {
         if self.options.is_native {
             let shipped =
@@ -615,11 +613,11 @@ impl Envoy {
 
     async fn boot(&mut self) -> Result<(), String> {
         let admin_file = self.dir.path().join("admin-address");
-        // A restart must not read the address of the Envoy before.
+        // A restart must not read the previous admin address.
         let _ = std::fs::remove_file(&admin_file);
         let mut command = Command::new(binary());
         command
-            // The shipped files name the module and others relative to it.
+            // The shipped files use paths relative to the repository.
             .current_dir(repository())
             .arg("--config-path")
             .arg(self.configuration())
@@ -627,7 +625,7 @@ impl Envoy {
             .arg(&admin_file)
             .args(["--disable-hot-restart", "--concurrency", &self.options.workers.to_string()])
             .args(["--log-level", "warning", "--component-log-level", &self.options.component_log_level])
-            // Envoy would take a misspelt field of a pushed listener with a warning.
+            // Otherwise Envoy only warns about a misspelt field in a pushed listener.
             .arg("--reject-unknown-dynamic-fields")
             .args(["--file-flush-interval-msec", "20"])
             .args(["--drain-time-s", &self.options.drain_time_s.to_string()])
@@ -718,7 +716,7 @@ impl Envoy {
 
 impl Drop for Envoy {
     fn drop(&mut self) {
-        // In a test that fails the process shows its log itself.
+        // If the test is failing, `Process` prints the log.
         if !std::thread::panicking() {
             let death = self.process.take().and_then(|mut process| process.kill());
             self.report(death);
@@ -734,8 +732,8 @@ struct ListenerStats {
 }
 
 impl ListenerStats {
-    /// None while an update is under way; then whether it was refused. An accepted update counts once `on_workers`
-    /// workers have taken over a listener.
+    /// Returns whether the update was rejected, or `None` while it is pending. An accepted update completes once
+    /// `on_workers` workers have the listener.
     fn settled_after(&self, before: &ListenerStats, on_workers: usize) -> Option<bool> {
         if self.refused > before.refused {
             return Some(true);
