@@ -1,8 +1,7 @@
-//! No parser of foreign bytes takes quadratic time: four times the input takes about four times as long.
+//! No parser of untrusted input is quadratic: four times the input takes about four times as long.
 //!
-//! Both sizes are timed in turn within one run, by the thread's own time on the processor, and the shortest of several
-//! times counts: a busy machine makes no difference. Between 4 (linear) and 16 (quadratic) the bound leaves room for a
-//! cache that is left and for a sort.
+//! Both sizes are timed alternately in thread CPU time, and the fastest run counts, so machine load does not matter.
+//! The bound lies between 4 (linear) and 16 (quadratic) to allow for cache misses and sorting.
 
 #![allow(
     clippy::unwrap_used,
@@ -34,7 +33,7 @@ use testkit::record::{NoAttributes, claim_ref};
 
 const BOUND: f64 = 10.0;
 const REPEATS: u32 = 4;
-/// Below this a time says more about the clock and the caches than about the work.
+/// Shorter measurements are dominated by clock and cache noise.
 const SHORTEST: Duration = Duration::from_micros(50);
 
 /// `prepare` makes an input of a size, and `work` is timed on it. Sizes grow until there is something to measure.
@@ -67,10 +66,10 @@ fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work
     }
 }
 
-/// What this thread had of the processor so far.
+/// Returns this thread's CPU time.
 fn thread_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: it writes the one value it is given.
+    // SAFETY: `time` is valid for writes.
     assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) }, 0);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap())
 }
@@ -256,7 +255,7 @@ fn configurations() {
     let twice = r#""drop_response_headers": [ITEMS], "keep_response_headers": [ITEMS]"#;
     let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
-    // The items take the place of ITEMS, and the number of each the place of its #.
+    // The items replace ITEMS, and each item's index replaces its #.
     for (what, start, whole, item) in [
         ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
         ("members of strange names", 100, "{ITEMS}".to_owned(), &strange),
@@ -296,7 +295,7 @@ fn configurations() {
     assert_linear("a struct", 1_000, tree, load_bytes);
 }
 
-/// Takes no write.
+/// A store that fails every write.
 struct Down;
 
 impl Store for Down {
@@ -325,7 +324,7 @@ fn outboxes() {
         outbox.adopt(bytes, now, &mut |_| {});
         outbox.flush(&mut Down, now, &mut |_| {});
         assert!(outbox.take_due(now).is_none());
-        // Out, and no answer yet.
+        // Leave the writes pending.
         let later = now.after(Duration::from_secs(1));
         let mut out = 0;
         while outbox.take_due(later).is_some() {

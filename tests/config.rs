@@ -22,7 +22,7 @@ fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/config").join(name)
 }
 
-/// The files of a folder with this extension, without it.
+/// Returns the stems of the files with this extension.
 fn stems(folder: &Path, extension: &str) -> BTreeSet<String> {
     fs::read_dir(folder)
         .unwrap()

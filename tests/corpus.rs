@@ -1,5 +1,5 @@
-//! Every input under `fuzz/corpus/`, and what is left of it when it is cut or a byte of it changes, keeps the properties
-//! that `make fuzz` looks for exceptions from.
+//! Checks the properties of `make fuzz` on every input under `fuzz/corpus/`, and on its truncations and single-byte
+//! mutations.
 
 #![allow(
     clippy::unwrap_used,
@@ -56,7 +56,7 @@ fn every_input_of_the_corpus_keeps_its_property() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// A seeded walk around each input, so that what is just beside it is seen without the engine, too.
+/// Seeded mutations explore nearby inputs without the fuzzer.
 #[test]
 fn neighbours_of_the_corpus_keep_its_properties() {
     const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
@@ -88,7 +88,7 @@ fn neighbours_of_the_corpus_keep_its_properties() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// What became of a property that did not hold, and of which bytes.
+/// Runs a property and describes any failure and its input.
 fn run(property: fn(&[u8]), bytes: &[u8], path: &Path) -> Option<String> {
     let panic = catch_unwind(AssertUnwindSafe(|| property(bytes))).err()?;
     let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -1,4 +1,4 @@
-//! What is deployed besides the filter is well-formed: mesh resources, the compose file, the systemd unit, every plugin configuration.
+//! Validates the mesh resources, the compose file, the systemd unit and every plugin configuration.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
 
@@ -54,7 +54,7 @@ fn the_shipped_configurations_are_those_of_their_parts() {
     }
 }
 
-/// The link removes gRPC's framing by a module that no one can read in base64.
+/// The link's gRPC framing module is embedded as unreadable base64.
 #[test]
 fn the_framing_of_the_link_is_its_source() {
     let module = wat::parse_file(root().join("testkit/configuration/parts/framing.wat")).unwrap();
@@ -73,7 +73,7 @@ struct Validator {
 
 fn validator(path: &str) -> Validator {
     let mut schema: Value = serde_json::from_str(&read(path)).unwrap();
-    // One schema names its dialect by an address that nobody knows.
+    // One schema has an unknown dialect URL.
     schema.as_object_mut().unwrap().remove("$schema");
     let mut compiler = boon::Compiler::new();
     compiler.add_resource("schema.json", schema).unwrap();
@@ -105,7 +105,7 @@ fn mesh_resources_match_their_schemas() {
                     "{}: {kind}",
                     path.display()
                 );
-                // The schemas are closed and typed: a field of another name and one of another type are found.
+                // The schemas reject unknown fields and wrong types.
                 let mut misspelt = document.clone();
                 misspelt["spec"]["tragetRefs"] = json!([]);
                 assert!(!mistakes(&validator, &misspelt).is_empty(), "{kind} takes a misspelt field");
@@ -206,7 +206,7 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
     assert_eq!(policies, 4);
 }
 
-/// The plugin configurations in a document: the texts that are JSON objects, and what meshes have as YAML.
+/// Collects plugin configurations from JSON strings and from mesh YAML.
 fn plugin_configurations(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::String(text) if text.trim_start().starts_with('{') => found.push(text.clone()),
@@ -240,7 +240,7 @@ fn every_plugin_configuration_that_is_shipped_loads() {
     assert!(count >= 12, "only {count} were found");
 }
 
-/// Behind a sidecar a 503 or 408 may be the sidecar's own, of a request that ran: neither is "not processed", nor an answer to keep.
+/// A sidecar may generate a 503 or 408 for a request that ran, so neither may be released or stored.
 #[test]
 fn meshes_take_no_503_and_no_408_for_not_processed() {
     for path in MESHES.iter().flat_map(|mesh| yaml_files(&[&format!("envoy/{mesh}")])) {
@@ -293,7 +293,7 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
                 continue;
             };
             mounted.insert(file.clone());
-            // What is built is no file of the project: the Makefile makes it.
+            // The Makefile builds this file, so it is not checked in.
             let is_built =
                 file == "dist/idempotency.wasm" && read("Makefile").contains("dist/idempotency.wasm");
             assert!(is_built || root().join(&file).is_file(), "{name}: no file {file}");
@@ -349,12 +349,12 @@ fn the_systemd_unit_is_valid_and_hardened() {
         ("ProtectSystem", "strict"),
         ("CapabilityBoundingSet", ""),
         ("SystemCallFilter", "@system-service"),
-        // With it V8 could not compile the filter.
+        // This option would prevent V8 from compiling the filter.
         ("MemoryDenyWriteExecute", "no"),
     ] {
         assert_eq!(service(key), [value], "{key}");
     }
-    // A bad configuration never replaces a running one, and a misspelt field is no warning.
+    // A bad configuration never replaces a running one, and a misspelt field is an error.
     assert!(service("ExecStartPre")[0].contains("--mode validate"));
     assert!(service("ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
     assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly"));
@@ -364,7 +364,7 @@ fn the_systemd_unit_is_valid_and_hardened() {
         return;
     };
     assert!(version.status.success());
-    // It looks for the binaries; Envoy may be elsewhere here.
+    // systemd checks the binaries, and Envoy may be elsewhere here.
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("envoy-idempotency.service");
     let verify = |text: &str| {

@@ -82,7 +82,7 @@ fn every_test_that_is_named_exists() {
     assert!(count > 200, "only {count} tests are named");
 }
 
-/// The public failure cases: how many there are of each letter's numbers.
+/// The ids of the public failure cases, by letter.
 const CASES: [(char, &[u8]); 11] = [
     ('A', &[1, 2, 4, 5, 7, 8, 10, 11, 12, 14, 15, 17, 18, 20]),
     ('B', &[1, 2, 4, 5, 7, 8, 10, 11, 12, 14, 15, 17, 18, 19]),
@@ -223,7 +223,7 @@ fn no_files_of_a_folder_import_each_other_in_a_circle() {
             }
         }
         checked += left.len();
-        // A file that needs none of those left can go; where none can, they form a circle.
+        // Repeatedly remove files without remaining dependencies. Any that are left form a cycle.
         while !left.is_empty() {
             let names: Vec<String> = left.iter().map(|(name, _)| name.clone()).collect();
             left.retain(|(own, used)| used.iter().any(|name| name != own && names.contains(name)));

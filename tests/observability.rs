@@ -30,7 +30,7 @@ fn series() -> BTreeSet<String> {
     let mut names: BTreeSet<String> =
         ["success", "failure", "backoff"].map(|end| format!("envoy_wasm_idempotency_vm_reload_{end}")).into();
     names.insert("envoy_wasm_idempotency_vm_reload".to_owned());
-    // Of the native module only.
+    // Only the native module has this metric.
     names.insert(in_prometheus("panics"));
     // Made by Envoy as observability/by-rule.yaml says.
     names.insert("idempotency_by_rule".to_owned());
@@ -51,7 +51,7 @@ fn names_in(expr: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// What the source says of each metric.
+/// Extracts each metric's doc comment.
 fn said_in_the_source() -> BTreeMap<String, String> {
     let (mut said, mut comment) = (BTreeMap::new(), vec![]);
     for line in read("src/metrics.rs").lines().map(str::trim) {

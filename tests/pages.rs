@@ -1,8 +1,8 @@
-//! The pages hold together: links and anchors, the commands and configurations that they show, the client's guide and the
-//! filter's own refusals, and each German page and its original.
+//! Checks the documentation's links, anchors, commands and configurations, the client guide's refusals, and the German
+//! translations.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
-// A page has many more kinds of things than these tests read.
+// These tests ignore most Markdown events.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,9 +15,9 @@ use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEn
 use saphyr::{LoadableYamlNode, Yaml};
 use serde_json::Value;
 
-/// A page as far as these tests look at it.
+/// A parsed Markdown page.
 struct Page {
-    /// From the repository's root.
+    /// Relative to the repository root.
     path: PathBuf,
     links: Vec<String>,
     /// Level and text.
@@ -52,7 +52,7 @@ impl Page {
             first_links: vec![],
         };
         let mut paragraphs = 0;
-        // What text goes into: a heading, a block of code, a cell.
+        // The text of the current heading, code block or cell.
         let mut here: Option<String> = None;
         for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
             match event {
@@ -145,7 +145,7 @@ fn page<'a>(pages: &'a [Page], path: &str) -> &'a Page {
     pages.iter().find(|page| page.path == Path::new(path)).unwrap_or_else(|| panic!("no page {path}"))
 }
 
-/// `link` as seen from `page`, without `.` and `..`.
+/// Resolves `link` relative to `page`, removing `.` and `..`.
 fn resolve(page: &Path, link: &str) -> PathBuf {
     let mut resolved = page.parent().unwrap().to_owned();
     for part in Path::new(link).components() {
@@ -244,7 +244,7 @@ fn unclear(text: &str, phrases: &[(&str, &str)]) -> Vec<String> {
     found
 }
 
-/// The prose of a page, and what a program's source says to people: comments and texts, but not its tests. Lines keep their numbers.
+/// Extracts a page's prose, or a source file's comments and strings outside tests. Preserves line numbers.
 fn prose(path: &Path) -> String {
     let text = read(path);
     if path.extension().is_some_and(|kind| kind == "rs") {
@@ -261,7 +261,7 @@ fn prose(path: &Path) -> String {
     for line in text.lines() {
         let is_fence = line.trim_start().starts_with("```");
         is_code ^= is_fence;
-        // Between backticks stand names.
+        // Skip inline code.
         let words: String = line.split('`').step_by(2).collect();
         lines.push(if is_code || is_fence { String::new() } else { words });
     }
@@ -319,7 +319,7 @@ fn the_index_leads_to_every_page() {
     }
 }
 
-/// The commands of the blocks marked `sh`: what they name exists.
+/// Everything that the `sh` blocks refer to must exist.
 #[test]
 fn every_command_that_is_shown_exists() {
     let makefile = read("Makefile");
@@ -378,7 +378,7 @@ fn subcommands() -> BTreeSet<String> {
     variants.map(kebab).chain(["help".to_owned()]).collect()
 }
 
-/// What a page shows as JSON: a whole plugin configuration, or a part of one that only lacks its rules or its store.
+/// Loads a documented plugin configuration, which may omit its rules or store.
 fn accepted(json: &str) -> Result<bool, String> {
     let mut value: Value = serde_json::from_str(json).map_err(|error| error.to_string())?;
     let Some(members) = value.as_object_mut() else { return Ok(false) };
@@ -461,7 +461,7 @@ fn no_diagram_is_drawn_with_characters() {
     }
 }
 
-/// Those of the client's guide are run by `tests/e2e/client_guide.rs`; the others have to parse at least.
+/// All Python blocks must parse. `tests/e2e/client_guide.rs` also runs those of the client guide.
 #[test]
 fn every_python_that_is_shown_parses() {
     let pages = pages();
@@ -478,7 +478,7 @@ fn every_python_that_is_shown_parses() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// One of each kind.
+/// Returns one problem of each kind.
 fn problems() -> Vec<Problem> {
     vec![
         Problem::MissingKey { place: "the header idempotency-key".to_owned() },
@@ -568,7 +568,6 @@ fn headers_in(folder: &Path) -> BTreeSet<String> {
     found
 }
 
-/// What a client can meet, and nothing that the filter doesn't send.
 #[test]
 fn the_guides_name_the_filters_headers_and_no_others() {
     let own = |text: &str| -> BTreeSet<String> {
@@ -577,7 +576,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         let ours = ["x-idempotency-", "idempotency-", "idempotent-"];
         words.filter(|word| ours.iter().any(|prefix| word.starts_with(prefix))).map(str::to_owned).collect()
     };
-    // Told to services, on their own page.
+    // This header goes to services, which have their own page.
     let to_services = "x-idempotency-attempt";
     let sent = headers_in(&root().join("src"));
     assert!(sent.contains(to_services) && sent.len() >= 3, "{sent:?}");
@@ -585,7 +584,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
     let rule = config::load(minimal).unwrap().rules.remove(0);
     let mut required: BTreeSet<String> =
         [rule.header.to_lowercase(), rule.replay_header.to_lowercase()].into();
-    // The execution listener tells those to the filter, and nobody else.
+    // Only the filter sees the execution listener's headers.
     let to_clients = |name: &String| name != to_services && !name.starts_with("x-idempotency-execution-");
     required.extend(sent.into_iter().filter(to_clients));
     for guide in GUIDES {

@@ -108,7 +108,7 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
     assert_eq!(envoy.workers_that_served().await, 2);
 }
 
-// The clock is this module's own thread.
+// The module's own thread drives the clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_passes_for_held_requests_and_for_leases() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
@@ -398,7 +398,7 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
     assert!(keys.iter().filter(|keys| **keys > 0).count() >= 3, "{keys:?}");
 }
 
-/// What a panic in this hook does to a request: its status, how often it runs, and what its retry gets.
+/// For a panic in each hook, checks the status, the execution count and the retry's response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_a_hook_costs_one_request_at_most() {
     let origin = Origin::start().await;
@@ -452,7 +452,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
     assert_eq!(envoy.metric("panics").await, hooks.len() as u64);
 }
 
-/// Redis and the clock wake streams from other threads, while their clients leave. `IDEMPOTENCY_ABORTS=100000` makes as many.
+/// Redis and the clock wake streams from other threads while clients disconnect. `IDEMPOTENCY_ABORTS=100000` sets the count.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_leave_while_they_are_woken_break_nothing() {
     const CLIENTS: usize = 32;
@@ -467,7 +467,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
             let proto = Protocol::BOTH[number % 2];
             let request = Request::post("/pay").key(&keys[number / 4]).body("amount=1");
             let pending = Client::connect(envoy.addr(), proto).await.start(&request).await.unwrap();
-            // Some stay. No wake-up of theirs may be lost, and a slow machine is not overrun.
+            // Some clients stay, which detects lost wake-ups and throttles the load.
             if number % 17 == 0 {
                 pending.finish().await.unwrap();
                 continue;

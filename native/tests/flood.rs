@@ -1,4 +1,4 @@
-//! What the embedded store of the native module holds and takes when a million keys arrive: alone, as memory is measured.
+//! Measures the native embedded store under a million keys. It runs alone because it measures memory.
 
 #![allow(
     clippy::unwrap_used,
@@ -66,14 +66,14 @@ fn a_million_keys_fill_the_table_and_no_more() {
     let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
     println!("{records} records hold {held} bytes and take {resident}; {:?}", store.take_events());
     assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
-    // The index and the allocator take less than a third of what there is to keep.
+    // The index and the allocator add less than a third to the payload.
     assert!(resident * 10 <= held * 13, "{resident} for {held}");
-    // None of those that run made room.
+    // No in-flight record was evicted.
     for key in 0..running {
         let again = by_caller(key, claim(key, KEYS)).run(&mut store, at(1));
         assert!(matches!(again, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{key}: {again:?}");
     }
-    // What has expired goes, before anything else has to.
+    // Expired records are removed before any eviction.
     for key in KEYS..KEYS + records * 9 / 10 {
         by_caller(key, claim(key, key)).run(&mut store, at(operation::LIFE.as_secs()));
         by_caller(key, complete(key, key, &kept)).run(&mut store, at(operation::LIFE.as_secs()));

@@ -1,4 +1,4 @@
-//! The module's hooks on an Envoy made of Rust, so that Miri can watch their `unsafe` code: `make native-miri`.
+//! Runs the hooks against a mock Envoy so that Miri can check their `unsafe` code: `make native-miri`.
 
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "a test ends by panicking")]
 
@@ -37,17 +37,17 @@ struct Envoy {
     calls: (Sender<Call>, Receiver<Call>),
     /// How often the service ran.
     runs: Cell<u32>,
-    /// The ids of the callouts that are out.
+    /// The ids of pending callouts.
     callouts: RefCell<Vec<u64>>,
 }
 
-/// What the module calls one of Envoy's threads for.
+/// An event that the module schedules on an Envoy thread.
 enum Call {
     Stream(u64),
     Config(u64),
 }
 
-/// A stream. Its lines and the pieces of its bodies are kept by the ABI's numbers.
+/// A stream, with headers and body chunks indexed by the ABI's type numbers.
 struct Http {
     envoy: &'static Envoy,
     module: Cell<*const host::Stream>,
@@ -70,7 +70,7 @@ macro_rules! callbacks {
     )+};
 }
 
-// Where a pointer is valid it is taken as a reference, which is the same to the ABI.
+// Valid pointers are declared as references, which are ABI-compatible.
 callbacks! {
     fn log(_: u32, text: Buffer) -> () { eprintln!("{}", text_of(text)); }
     fn log_enabled(_: u32) -> bool { true }
@@ -156,7 +156,7 @@ unsafe fn dlsym(_: *mut c_void, name: *const c_char) -> *mut c_void {
     if is_of_metrics { change_metric as *mut c_void } else { std::ptr::null_mut() }
 }
 
-/// This thread panics when it next comes to that place.
+/// Makes this thread panic when it next reaches `place`.
 fn plant(place: &str) {
     panics::PLANTED.set(Some(place.into()));
 }
@@ -175,12 +175,12 @@ fn lend(lines: &[[&'static str; 2]]) -> Vec<Line> {
 }
 
 impl Http {
-    /// What the hooks about this stream get: Envoy's side, and the module's.
+    /// Returns the Envoy and module pointers that the stream hooks take.
     fn sides(&self) -> (abi::Filter, *const host::Stream) {
         unsafe { (transmute::<&Self, abi::Filter>(self), self.module.get()) }
     }
 
-    /// The module is told of the end, and its stream destroyed, before it returns from answering.
+    /// Completes and destroys the stream while the module is still sending its response.
     fn end(&self, reply: &str) {
         if !self.is_over.replace(true) {
             self.reply.replace(reply.to_owned());
@@ -190,7 +190,7 @@ impl Http {
         }
     }
 
-    /// The pieces of a body come. Says whether the module lets it go on.
+    /// Delivers body chunks. Returns whether the module continues.
     fn receive(&self, kinds: abi::Body, pieces: &[&str], hook: impl Fn(bool) -> u32) -> bool {
         let [buffered, received] = [kinds.0, kinds.1].map(|kind| &self.bodies[kind as usize]);
         let mut goes_on = false;
@@ -202,7 +202,7 @@ impl Http {
         goes_on && !self.is_over.get()
     }
 
-    /// The request's body comes. Says whether the service runs.
+    /// Delivers the request body. Returns whether the service runs.
     fn send(&self, pieces: &[&str]) -> bool {
         let (filter, module) = self.sides();
         let hook = |end| unsafe { envoy_dynamic_module_on_http_filter_request_body(filter, module, end) };
@@ -211,7 +211,7 @@ impl Http {
         runs
     }
 
-    /// The service answers.
+    /// Delivers the service's response.
     fn respond(&self) {
         let (filter, module) = self.sides();
         self.lines[abi::RESPONSE_HEADERS as usize].replace(vec![[":status", "201"]]);
@@ -221,7 +221,7 @@ impl Http {
         self.end("ran");
     }
 
-    /// Envoy's threads do what they are called for, until somebody has answered.
+    /// Runs scheduled events until the stream has a response.
     fn answer(&self) -> String {
         let (filter, module) = self.sides();
         while !self.is_over.get() {
@@ -266,7 +266,7 @@ impl Envoy {
         unsafe { envoy_dynamic_module_on_http_filter_config_destroy(self.plugin.get()) };
     }
 
-    /// The head of a request comes.
+    /// Delivers the request headers.
     fn post(&'static self, key: &'static str, panics_in: &'static str) -> Rc<Http> {
         let ((module, lines, bodies), (reply, is_over)) = Default::default();
         let http = Rc::new(Http { envoy: self, module, lines, bodies, reply, is_over });
@@ -282,7 +282,7 @@ impl Envoy {
         http
     }
 
-    /// A whole request: who answers, and what.
+    /// Sends a whole request and returns the reply.
     fn ask(&'static self, key: &'static str, pieces: &[&str]) -> String {
         let http = self.post(key, "");
         if http.send(pieces) {
@@ -291,7 +291,7 @@ impl Envoy {
         http.answer()
     }
 
-    /// The module sends requests of its own on the main thread. They run, and are answered.
+    /// Lets the module send its callouts on the main thread, and answers them.
     fn execute(&self, event: u64) {
         let (config, plugin) = unsafe { (transmute::<&Self, abi::Config>(self), &*self.plugin.get()) };
         envoy_dynamic_module_on_http_filter_config_scheduled(config, plugin, event);
@@ -323,7 +323,7 @@ fn a_request_whose_client_leaves_runs_once_at_most() {
     {
         let http = envoy.post(key, "");
         http.send(&["1"][..pieces]);
-        // Envoy may destroy a stream without a word.
+        // Envoy may destroy a stream without completing it.
         if is_told {
             http.end("");
         }

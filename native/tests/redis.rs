@@ -1,4 +1,4 @@
-//! The Redis client of the native module: the library's tests of the store in Redis, and what a server may do to a client.
+//! Runs the library's Redis store tests and server fault tests against the native Redis client.
 
 #![allow(
     clippy::unwrap_used,
@@ -51,7 +51,7 @@ fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Option
     answered
 }
 
-/// Sends commands through the client of this thread's test, and gives their replies.
+/// Sends commands through this thread's client and returns the replies.
 fn call(redis: &RedisServer, commands: &[u8]) -> Vec<u8> {
     thread_local!(static CLIENTS: RefCell<HashMap<SocketAddr, Redis>> = RefCell::default());
     let client = CLIENTS.with_borrow_mut(|clients| {
@@ -76,7 +76,7 @@ async fn reply(client: &Redis, words: &[&str], timeout: Duration) -> Option<Stri
     send(client, &words, timeout).await.unwrap().map(|reply| String::from_utf8(reply).unwrap())
 }
 
-/// Asks until the command is carried out; how long that took.
+/// Retries until the command succeeds. Returns the elapsed time.
 async fn until_done(client: &Redis, words: &[&str]) -> Duration {
     let began = Instant::now();
     poll_until(testkit::PATIENCE, "the command is carried out", async || {
@@ -86,7 +86,7 @@ async fn until_done(client: &Redis, words: &[&str]) -> Duration {
     began.elapsed()
 }
 
-/// As long as the library waits for one try with the default settings.
+/// The library's default timeout per attempt.
 const TRY: Duration = Duration::from_millis(125);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,12 +115,12 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
         }
         let found = until_done(&client, &["SET", "a", "1"]).await;
         println!("{fault}: found again after {found:?}");
-        // A try to connect that hangs is given up after two seconds.
+        // A hung connection attempt times out after two seconds.
         assert!(found < Duration::from_secs(3), "{fault}: {found:?}");
     }
 }
 
-/// Leads each connection to the target of its time.
+/// Forwards each new connection to the current target.
 fn forward(
     listener: TcpListener,
     target: impl Fn() -> SocketAddr + Send + 'static,
@@ -133,7 +133,7 @@ fn forward(
     })
 }
 
-/// What an address leads to may change while the old server lives on, as a replica.
+/// An address may move to a new server while the old one becomes a replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_leads_to() {
     let (old, new) = tokio::join!(testkit::Redis::start(), testkit::Redis::start());
@@ -162,7 +162,7 @@ async fn sentinels_lead_to_the_new_primary() {
     })
     .await;
     let sentinel = Sentinel::of(&old).await;
-    // The first one is down.
+    // The first Sentinel is down.
     let urls = [testkit::Port::new().addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
@@ -215,7 +215,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
             .find_map(|line| line.strip_prefix("total_commands_processed:")?.trim().parse().ok())
             .unwrap()
     };
-    // The client asks it four questions a second, and each poll is one more.
+    // The client sends four commands a second, and each poll adds one.
     let mut enough = commands(asked().await) + 12;
     poll_until(testkit::PATIENCE, "the client has heard only the stale Sentinel", async || {
         enough += 1;
@@ -226,10 +226,10 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     assert_eq!((old.ask(&["EXISTS", "b"]).await, new.ask(&["EXISTS", "b"]).await), ("0".into(), "1".into()));
 }
 
-/// What the name `redis.test` stands for.
+/// The address that `redis.test` resolves to.
 static ADDRESS: Mutex<&CStr> = Mutex::new(c"127.0.0.1");
 
-/// Takes the place of the C library's function in this program.
+/// Overrides the C library's function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getaddrinfo(
     name: *const c_char,
@@ -238,7 +238,7 @@ unsafe extern "C" fn getaddrinfo(
     found: *mut c_void,
 ) -> c_int {
     type Resolve = unsafe extern "C" fn(*const c_char, *const c_char, *const c_void, *mut c_void) -> c_int;
-    // SAFETY: this is the function's signature, and Rust always gives it a name.
+    // SAFETY: the signature matches, and Rust always passes a non-null name.
     unsafe {
         let real: Resolve = std::mem::transmute(libc::dlsym(libc::RTLD_NEXT, c"getaddrinfo".as_ptr()));
         let is_ours = CStr::from_ptr(name) == c"redis.test";
@@ -273,16 +273,16 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     let lost = cluster.owner_of(testkit::redis_cluster::slot_of(b"a")).await;
     let other = (0..100).map(|key| key.to_string()).find(|key| {
         let slot = testkit::redis_cluster::slot_of(key.as_bytes());
-        // Far from the slots of the lost one, which may share a connection with their neighbours.
+        // Avoid slots near the lost shard's, which may share its connection.
         (slot * testkit::redis_cluster::SHARDS / testkit::redis_cluster::SLOTS != lost)
             && (2000..3500)
                 .contains(&(slot % (testkit::redis_cluster::SLOTS / testkit::redis_cluster::SHARDS)))
     });
     let other = other.unwrap();
-    // It hangs; so nobody closes its connections.
+    // A paused node keeps its connections open.
     cluster.nodes[lost].pause();
     let began = Instant::now();
-    // As scripts name their keys, which decide on the connection.
+    // Use a script, because its key selects the connection.
     let write = |key| ["EVAL", "return redis.call('SET', KEYS[1], '2')", "1", key];
     let (set, set_other) = (write("a"), write(&other));
     let mut late = 0;

@@ -34,14 +34,14 @@ use self::table::TableStore;
 
 const LIFE: Duration = Duration::from_secs(3_600);
 
-/// One worker on a table of its own.
+/// Opens a worker on a new table.
 fn open(max_records: u32, max_bytes: u64, when_full: WhenFull) -> TableStore {
     static OPENED: AtomicU64 = AtomicU64::new(0);
     let namespace = format!("{}", OPENED.fetch_add(1, Ordering::Relaxed));
     TableStore::open(&namespace, &SharedDataConfig { namespace: None, max_records, max_bytes, when_full })
 }
 
-/// A table of its own, whose two workers take turns.
+/// Two workers that alternate on a new table.
 struct Workers {
     workers: [TableStore; 2],
     turn: usize,
@@ -60,7 +60,6 @@ impl Workers {
         &mut self.workers[self.turn % 2]
     }
 
-    /// Claims a key of this number, for an owner of this number.
     fn take(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
         let ClaimRef { key, owner, fingerprint, .. } = claim_ref(key, owner);
         let on_abandoned = OnAbandoned::Takeover;
@@ -79,7 +78,7 @@ impl Workers {
         self.write(&claim_ref(key, owner), &write)
     }
 
-    /// The status, the length of the body, and the number of lines of a completed record.
+    /// Returns a completed record's status, body length and header count.
     fn kept(&mut self, key: u32) -> (u16, Option<usize>, usize) {
         let reply = self.take(key, 0xff).unwrap();
         let ClaimReply::Completed { response, .. } = reply else { panic!("{key}: {reply:?}") };
@@ -164,7 +163,7 @@ fn a_response_without_room_leaves_a_tombstone() {
     assert_eq!(workers.complete(0, 1, 900), Ok(WriteReply::Applied));
     assert_eq!(workers.complete(1, 1, 900), Ok(WriteReply::AppliedAsTombstone));
     assert_eq!((workers.kept(0), workers.kept(1)), ((201, Some(900), 1), (201, None, 1)));
-    // Where not even a line has room, the status is kept.
+    // If not even a header fits, the status is kept.
     for key in 2..100 {
         assert_eq!(workers.complete(key, 1, 900), Ok(WriteReply::AppliedAsTombstone));
     }
@@ -180,7 +179,7 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
     }
     let bodies = (0..100).filter(|key| workers.kept(*key).1.is_some()).count();
     assert!((8..=10).contains(&bodies), "{bodies}");
-    // What never fits takes nothing from the others.
+    // A response that can never fit evicts nothing.
     workers.advance(LIFE);
     workers.take(100, 1).unwrap();
     assert_eq!(workers.complete(100, 1, 1 << 20), Ok(WriteReply::AppliedAsTombstone));

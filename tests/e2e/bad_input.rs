@@ -1,5 +1,5 @@
-//! Bytes that nobody should send never kill the worker's VM, never slip past the protection, and never harm the next
-//! request on the same worker; a bad configuration is refused by name.
+//! Malformed input never crashes the VM, bypasses protection or affects the next request. A bad configuration is
+//! rejected with the setting's name.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Canary {
         Canary { requests }
     }
 
-    /// No VM trapped; the completed exchanges replay; a new one runs once and replays.
+    /// Asserts that no VM trapped, old exchanges replay, and a new one runs once and replays.
     async fn check(&self, envoy: &Envoy, what: &str) {
         for (proto, request, first) in &self.requests {
             let again = ask(envoy, *proto, request).await;
@@ -111,7 +111,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                     assert_eq!(seen.header_lines(name), [value], "{what}");
                 }
             }
-            // The caller may be named in any bytes; two such callers are two.
+            // Caller names may contain any bytes and must stay distinct.
             let key = unique_key();
             for request in [
                 Request::post("/pay").account(value),
@@ -130,14 +130,14 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                 assert_eq!((again.status, again.body), (first.status, first.body), "{what}");
                 assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
             }
-            // A key of such bytes is none.
+            // Such bytes are invalid in a key.
             for key in [value.to_vec(), [b"\"", value, b"\""].concat(), [b"k", value].concat()] {
                 let request = Request::post("/pay").key(&key).body("b");
                 let answer = ask(&envoy, proto, &request).await;
                 assert_eq!(answer.kind(), refusal(400, "invalid-key"), "{proto:?} {}", key.escape_ascii());
                 assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
             }
-            // What frames or routes the request is Envoy's to refuse or to take; nothing may trap.
+            // Envoy may accept or reject framing and routing headers, but nothing may trap.
             for name in
                 ["connection", "upgrade", "te", "expect", "transfer-encoding", "host", "content-length"]
             {
@@ -156,9 +156,8 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     canary.check_at_the_end(&envoy).await;
 }
 
-// ---- too much of it
+// ---- oversized input
 
-/// However many header lines a request has, and however long they are, it is protected like any other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
@@ -187,7 +186,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
             for nth in 0..lines {
                 request = request.header(format!("x-many-{nth}"), "v".repeat(length));
             }
-            // The key comes last: beyond whatever limit there might be.
+            // The key comes last, beyond any header limit.
             let request = request.key(&key).body("b");
             for replayed in [None, Some("true")] {
                 let answer = ask(&envoy, proto, &request).await;
@@ -346,7 +345,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
     canary.check_at_the_end(&envoy).await;
 }
 
-// ---- anything at all
+// ---- random input
 
 const FRAGMENTS: [&[u8]; 24] = [
     b"",
@@ -388,7 +387,7 @@ fn noise(rng: &mut Rng, pieces: usize) -> Vec<u8> {
             _ => noise.extend_from_slice(rng.pick(&FRAGMENTS)),
         }
     }
-    // A line can't hold these; that they end it is no mutation of the value.
+    // These bytes would end the header instead of mutating its value.
     noise.retain(|byte| !matches!(byte, b'\r' | b'\n' | 0));
     noise
 }
@@ -414,7 +413,7 @@ const NAMES: [&str; 18] = [
     "cookie",
 ];
 
-/// A few hundred seeded mutations of everything on HTTP/1.1; the worker's VM lives and protects.
+/// The VM survives a few hundred seeded HTTP/1.1 mutations and still protects requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_http1_requests_never_trap_the_filter() {
     let origin = Origin::start().await;
@@ -455,7 +454,7 @@ async fn random_http1_requests_never_trap_the_filter() {
                 raw.extend(body);
                 raw.extend_from_slice(if rng.one_in(3) { b"\r\nzz\r\n" } else { b"\r\n0\r\n\r\n" });
             }
-            // Less than announced, and gone.
+            // Send less than declared, then disconnect.
             _ => {
                 raw.extend_from_slice(format!("content-length: {}\r\n\r\n", body.len() + 1).as_bytes());
                 raw.extend(body);
@@ -463,14 +462,14 @@ async fn random_http1_requests_never_trap_the_filter() {
         }
         let corrupted = rng.one_in(3);
         if corrupted {
-            // Within what Envoy lets a line or body be, any byte may change.
+            // Corrupt a random byte.
             let at = rng.below(raw.len());
             raw[at] = rng.bytes(1)[0];
         }
         let mut stream = TcpStream::connect(envoy.addr()).await.unwrap();
         let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, &raw).await;
         let mut answer = [0; 64];
-        // What asks for more than it sends gets no answer where no rule covers it.
+        // An incomplete request gets no response unless a rule covers it.
         let wait = if corrupted || framing == 3 { Duration::from_millis(100) } else { PATIENCE };
         if let Ok(Ok(read)) = tokio::time::timeout(wait, stream.read(&mut answer)).await {
             answered += usize::from(read > 0);
@@ -496,7 +495,7 @@ fn fuzzed_plugin() -> Value {
     plugin
 }
 
-/// The same on HTTP/2, with frames of any size, resets, and trailers.
+/// Mutates HTTP/2 requests, with random frame sizes, resets and trailers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_http2_requests_never_trap_the_filter() {
     let origin = Origin::start().await;
@@ -542,13 +541,13 @@ async fn random_http2_requests_never_trap_the_filter() {
         let Ok(mut stream) = client.open(&request, true).await else { continue };
         match rng.below(6) {
             0 => {
-                // Part of the body, then gone.
+                // Reset after part of the body.
                 let _ = stream.send_data(&request.body[..request.body.len() / 2], false).await;
                 stream.reset();
                 reset += 1;
             }
             1 => {
-                // Part of the body, then nothing: the rule's body timeout ends it where a rule covers it.
+                // Stall mid-body. The body timeout ends a covered request.
                 let _ = stream.send_data(&request.body[..request.body.len() / 2], false).await;
                 let _ = tokio::time::timeout(Duration::from_millis(100), stream.response()).await;
             }
@@ -586,7 +585,6 @@ fn malformed() -> [(Value, &'static str); 6] {
     ]
 }
 
-/// A bad configuration that is pushed is refused with its path, and what ran before goes on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
     let origin = Origin::start().await;
@@ -601,7 +599,7 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
         assert!(!log.contains("Function: proxy_on_"), "{shown}\n{log}");
     }
     canary.check_at_the_end(&envoy).await;
-    // Not JSON at all, and not even text: as another kind of message, or none.
+    // Configurations of another message type, or missing entirely.
     for (configuration, says) in [
         (
             json!({"@type": "type.googleapis.com/google.protobuf.BytesValue", "value": "//79AAECAw=="}),

@@ -42,7 +42,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             let key = unique_key();
             let request = Request::post(path).key(&key).body(body);
             let running = begin(&envoy, proto, &request).await;
-            // G20: the second pass doesn't meet its own claim, and everybody else does.
+            // G20: the claim blocks duplicates, but not its own second pass.
             barrier.wait_arrived(1, PATIENCE).await;
             for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
                 let duplicate = duplicate.unwrap();
@@ -68,12 +68,12 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     assert_eq!(envoy.metric("executed").await, expected_handovers);
     assert_eq!(envoy.metric("retained.redirected").await, 0);
     assert!(envoy.workers_that_served().await >= 2);
-    // The first pass's line says so.
+    // The first pass logs the redirect.
     let line = envoy.wait_access_log(|line| line.contains("internal_redirect"), PATIENCE).await;
     assert!(line.starts_with("302 internal_redirect"), "{line}");
 }
 
-/// The inner filter's callers are all one, so that a second caller meets there what the first has done.
+/// The inner filter's scope is shared, so a second caller hits the first caller's record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_ones_answer() {
     let origin = Origin::start().await;

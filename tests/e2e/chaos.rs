@@ -1,5 +1,5 @@
-//! Chaos on real processes: under load Envoys die, Redis stops and comes back, what is sent to it arrives late, replies break off,
-//! listeners are replaced, VMs trap and clients hang up; then an audit that knows only what upstream and clients saw.
+//! Chaos tests on real processes under load: Envoy crashes, Redis outages, delayed commands, truncated replies, listener updates,
+//! VM traps and client disconnects. An audit then checks what the upstream and clients saw.
 //!
 //! `make test` runs a short storm on each store, `make chaos MINUTES=30` a long one; `SEED=` repeats the choices of a run,
 //! as far as real processes allow.
@@ -62,7 +62,7 @@ fn assert_happened(summary: &Summary, faults: &[&str]) {
     }
 }
 
-/// The storm, its table, and no findings. The summary says what really happened.
+/// Runs a storm, prints its summary, and asserts that the audit finds nothing.
 async fn survive(store: Store) -> Summary {
     let plan = plan(store);
     println!("{plan:?}");

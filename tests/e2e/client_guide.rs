@@ -1,8 +1,8 @@
-//! The code of the client's guide (`docs/clients.md`), taken from the page and run: against the filter in a real Envoy,
-//! and against an upstream that speaks every refusal. What counts is how often the service executed.
+//! Runs the code from `docs/clients.md` against a real Envoy and against an upstream that imitates every refusal, and
+//! checks the execution counts.
 //!
-//! They run as they stand on the page; the page's Rust is `client_guide/send.rs`, compiled here. Go and Java need toolchains of
-//! their own: `make clients` sets `GO_PATH` and `JAVAC_PATH` to them, and the tests below include them.
+//! The examples run unmodified. The Rust one is compiled from `client_guide/send.rs`. Go and Java run only if `GO_PATH` and
+//! `JAVAC_PATH` are set, as `make clients` does.
 
 mod send;
 
@@ -27,7 +27,7 @@ fn code(section: &str, fence: &str) -> String {
     format!("{}\n", block.split("\n```").next().unwrap())
 }
 
-/// One intent that a client sends until it is settled, or its patience ends.
+/// An operation that a client retries until it settles or times out.
 #[derive(Clone)]
 struct Intent {
     to: SocketAddr,
@@ -67,7 +67,7 @@ impl Intent {
         })
     }
 
-    /// For languages without JSON at hand.
+    /// Serializes for languages without built-in JSON.
     fn to_words(&self) -> [String; 7] {
         [
             format!("http://{}{}", self.to, self.path),
@@ -81,7 +81,7 @@ impl Intent {
     }
 }
 
-/// What a language without JSON prints about an intent, its fields by tabs.
+/// Parses the tab-separated result of a language without JSON.
 fn from_words(line: &str) -> Value {
     let fields: Vec<&str> = line.split('\t').collect();
     match fields[..] {
@@ -96,9 +96,9 @@ fn from_words(line: &str) -> Value {
 /// A language of the guide, ready to run.
 #[derive(Clone)]
 enum Language {
-    /// The name, and the command but for its last argument.
+    /// The name, and the command without its last argument.
     Program(&'static str, PathBuf, Vec<PathBuf>),
-    /// The same, for one that takes and prints words in place of JSON.
+    /// Like `Program`, but with plain fields instead of JSON.
     Words(&'static str, PathBuf, Vec<PathBuf>),
     Rust,
 }
@@ -115,7 +115,7 @@ impl Language {
         self.send_all(std::slice::from_ref(intent)).await.pop().unwrap()
     }
 
-    /// Sends them all at once. What came of each: `{"answer": status, "content": …, "replayed": …}`,
+    /// Sends the intents concurrently. Each result is `{"answer": status, "content": …, "replayed": …}`,
     /// `{"rejected": why}` or `{"unsettled": why}`.
     async fn send_all(&self, intents: &[Intent]) -> Vec<Value> {
         match self {
@@ -235,7 +235,7 @@ fn languages(folder: &Path) -> Vec<Language> {
     languages
 }
 
-/// The filter before a service whose paths misbehave; below `/detached` its executions outlive their clients.
+/// Starts the filter in front of a faulty service. Paths under `/detached` execute detached.
 async fn payments(origin: &Origin) -> Envoy {
     let rule = |name: &str, patch: Value| {
         let mut rule = json!({
@@ -298,14 +298,14 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         let first = [&plain, &busy, &broken, &large, &nobody].map(Intent::clone);
         let first = language.send_all(&first).await;
         assert_eq!(answered(&first[0]), (201, false), "{name}");
-        // A 503 was not processed: it ran again. A 500 may have been: it didn't.
+        // A 503 was not processed, so it runs again. A 500 may have been, so it does not.
         assert_eq!((answered(&first[1]), runs(&busy)), ((201, false), 2), "{name}");
         assert_eq!((&first[2], runs(&broken)), (&json!({"unsettled": "failed"}), 1), "{name}");
         assert_eq!(answered(&first[3]), (201, false), "{name}");
         assert_eq!((&first[4], runs(&nobody)), (&json!({"rejected": "invalid-scope"}), 0), "{name}");
 
-        // The same after a crash of the client; and its key for another body, which is a mistake of the client, unless
-        // it can't know what it sent.
+        // Resend after a client crash. Reusing the key for another body is a client error, unless the client cannot
+        // know what it sent.
         let again = Intent { resent: true, ..plain.clone() };
         let other = Intent { body: "amount=2", ..plain.clone() };
         let unsure = Intent { resent: true, ..other.clone() };
@@ -350,12 +350,12 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         outcome.0
     };
     let give_up = async |language: &Language| {
-        // A try takes longer than a busy machine needs to begin one.
+        // The timeout exceeds the time a busy machine needs to send a request.
         let (timeout, patience) = (Duration::from_secs(1), Duration::from_secs(6));
         let intent = Intent { timeout, patience, ..Intent::new(origin.addr(), "/stuck") };
         let begin = Instant::now();
         assert_eq!(language.send(&intent).await, json!({"unsettled": "no answer"}), "{}", language.name());
-        // Nothing in front of this service protects it: each try runs.
+        // This service is unprotected, so every attempt runs.
         assert!(origin.executions_of(&intent.key) >= 2, "{}: gave up at once", language.name());
         assert!(begin.elapsed() < PATIENCE, "{}: did not give up", language.name());
     };
@@ -375,7 +375,7 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
     stuck.open();
 }
 
-/// Unmarked answers after which the guide's clients send again, and those which they hand on.
+/// Statuses without a refusal header that the clients retry, and those that they return.
 const AGAIN: [u16; 8] = [408, 425, 429, 500, 502, 503, 504, 599];
 const FINAL: [u16; 11] = [200, 204, 303, 400, 401, 403, 404, 407, 409, 422, 424];
 
@@ -418,7 +418,7 @@ async fn the_guides_clients_do_what_its_table_says() {
         let refusal = Reply::status(*status).header("x-idempotency-refusal", kind);
         origin.on(&format!("/{kind}/"), Behaviour::Sequence(vec![refusal, Reply::status(201)]));
     }
-    // When each request for a path came.
+    // Request arrival times by path.
     let arrivals: Arc<Mutex<HashMap<String, Vec<Instant>>>> = Arc::default();
     let log = Arc::clone(&arrivals);
     let asked = Behaviour::func(move |seen, nth| {
@@ -457,7 +457,7 @@ async fn the_guides_clients_do_what_its_table_says() {
         for status in AGAIN {
             expect(at(format!("/{status}/{name}")), answer(201), 2);
         }
-        // `fetch` hides a 407: to JavaScript it is no answer.
+        // `fetch` reports a 407 as a network error.
         let hidden = |status| status == 407 && name == "JavaScript";
         for status in FINAL.into_iter().filter(|status| !hidden(*status)) {
             expect(at(format!("/{status}/{name}")), answer(status), 1);
@@ -471,7 +471,7 @@ async fn the_guides_clients_do_what_its_table_says() {
         for ((intent, outcome), expected) in intents.iter().zip(outcomes).zip(expected) {
             assert_eq!((outcome, tried(intent)), expected, "{name} {}", intent.path);
         }
-        // The random part of a first pause is at most half a second.
+        // The first back-off has at most half a second of jitter.
         let waited = {
             let arrivals = arrivals.lock().unwrap();
             let times = &arrivals[&format!("/asked/{name}")];

@@ -41,7 +41,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap()
 }
 
-/// A blocking connection to the driver: the suite's stores answer at once.
+/// A blocking connection to the driver, because the suite is synchronous.
 struct Wire(Client, Handle);
 
 impl Wire {
@@ -58,7 +58,7 @@ impl Wire {
     }
 }
 
-/// The suite's subject: each operation goes out on the next connection, so to another worker.
+/// Rotates operations over connections to reach different workers.
 struct Driven {
     wires: Vec<Wire>,
     now_ms: u64,
@@ -194,7 +194,7 @@ fn fire(addr: SocketAddr, operation: impl Fn(usize, usize) -> Value + Sync) -> V
             let calls = (lane..KEYS).step_by(2).map(|key| {
                 let operation = operation(key, caller);
                 gate.wait();
-                // Who fails still comes to the gate, where the others wait.
+                // A failing thread must still reach the gate, or the others would hang.
                 std::panic::catch_unwind(AssertUnwindSafe(|| wire.call(&operation)))
             });
             calls.collect::<Vec<std::thread::Result<Value>>>()
@@ -245,7 +245,7 @@ async fn of_racing_claims_exactly_one_is_claimed() {
         let first = winners(&fire(addr, |key, caller| operation("claim", key, 1, caller)));
         let different: std::collections::BTreeSet<_> = first.iter().collect();
         assert!(different.len() >= 2, "no race at all: {first:?}");
-        // Everybody releases: only the winner's counts.
+        // All callers release, but only the winner's release applies.
         let released = fire(addr, |key, caller| operation("release", key, 1, caller));
         for (replies, winner) in released.iter().zip(&first) {
             assert_eq!(replies[*winner]["reply"], "applied", "{replies:?}");

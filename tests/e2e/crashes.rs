@@ -30,7 +30,7 @@ pub fn traps(envoy: &Envoy) -> usize {
     envoy.log_text().matches("test fault: trap").count()
 }
 
-/// Waits until every VM that trapped is loaded anew; Envoy does that when a request comes, after a back-off.
+/// Waits until all trapped VMs have reloaded, which Envoy does on a request after a back-off.
 async fn all_alive(envoy: &Envoy) {
     eventually("every VM loaded anew", async || {
         let probes = vec![Request::get("/uncovered"); 8];
@@ -43,8 +43,8 @@ async fn all_alive(envoy: &Envoy) {
     .await;
 }
 
-/// Sends `request` on fresh connections until it gets an answer of the filter or the upstream: a worker whose VM is
-/// being loaded anew answers 503 by itself.
+/// Retries on new connections until the filter or the upstream responds. Envoy returns its own 503 while a VM
+/// reloads.
 async fn ask(envoy: &Envoy, proto: Protocol, request: &Request) -> Response {
     poll_until(PATIENCE, "an answer from a living VM", async || {
         let answer = send_once(envoy.addr(), proto, request).await.unwrap();
@@ -61,7 +61,7 @@ enum Crash {
     AtTheResponse,
 }
 
-/// One crash between claim and completion, and all that its key sees until it is settled.
+/// Crashes between claim and completion, and checks the key's responses until it settles.
 async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: Crash, path: &str) {
     let what = format!("{proto:?} {crash:?} {path}");
     let key = unique_key();
@@ -77,7 +77,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     eventually("the trap", async || traps(envoy) == before + 1).await;
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
-    // Within the lease nobody runs, whichever worker is asked.
+    // No worker executes the key during the lease.
     let mut refused = 0;
     while refused < 6 && claimed.elapsed() < LEASE * 3 / 4 {
         let answer = send_once(envoy.addr(), proto, &request).await.unwrap();
@@ -98,7 +98,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     .await;
     assert!(claimed.elapsed() >= LEASE, "{what}: healed after {:?}", claimed.elapsed());
     assert!(claimed.elapsed() < LEASE * 4, "{what}: healed after {:?}", claimed.elapsed());
-    // Who crashed gets no answer, or a bare 503.
+    // The crashed request gets no response, or a bare 503.
     let crashed = tokio::time::timeout(Duration::from_millis(50), crashed.finish()).await;
     assert!(!matches!(&crashed, Ok(Ok(answer)) if answer.status != 503), "{what}: {crashed:?}");
     let again = ask(envoy, proto, &request).await;
@@ -118,7 +118,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
 }
 
-// A10: a crash between claim and completion heals when the lease is over, a day before the record would be.
+// A10: after a crash, the key recovers when the lease expires, a day before the record would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
     let origin = Origin::start().await;
@@ -176,7 +176,7 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         assert!(before.values().filter(|count| **count > 0).count() >= 2, "{before:?}");
         assert_eq!(before.values().sum::<u64>(), HELD as u64);
 
-        // The connection that carries the fault is open before it does, so that its worker is known.
+        // Connect before sending the fault, to identify the worker.
         let mut victim = Client::connect(envoy.addr(), proto).await;
         let after = poll_until(PATIENCE, "the connection's worker", async || {
             let after = connections_by_worker(&envoy).await;
@@ -198,13 +198,13 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
             match answer {
                 Ok(Ok(answer)) if answer.status == 200 => finished.push((key, answer)),
-                // Its VM is gone: it hangs, or Envoy gives it up.
+                // With its VM gone, the request hangs or Envoy fails it.
                 Ok(Ok(answer)) => assert_eq!(answer.status, 503, "{answer:?}"),
                 Ok(Err(_)) | Err(_) => {}
             }
         }
         assert_eq!(finished.len(), survivors, "{proto:?}: {before:?}, {trapped} trapped");
-        // What the others stored is there, and what was stored before.
+        // Earlier records and those of other workers survive.
         for (key, answer) in finished {
             let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
             assert!(replay.replays(&answer), "{replay:?}");

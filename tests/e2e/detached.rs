@@ -1,4 +1,4 @@
-//! Detached execution: the upstream runs to its end and its answer is kept, whatever becomes of the client.
+//! Detached execution completes and stores the response even if the client disconnects.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use testkit::*;
 
 const CLUSTER: &str = "idempotency-execute";
 
-/// One detached rule, with this patch over it.
+/// Builds a configuration with one patched detached rule.
 pub fn detached_plugin(patch: Value) -> Value {
     let mut rule = json!({"execution": "detached", "execute_timeout": "30s"});
     deep_merge(&mut rule, &patch);
@@ -20,7 +20,7 @@ fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
     with_execution(builder, &default_routes())
 }
 
-/// The same test on each store: the embedded one, then Redis.
+/// Runs a test on the embedded store, then on Redis.
 async fn on_each_store(
     origin: &Origin,
     rule: Value,
@@ -41,7 +41,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         Behaviour::func(|_, _| async {
             Reply::echo(201)
                 .header("x-made", "1")
-                // An upstream that speaks for the execution listener, or echoes what it gets, is not heard.
+                // The upstream cannot forge or echo the execution listener's headers.
                 .header("x-idempotency-execution-redirected", "/forged")
                 .header("x-idempotency-execution-details", "idempotency_in_flight")
         }),
@@ -68,14 +68,14 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         assert_eq!(envoy.metric("executed").await, 2, "{store}");
         assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
         let line = envoy.wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE).await;
-        // Envoy takes details with local replies only.
+        // Envoy accepts details only for local replies.
         let details = if native::is_asked_for(0) { "" } else { "idempotency_executed" };
         assert!(line.starts_with(&format!("201 {details} executed rule=payments attempt=1 key=")), "{line}");
         envoy.settled().await;
     }
 }
 
-/// The client leaves at some moment; whenever the upstream has begun, it ends, and the retry gets its answer.
+/// Whenever the client disconnects, a started execution completes and the retry gets its response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_gets_its_result_on_retry() {
     let origin = Origin::start().await;
@@ -101,7 +101,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
             gone += 1;
             assert_eq!(envoy.metric("finished_without_client").await, gone, "{what}");
 
-            // After: the head of the response is there, the client does not read on.
+            // After: the client stops reading after the response headers.
             let key = unique_key();
             origin.on("/after", Behaviour::Respond(Reply::status(200).chunk(vec![b'x'; 200_000])));
             let request = Request::post("/after").key(&key).body("amount=1");
@@ -134,7 +134,7 @@ async fn leave_during_execution(
     (key, request, barrier)
 }
 
-/// 2,000 clients leave at once: as many executions as have room, each once; no claim is orphaned, no memory kept.
+/// When 2,000 clients disconnect at once, the executions that fit run once, and no claim or memory leaks.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing() {
     const CLIENTS: usize = 2000;
@@ -157,7 +157,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     ask(&envoy, Protocol::Http1, &Request::payment(unique_key())).await;
     let before = envoy.rss_bytes();
 
-    // 20 connections of 100 requests: a reset each.
+    // Open 20 connections of 100 requests, and reset each.
     let mut pending = Vec::new();
     for part in keys.chunks(100) {
         let client = H2::connect(envoy.addr()).await.unwrap();
@@ -247,8 +247,8 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
     }
 }
 
-/// An Envoy whose inbound listeners are drained takes nothing new, and ends what it executes: another one replays it.
-/// (Drained as a whole, it has no way to Redis any more: the link's listeners are among them.)
+/// An Envoy with drained inbound listeners finishes its executions, and another Envoy replays them. A full drain
+/// would also close the Redis link's listeners.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_envoy_ends_what_it_executes() {
     let origin = Origin::start().await;
@@ -311,7 +311,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
     }
 }
 
-/// An answer beyond what is kept is delivered whole, and its retry told that it was not kept.
+/// An oversized response is delivered in full, and its retry gets `response-not-kept`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_answer_is_delivered_and_not_kept() {
     let origin = Origin::start().await;
@@ -332,7 +332,7 @@ async fn a_large_answer_is_delivered_and_not_kept() {
     }
 }
 
-/// Time-outs, resets and truncated answers: unknown, whoever is there to hear it.
+/// Timeouts, resets and truncated responses are unknown outcomes, with or without a client.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_without_a_whole_answer_is_unknown() {
     let origin = RawOrigin::start(RawReply::hang()).await;
@@ -356,7 +356,7 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
             if client_stays {
                 let told = pending.finish().await.unwrap();
                 assert_eq!(told.status, status, "{what}: {told:?}");
-                // The upstream's own listener answers for a reset; for the rest there is only the filter.
+                // The execution listener responds to a reset, and the filter to the other faults.
                 let own = (reason != "reset" || status == 502).then(|| "failed".to_owned());
                 assert_eq!(told.problem_type(), own, "{what}: {told:?}");
             } else {
@@ -371,7 +371,7 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
     envoy.settled().await;
 }
 
-/// An internal redirect inside the execution listener ran the first upstream: nothing after it gives the key back.
+/// After an internal redirect the first upstream has run, so the key is never released.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     let origin = Origin::start().await;

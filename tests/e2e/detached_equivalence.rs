@@ -1,5 +1,4 @@
-//! Inline and detached side by side: what the upstream sees and what the client gets is the same, but for what is
-//! listed here.
+//! Inline and detached execution look the same to the upstream and the client, except as listed here.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +29,7 @@ struct Case {
     name: &'static str,
     request: Request,
     reply: Option<Reply>,
-    /// Of the client's answer.
+    /// The status that the client gets.
     status: u16,
     executions: usize,
 }
@@ -40,7 +39,7 @@ fn case(name: &'static str, request: Request, reply: Reply) -> Case {
     Case { name, request, reply: Some(reply), status, executions: 1 }
 }
 
-/// Nothing that the origin answers.
+/// A case without a response from the origin.
 fn unanswered(name: &'static str, path: &str, status: u16, executions: usize) -> Case {
     Case { name, request: Request::post(path).body("amount=1"), reply: None, status, executions }
 }
@@ -218,7 +217,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES);
             assert_eq!(lines(&inline), lines(&detached), "{what}");
             assert!(inline.body == detached.body, "{what}: the body");
-            // A retry is told the same, too.
+            // Retries also get the same response.
             assert_eq!(inline_retry.kind(), retry.kind(), "{what}");
             assert_eq!(lines(&inline_retry), lines(&retry), "{what}: the retry");
             assert_eq!(origin.executions_of(&inline_key), origin.executions_of(&key), "{what}");

@@ -1,10 +1,10 @@
-//! A Redis that loses what it had acknowledged: failover, eviction; what narrows that; and a Redis that takes no writes.
+//! Tests the loss of acknowledged writes by failover or eviction, its mitigations, and a read-only Redis.
 
 use serde_json::{Value, json};
 
 use testkit::*;
 
-/// A primary, a replica behind a network of its own, and Envoys whose road leads to whichever is the primary.
+/// A primary, a replica behind a relay, and Envoys relayed to the current primary.
 struct Pair {
     primary: Redis,
     replica: Redis,
@@ -27,7 +27,7 @@ impl Pair {
         let (mut roads, mut envoys) = (Vec::new(), Vec::new());
         for plugin in plugins {
             let road = Relay::to(primary.addr()).await;
-            // One worker, so that one request shows that the road is open.
+            // With one worker, one request proves that the link is up.
             let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
             envoys.push(linked(builder, road.addr(), Pace::STEADY).start().await);
             roads.push(road);
@@ -35,7 +35,7 @@ impl Pair {
         Pair { primary, replica, replication, origin, roads, envoys }
     }
 
-    /// Everything that the primary has is on the replica.
+    /// Waits until the replica has caught up.
     async fn replicated(&self) {
         eventually("the replica has it all", async || {
             states(&self.primary).await == states(&self.replica).await
@@ -43,13 +43,12 @@ impl Pair {
         .await;
     }
 
-    /// From here on the replica gets nothing.
     async fn stop_replication(&self) {
         self.replication.cut();
         self.primary.wait_reply("INFO replication", "connected_slaves:0").await;
     }
 
-    /// The primary dies, the replica takes its place.
+    /// Kills the primary and promotes the replica.
     async fn fail_over(&mut self) {
         self.primary.kill();
         assert!(self.replica.command("REPLICAOF NO ONE").await.starts_with("+OK"));
@@ -70,7 +69,7 @@ async fn states(redis: &Redis) -> String {
     redis.command(&format!("EVAL \"{script}\" 0")).await
 }
 
-/// What the replica has by then is as good after a failover as before.
+/// Replicated records survive a failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_that_loses_nothing_changes_nothing() {
     let mut pair = Pair::start(&[], vec![plugin(json!({}))]).await;
@@ -95,8 +94,8 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
     }
 }
 
-/// H06, H12: the documented limit. A replica that lags is never asked, so nothing shows until it is promoted; then
-/// every key whose last write it lacks is a new one.
+/// H06, H12: the documented limit. Replication lag is invisible until promotion. Then every key whose last write
+/// was lost counts as new.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let mut pair = Pair::start(&[], vec![plugin(json!({})); 3]).await;
@@ -122,7 +121,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let (gone_key, gone) = Running::start(other, &origin, Protocol::Http2, "/held").await.leave();
     let (failed, _) = ask_until_decided(one, Protocol::Http1, &gone).await;
     assert_eq!(failed.kind(), refusal(424, "failed"));
-    // One Envoy dies with an execution, and with a claim of whose answer it never heard.
+    // One Envoy dies with a running execution and an unanswered claim.
     let crashed = Running::start(doomed, &origin, Protocol::Http1, "/held").await;
     let (claimed_key, claimed) = new_payment("/pay");
     let before = pair.primary.command("DBSIZE").await;
@@ -138,7 +137,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     assert_replayed(other, &origin, Protocol::Http2, &kept, &kept_answer).await;
     assert!(ask(other, Protocol::Http1, &done).await.ran());
     assert_eq!(origin.executions_of(&done_key), 2);
-    // A duplicate beside the execution itself.
+    // A duplicate runs concurrently with the original.
     let second = ask(one, Protocol::Http1, &running.request).await;
     assert!(second.ran(), "{second:?}");
     let (held_key, held, first) = running.finish().await;
@@ -179,8 +178,8 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     assert_eq!((replay.is_replay(), replay.body, pair.origin.executions_of(&key)), (true, first.body, 1));
 }
 
-/// H06, H08: with `min-replicas-to-write` nothing is acknowledged that no replica could have: claims are refused, and
-/// what has run waits for a primary that takes it.
+/// H06, H08: with `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a writable
+/// primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     let primary = ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "10"];
@@ -242,7 +241,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         })
         .await;
         if policy != "noeviction" {
-            // The flood may have left no room for the duplicate's own claim, and Redis no time for others.
+            // The flood may have left Redis too full or too busy for the duplicate's claim.
             redis.command("CONFIG SET maxmemory 0").await;
             first_payment(&envoy).await;
         }

@@ -1,5 +1,4 @@
-//! A replay is the first response again: its status, its lines, its bytes; and a first response is what the upstream
-//! sent, as it sent it.
+//! A replay has the first response's status, headers and body, and the first response is the upstream's, unaltered.
 
 use std::net::SocketAddr;
 
@@ -8,7 +7,7 @@ use serde_json::json;
 use testkit::envoy::config::cluster;
 use testkit::*;
 
-/// Lines that belong to one exchange, or that the filter itself sets on a replay.
+/// Headers that are specific to one exchange, or that the filter sets on a replay.
 const NOT_COMPARED: [&str; 9] = [
     "date",
     "server",
@@ -23,8 +22,8 @@ const NOT_COMPARED: [&str; 9] = [
 
 type Lines = Vec<(String, Vec<u8>)>;
 
-/// The lines that a replay has in common with the first response; on HTTP/2 sorted by name, since the client gives
-/// them in no order.
+/// Returns the headers that a replay must preserve. They are sorted on HTTP/2, whose client does not keep their
+/// order.
 fn kept_lines(response: &Response, proto: Protocol) -> Lines {
     let mut lines: Lines = response
         .headers
@@ -38,7 +37,7 @@ fn kept_lines(response: &Response, proto: Protocol) -> Lines {
     lines
 }
 
-/// The marks of a replay, each exactly once, and a length that is the body's.
+/// Asserts that each replay header occurs once and that the length matches the body.
 fn assert_replay(response: &Response, what: &str) {
     assert_eq!(response.header_lines("idempotent-replayed"), [b"true"], "{what}: {response:?}");
     assert_eq!(response.header_lines("cache-control"), [b"no-store"], "{what}: {response:?}");
@@ -66,7 +65,7 @@ async fn first_and_replay(envoy: SocketAddr, proto: Protocol, path: &str, key: &
     assert_eq!(replay.status, first.status, "{what}: {replay:?}");
     assert!(replay.body == first.body, "{what}: {} bytes, then {}", first.body.len(), replay.body.len());
     assert_eq!(kept_lines(&replay, proto), kept_lines(&first, proto), "{what}");
-    // F03: the connection is still in step.
+    // F03: the connection is still usable.
     let after = client.send(&Request::post("/after").key(unique_key()).body("b")).await.expect(&what);
     assert_eq!((after.status, after.header("idempotent-replayed")), (200, None), "{what}: {after:?}");
     (first, replay)
@@ -149,7 +148,7 @@ fn assert_not_kept(response: &Response, original_status: u16, what: &str) {
     assert_eq!(response.header("idempotent-replayed"), None, "{what}");
 }
 
-/// Whole responses as they stand on the wire, after `HTTP/1.1`, and their bodies.
+/// Raw responses without the leading `HTTP/1.1`, and their bodies.
 const RAW: &[(&str, &str)] = &[
     ("200 OK\r\ncontent-length: 2\r\n\r\nhi", "hi"),
     ("200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi", "hi"),
@@ -177,7 +176,7 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
     location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
     x-idempotency-note: mine\r\ncontent-language: de\r\nlink: </a>; rel=a\r\ncontent-length: 2\r\n\r\nhi";
 
-/// F01, F03, F06, F07, F08, F11: lines as they were, none invented, and no body where none may be.
+/// F01, F03, F06, F07, F08, F11: a replay preserves headers, adds none, and has no forbidden body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heads_are_replayed_line_by_line() {
     let origin = RawOrigin::start_with(|seen, _| {
@@ -205,7 +204,7 @@ async fn heads_are_replayed_line_by_line() {
                     [&b"</a>; rel=a"[..], b"</b>; rel=b", b"</a>; rel=a"],
                     "{what}"
                 );
-                // Envoy itself joins the lines of Vary, before any filter.
+                // Envoy joins Vary headers before any filter runs.
                 assert_eq!(replay.header_lines("vary"), [b"a,b, c"], "{what}");
                 assert_eq!(replay.header_lines("x-warning"), [&b"199 - \"a\""[..], b"199 - \"b\""], "{what}");
                 assert_eq!(replay.header_lines("x-one"), [b"1", b"1"], "{what}");
@@ -221,7 +220,7 @@ async fn heads_are_replayed_line_by_line() {
     envoy.assert_sound().await;
 }
 
-/// F13: an end by trailers is an end, and a response with them is not kept.
+/// F13: trailers end a message, and a response with trailers is not stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trailers_end_a_request_and_make_a_response_a_tombstone() {
     let origin = Origin::start().await;
@@ -271,8 +270,8 @@ async fn trailers_end_a_request_and_make_a_response_a_tombstone() {
     envoy.assert_sound().await;
 }
 
-/// What routes and virtual hosts add, Envoy adds to a replay too: a line that was kept with it is not doubled, and
-/// what the record doesn't hold is of now.
+/// Envoy adds route and virtual host headers to replays too. Stored headers are not duplicated, and the others get
+/// fresh values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
     let add = |name: &str, value: &str, action: &str| json!({"header": {"key": name, "value": value}, "append_action": action});
@@ -303,7 +302,7 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
             assert_eq!(response.header_lines("x-both"), [&b"upstream"[..], b"route"], "{response:?}");
         }
         assert_eq!(first.header("cache-control"), Some("private"));
-        // Not kept, so what the route adds is of this exchange.
+        // This header is not stored, so the route adds a fresh value.
         assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
         assert_eq!(origin.executions_of(&key), 1);
         let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;
@@ -313,7 +312,7 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
     envoy.assert_sound().await;
 }
 
-/// Chunks go on as they come, whatever is captured of them.
+/// Capturing a response does not delay its chunks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_response_is_not_delayed() {
     let origin = Origin::start().await;
@@ -354,7 +353,7 @@ async fn a_slow_response_is_not_delayed() {
     envoy.assert_sound().await;
 }
 
-/// `before_response_end`: who has seen the end of a response finds it replayable, on whatever worker.
+/// With `before_response_end`, any worker can replay a response once its client has seen the end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     const ROUNDS: usize = 200;
@@ -373,7 +372,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
         let proto = Protocol::BOTH[round % 2];
         let path = format!("{}{}", UPSTREAMS[round / 2 % 2], ["length", "stream", "head"][round % 3]);
         let (key, request) = new_payment(&path);
-        // Connected before the first answer, so that nothing but the retry itself lies between.
+        // Connect in advance, so that the retry follows immediately.
         let mut other = Client::connect(envoy.addr(), proto).await;
         let first = ask(&envoy, proto, &request).await;
         let replay = other.send(&request).await.unwrap();

@@ -12,7 +12,7 @@ const CONNECTIONS: usize = 24;
 const PIPELINED: usize = 50;
 const BODY: &str = "paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-";
 
-/// So many callers that none holds more than its share.
+/// Uses enough callers that none exceeds its share.
 fn account_of(key: u64) -> String {
     format!("a{}", key % 16)
 }
@@ -46,7 +46,7 @@ impl Pipe {
         self.stream.get_mut().write_all(&self.requests).expect("Envoy reads");
     }
 
-    /// Reads an answer; whether it is the upstream's.
+    /// Reads a response and returns whether the upstream sent it.
     fn receive(&mut self) -> bool {
         let mut length = 0;
         let mut lines = 0;
@@ -70,7 +70,7 @@ impl Pipe {
     }
 }
 
-/// Sends `count` distinct keys; how many got the upstream's answer, and how long that took.
+/// Sends `count` distinct keys. Returns the number of upstream responses and the duration.
 async fn flood(addr: SocketAddr, salt: &'static str, count: u64) -> (u64, Duration) {
     tokio::task::spawn_blocking(move || {
         let started = Instant::now();
@@ -98,8 +98,8 @@ async fn flood(addr: SocketAddr, salt: &'static str, count: u64) -> (u64, Durati
     .unwrap()
 }
 
-/// The cheapest HTTP/2 upstream there can be: it answers 200 to whatever ends a stream, and reads no header. (Anything
-/// dearer takes most of the machine, and the flood minutes.)
+/// Starts a minimal HTTP/2 upstream that ignores headers and answers every stream with 200. A full server would make
+/// the flood take minutes.
 fn answering() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().unwrap();
@@ -134,13 +134,13 @@ fn answer_all(stream: TcpStream) {
     let mut head = [0; 24];
     let mut out = Vec::new();
     let mut payload = Vec::new();
-    // The client's preface; ours are empty settings.
+    // Read the client's preface and reply with empty settings.
     if stream.read_exact(&mut head).is_err() {
         return;
     }
     frame(&mut out, SETTINGS, 0, [0; 4], &[]);
     loop {
-        // What was asked at once is answered at once.
+        // Batch the responses to pipelined requests.
         if stream.buffer().is_empty() && !out.is_empty() {
             if stream.get_mut().write_all(&out).is_err() {
                 return;
@@ -190,8 +190,7 @@ async fn flooded(plugin: Value, origin: &Origin) -> Envoy {
         .await
 }
 
-/// G16. Over HTTP/1.1, since pipelining is what makes so many requests bearable; the claims that live through it came
-/// over both protocols.
+/// G16. The flood uses HTTP/1.1 pipelining for speed. The claims that must survive it use both protocols.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
     const MAX_RECORDS: u64 = 10_000;

@@ -15,7 +15,7 @@ fn plugin(dialect: &str) -> Value {
     plugin
 }
 
-/// Starts what stands in front of the Redis. It runs as long as the second value lives.
+/// Starts a Redis gateway, which runs until the second value is dropped.
 async fn gateway(dialect: &str, redis: &Redis) -> (SocketAddr, Box<dyn Send>) {
     if dialect == "webdis" {
         let webdis = Webdis::start(redis.addr()).await;
@@ -84,7 +84,7 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
     for (dialect, token, says) in [
         ("webdis", TOKEN, "the gateway sent no valid reply in time"),
         ("upstash_resp2", "stolen", "the gateway rejects the commands"),
-        // The Redis behind it is gone.
+        // The gateway's Redis is down.
         ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
     ] {
         let (mut redis, origin) = (Redis::start().await, Origin::start().await);

@@ -5,8 +5,7 @@ use serde_json::{Value, json};
 
 use testkit::*;
 
-/// A short lease and a long record; below `/takeover` and `/retain` the two ways to treat an abandoned claim, and
-/// everything else with a lease of a minute.
+/// Configures short leases and long records under `/takeover` and `/retain`, and a one-minute lease elsewhere.
 pub fn leases(lock_ttl: &str) -> Value {
     let rule = |name: &str, on_abandoned: &str| {
         json!({
@@ -24,7 +23,7 @@ pub fn leases(lock_ttl: &str) -> Value {
     plugin
 }
 
-/// The Envoy of that number on one Redis.
+/// Starts Envoy `number` on a shared Redis.
 async fn on(
     redis: std::net::SocketAddr,
     number: usize,
@@ -96,7 +95,7 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
             let what = format!("{store:?} {proto:?}");
             let (first, other) = (world.first(), world.other());
 
-            // In flight, whoever asks; another request under the key is told so first, and takes nothing with it.
+            // All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
             let running = Running::start(first, origin, proto, "/pay").await;
             let request = running.request.clone();
             for envoy in [other, first] {
@@ -113,7 +112,7 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
                 assert_replayed(envoy, origin, proto, &request, &answer).await;
             }
 
-            // A duplicate of what fails later never got a success.
+            // A duplicate never gets a success for an execution that later fails.
             let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
             origin.on("/fails", Behaviour::Barrier(barrier.clone(), Reply::status(500)));
             let pending = Client::connect(first.addr(), proto).await.start(&request).await.unwrap();
@@ -126,7 +125,7 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
             }
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
-            // The upstream's outcome is unknown: its time was up, or the client left.
+            // A timeout or a disconnect leaves the outcome unknown.
             let (key, request) = new_payment("/impatient");
             origin.hold("/impatient");
             assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
@@ -136,14 +135,14 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
             assert_failed(other, proto, &request, "client_gone").await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
-            // Not processed: it runs.
+            // An unprocessed request runs again.
             let (key, request) = new_payment("/busy");
             assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
             let (run, _) = ask_until_decided(other, proto, &request).await;
             assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
             assert_eq!(origin.executions_of(&key), 2, "{what}");
 
-            // Keys that could mean something to a store, a path or a pattern are different keys, and nothing else.
+            // Store, path and pattern metacharacters have no special meaning in keys.
             let salt = unique_key();
             let keys = [
                 "ord.1",
@@ -180,7 +179,7 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
     }
 }
 
-/// A18, J01: whoever waits for an execution that fails is told so; however many wait, none of them runs.
+/// A18, J01: all waiters receive the execution's failure, and none of them runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
     const WAITERS: usize = 200;
@@ -273,12 +272,12 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     assert!(seen_alive > 0, "the leases were never seen alive");
 }
 
-/// How an Envoy that executes falls silent for longer than its lease.
+/// Why an executing Envoy stops renewing its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Silence {
     /// The process sleeps, as in a suspended machine.
     Asleep,
-    /// It works on, and can't reach Redis.
+    /// The process runs but cannot reach Redis.
     CutOff,
 }
 
@@ -311,7 +310,7 @@ async fn a_silent_owner(silence: Silence) {
     if silence == Silence::Asleep {
         silent.resume();
     }
-    // Who executed first still hears its own answer.
+    // The first client still gets its own response.
     let mut ended = Vec::new();
     for (what, proto, rule, owner, answer) in decided {
         let (key, request, first) = owner.finish().await;
@@ -342,13 +341,13 @@ async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::Asleep).await;
 }
 
-/// The same where the owner could not renew, since Redis was out of its reach.
+/// Fencing also applies to an owner that could not reach Redis to renew.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_cut_off_from_redis_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::CutOff).await;
 }
 
-// ---- Redis lost for a while, and back with what it had acknowledged
+// ---- Redis outage without data loss
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
@@ -385,7 +384,7 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
 
 // ---- Envoy restarts
 
-/// A14, H14: everything that Redis holds is there after a restart, under the names and for the time that it should be.
+/// A14, H14: records in Redis survive a restart, with the expected names and TTLs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -412,7 +411,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
 
     let running = run_each(&envoy, &origin).await;
     let orphans: Vec<Request> = running.iter().map(|(.., owner)| owner.request.clone()).collect();
-    // Two are answered, and their completions die with the process that was to write them.
+    // Two requests get responses, but the process dies before storing them.
     let (unwritten, _running): (Vec<_>, Vec<_>) =
         running.into_iter().partition(|(proto, ..)| *proto == Protocol::Http2);
     redis.command("CONFIG SET maxmemory 1").await;
@@ -431,7 +430,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     }
 }
 
-/// The embedded store ends with its process: whatever was known of a key, it is a new one.
+/// The embedded store is lost with its process, so every key counts as new.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_of_envoy_forgets_the_embedded_store() {
     let origin = Origin::start().await;
@@ -496,8 +495,8 @@ async fn a_listener_update_keeps_failures_and_renews_leases() {
     .await;
 }
 
-/// A configuration push with an idle successor: the old configuration goes with a result that Redis doesn't have yet, and no
-/// request comes until long after the lease has ended.
+/// The old configuration is destroyed with an unwritten result, and its successor gets no request until long after the lease
+/// expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_loses_no_result_when_no_request_follows_it() {
     tokio::join!(push_without_requests(false), push_without_requests(true));
@@ -524,10 +523,10 @@ async fn push_without_requests(is_renamed: bool) {
     } else if is_renamed {
         plugin["store"]["redis"]["cluster"] = json!("renamed");
     }
-    // Otherwise the old configuration may write its results just before it goes.
+    // Otherwise the old configuration may write its results just before shutdown.
     redis.command("CONFIG SET min-replicas-to-write 1").await;
     envoy.reload_listener(plugin).await.unwrap();
-    // The end of the drain cuts the connections, and the old configuration goes at once.
+    // The drain ends by closing the connections and destroying the old configuration.
     envoy.wait_drained(PATIENCE).await;
     eventually("the results are spilled", async || envoy.metric("outbox_spilled").await >= 4).await;
     redis.command("CONFIG SET min-replicas-to-write 0").await;

@@ -1,4 +1,4 @@
-//! Tests of the harness itself, in an Envoy without the filter: what it counts and sees can be relied on.
+//! Tests of the harness itself, in an Envoy without the filter.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ async fn envoy_dies_with_the_test_process() {
     .await;
 }
 
-/// An ended process that nobody has waited for is dead too.
+/// A zombie process counts as dead.
 fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().and_then(|rest| rest.trim().chars().next()).is_some_and(|state| state != 'Z')

@@ -1,4 +1,4 @@
-//! What the embedded store bears: another geometry, other plugins in its VM, and races on all workers.
+//! Tests the embedded store with geometry changes, other plugins in its VM, and races across workers.
 
 use std::collections::BTreeMap;
 
@@ -38,14 +38,14 @@ async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
     }
     assert_eq!(envoy.stat("listener_manager.lds.update_rejected").await, 1);
     pay(&envoy, true, 1).await;
-    // Neither of these is the table's shape.
+    // These settings do not affect the geometry.
     let other_bounds = json!({"max_records": 1000, "max_bytes": 67_108_864, "when_full": "evict_completed"});
     envoy.reload_listener(with_store(other_bounds)).await.unwrap();
     pay(&envoy, true, 1).await;
     envoy.reload_listener(with_store(json!({"max_records": 5000, "namespace": "larger"}))).await.unwrap();
     pay(&envoy, false, 2).await;
     pay(&envoy, true, 2).await;
-    // Back to the first: it is still there.
+    // The original table still exists.
     envoy.reload_listener(with_store(json!({"max_records": 1000}))).await.unwrap();
     pay(&envoy, true, 2).await;
 }
@@ -85,7 +85,7 @@ async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
             runs += usize::from(!shared);
             assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
         }
-        // In flight in one, free in another.
+        // A key in flight in one namespace is free in another.
         let barrier = origin.hold("/held");
         let (key, request) = new_payment("/held");
         let names = ["main", "by_name", "by_root", "joined"];

@@ -1,4 +1,4 @@
-//! The Envoy parts of `envoy/istio/` and `envoy/envoy-gateway/`, put into an Envoy as their control planes put them.
+//! Applies `envoy/istio/` and `envoy/envoy-gateway/` to an Envoy as their control planes would.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ const RBAC: &str = "envoy.filters.http.rbac";
 const WASM_TYPE: &str = "type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm";
 const FILTERS: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters";
 
-/// An authorization whose grants can be revoked: by a header, here.
+/// An authorization filter that denies requests with a revocation header.
 fn authorization() -> Value {
     let revoked = json!({"permissions": [{"any": true}], "principals": [{"header": {"name": "x-revoked", "present_match": true}}]});
     json!({"name": RBAC, "typed_config": {
@@ -26,7 +26,7 @@ fn router() -> Value {
     json!({"name": ROUTER, "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"}})
 }
 
-/// A gateway as a control plane makes it, before anything of ours.
+/// A gateway bootstrap before this project's resources are applied.
 fn gateway(origin: &Origin, filters: Vec<Value>) -> Value {
     json!({
         "node": {"id": "gateway", "cluster": "gateway"},
@@ -70,7 +70,7 @@ fn the_only(documents: &[Value], kind: &str) -> Value {
     document.clone()
 }
 
-/// What the agent beside Istio's Envoy does with an image: it becomes a file.
+/// Replaces the image with a local file, as Istio's agent does.
 fn pull_the_image(wasm: &mut Value) {
     assert_eq!(wasm["@type"], WASM_TYPE);
     let code = &mut wasm["config"]["vm_config"]["code"];
@@ -141,7 +141,7 @@ fn with_internal_listeners(bootstrap: &mut Value) {
     }]);
 }
 
-/// So long that a busy machine is no store failure.
+/// Raises the timeouts to tolerate a busy machine.
 fn unhurried_link(bootstrap: &mut Value, redis: &Redis) {
     move_cluster(bootstrap, "idempotency-redis", redis.addr());
     let listeners = bootstrap["static_resources"]["listeners"].as_array_mut().unwrap();
@@ -167,7 +167,7 @@ async fn protects(envoy: &Envoy, origin: &Origin) {
     let revoked = ask(envoy, Protocol::Http1, &revoked).await;
     assert_eq!((revoked.status, revoked.text().as_str()), (403, "RBAC: access denied"));
     assert_eq!(origin.executions_of(&key), 1);
-    // What no rule covers passes.
+    // Uncovered requests pass.
     let uncovered = ask(envoy, Protocol::Http1, &Request::post("/other")).await;
     assert_eq!(uncovered.status, 200);
 }
@@ -182,7 +182,7 @@ async fn istios_envoy_filter_protects_on_each_store() {
         let mut document = the_only(&documents, "EnvoyFilter");
         if file.contains("redis") {
             replace_text(&mut document, "\"timeout\": \"250ms\"", "\"timeout\": \"8s\"");
-            // Istio's own bootstrap has it.
+            // Istio's bootstrap enables internal listeners.
             with_internal_listeners(&mut bootstrap);
         }
         apply_envoy_filter(&mut bootstrap, &document, folder.path());
@@ -192,14 +192,14 @@ async fn istios_envoy_filter_protects_on_each_store() {
         }
         let envoy = Envoy::shipped(bootstrap).start().await;
         protects(&envoy, &origin).await;
-        // Below the filter nothing resends.
+        // The route must not retry.
         let route = &the_only(&documents, "VirtualService")["spec"]["http"][0];
         assert_eq!(route["retries"], json!({"attempts": 0}));
     }
     assert!(redis.command("KEYS *").await.contains("idem:"));
 }
 
-/// A filter as `istiod` makes it of these fields, which can't name the setting that lets the body be read.
+/// Builds the filter as `istiod` would. These fields cannot enable reading the body.
 fn filter_of_istiod(document: &Value, wasm: &Value) -> Value {
     let policy = match wasm["failStrategy"].as_str() {
         Some("FAIL_RELOAD") => "FAIL_RELOAD",
@@ -239,7 +239,7 @@ async fn istios_plugins_protect_what_the_head_tells() {
         };
         let first = ask(&envoy, Protocol::Http1, &paying("amount=1", "sha-256=:MQ==:")).await;
         assert_eq!((first.status, first.header("idempotent-replayed")), (200, None), "{first:?}");
-        // The limit that the files tell: without a digest of its own another body is not told from it.
+        // The documented limit: a different body with the same digest header goes undetected.
         let retry = ask(&envoy, Protocol::Http1, &paying("amount=2", "sha-256=:MQ==:")).await;
         assert_eq!(
             (retry.status, retry.header("idempotent-replayed"), &retry.body),
@@ -269,7 +269,7 @@ fn reorder(filters: &mut Vec<Value>, order: &Value) {
     }
 }
 
-/// Applies the patches of an EnvoyPatchPolicy: `add` below what a JSONPath finds, or of a whole resource.
+/// Applies an EnvoyPatchPolicy's `add` operations, at a JSONPath or for a whole resource.
 fn apply_patch_policy(bootstrap: &mut Value, document: &Value, listener: &str) {
     for patch in document["spec"]["jsonPatches"].as_array().unwrap() {
         let (name, operation) = (patch["name"].as_str().unwrap(), &patch["operation"]);
@@ -306,7 +306,7 @@ fn apply_patch_policy(bootstrap: &mut Value, document: &Value, listener: &str) {
     }
 }
 
-/// The filter that Envoy Gateway makes of an EnvoyExtensionPolicy, off but on the routes that it targets.
+/// Builds Envoy Gateway's filter for an EnvoyExtensionPolicy, enabled only on targeted routes.
 fn filter_of_envoy_gateway(policy: &Value) -> Value {
     let (metadata, wasm) = (&policy["metadata"], &policy["spec"]["wasm"][0]);
     let (namespace, name) = (metadata["namespace"].as_str().unwrap(), metadata["name"].as_str().unwrap());
@@ -329,7 +329,7 @@ fn envoy_gateway(origin: &Origin, documents: &[Value]) -> Value {
     }});
     let filter = filter_of_envoy_gateway(&the_only(documents, "EnvoyExtensionPolicy"));
     let filter_name = filter["name"].as_str().unwrap().to_owned();
-    // Its own order, from the client on.
+    // Envoy Gateway's default filter order.
     let mut bootstrap = gateway(origin, vec![filter, authorization(), compressor, router()]);
     let proxy = the_only(documents, "EnvoyProxy");
     reorder(filters(&mut bootstrap), &proxy["spec"]["filterOrder"]);

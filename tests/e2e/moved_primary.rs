@@ -1,4 +1,4 @@
-//! A primary whose place another takes: Envoy follows it by a health check (Sentinel), or by a DNS name (managed endpoints).
+//! Envoy follows a failover by health check (Sentinel) or by DNS (managed endpoints).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use testkit::*;
 
-/// A new key, and the answer to it.
+/// Pays with a new key.
 async fn pay(envoy: &Envoy) -> (String, Response) {
     let key = unique_key();
     let answer = ask(envoy, Protocol::Http1, &Request::post("/pay").key(&key).body("amount=1")).await;
@@ -59,7 +59,7 @@ async fn a_sentinel_failover_is_followed() {
     first_payment(&envoy).await;
     println!("the store works again {:?} after its primary was killed", killed.elapsed());
     assert!(killed.elapsed() < Duration::from_secs(15), "{:?}", killed.elapsed());
-    // Every new key, too: none of them goes to a replica.
+    // No new key goes to a replica either.
     for _ in 0..12 {
         firsts.push(pay(&envoy).await);
     }
@@ -78,7 +78,7 @@ async fn a_sentinel_failover_is_followed() {
     assert_eq!(runs, keys.len(), "a key ran twice");
 }
 
-/// Starts a DNS server with one answer to every question for an IPv4 address: 127.0.0.`last`. Gives its port.
+/// Starts a DNS server that answers every A query with 127.0.0.`last`. Returns its port.
 async fn dns(last: Arc<AtomicU8>) -> u16 {
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let port = socket.local_addr().unwrap().port();
@@ -103,7 +103,7 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
     answer
 }
 
-/// What a managed Redis does: one name for the primary, which moves when the primary died, or became a replica.
+/// A managed Redis moves the primary's DNS name when the primary dies or is demoted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_that_moves_to_the_new_primary_is_followed() {
     for dies in [false, true] {

@@ -1,4 +1,4 @@
-//! Answers that say "not here": a refused HTTP/2 stream, and a redirect that the client follows with its key.
+//! Requests that were not processed: refused HTTP/2 streams, and redirects that the client follows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// Speaks as much HTTP/2 as it takes; ends with the connection.
+/// Serves minimal HTTP/2 until the connection closes.
 async fn serve(
     mut stream: TcpStream,
     refusal: Refusal,
@@ -90,7 +90,7 @@ async fn serve(
     }
 }
 
-/// The same rule, executed in both ways.
+/// The same rule, inline and detached.
 fn plugins() -> [Value; 2] {
     [default_plugin(), crate::detached::detached_plugin(json!({}))]
 }
@@ -153,7 +153,7 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
                 assert_eq!(answer.status, 200, "{path}: {answer:?}");
                 let retry = send_once(envoy.addr(), proto, &request(target)).await.unwrap();
                 assert_eq!((retry.status, &retry.body), (200, &answer.body), "{path}: {retry:?}");
-                // The redirect is written beside the answer.
+                // The redirect is stored asynchronously.
                 let again =
                     poll_until(PATIENCE / 10, &format!("the redirect of {path} once more"), async || {
                         let again = send_once(envoy.addr(), proto, &request(path)).await.unwrap();

@@ -31,7 +31,7 @@ fn queries() -> Vec<(String, String, String)> {
     found
 }
 
-/// What Grafana puts in the place of its variables.
+/// Substitutes Grafana's variables.
 fn filled_in(expr: &str, window: &str) -> String {
     expr.replace("$__rate_interval", window)
         .replace("$__range", window)
@@ -40,7 +40,7 @@ fn filled_in(expr: &str, window: &str) -> String {
         .replace("$rule", ".+")
 }
 
-/// The metric names of ours in an expression.
+/// Extracts the filter's metric names from an expression.
 fn names_in(expr: &str) -> BTreeSet<String> {
     expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("idempotency_") || word.starts_with("envoy_"))
@@ -56,7 +56,7 @@ fn names_scraped(scrape: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// One Envoy on a Redis, forwarding when that is gone.
+/// Starts one Envoy that fails open if Redis is down.
 async fn world() -> (Redis, Origin, Envoy) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::PATIENT);
@@ -107,8 +107,8 @@ const START: u64 = 1_700_000_000;
 /// In the middle of the load, while requests are held.
 const HELD: u64 = START + 150;
 const END: u64 = START + 300;
-/// All scrapes lie in it, the first one too where a range leaves out its own start. Counters begin at 0, so nothing is
-/// added at the edges, and a rate times this is what was counted.
+/// Covers all scrapes, even if a range excludes its start. Counters begin at 0, so nothing is extrapolated and a rate
+/// times this window equals the count.
 const WINDOW: u64 = END - START + 1;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +118,7 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
     let mut history = History::default();
     let idle = scrape(&envoy).await;
     history.add(&idle, "a", START);
-    // Another Envoy, that nothing happens on: what is not by Envoy has to be summed up.
+    // An idle second Envoy checks that queries aggregate over instances.
     for at in [START, HELD, END] {
         history.add(&idle, "b", at);
     }
@@ -156,9 +156,9 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
     let mut running = vec![start(&lost)];
     barrier.wait_arrived(1, PATIENCE).await;
     abandon(&redis, 1, &known).await;
-    // An Envoy takes nothing over for 5.5 s after the first reply of a Redis that may take 8 s.
+    // With an 8 s store timeout, takeovers start 5.5 s after Redis first replies.
     tokio::time::sleep_until((answered + Duration::from_secs(6)).into()).await;
-    // Its lease is over: the second one takes it over, and the first one's completion comes too late.
+    // The lease has expired, so the second request takes over and the first completion is stale.
     running.push(start(&lost));
     running.extend(held.iter().map(|key| start(key)));
     barrier.wait_arrived(4, PATIENCE).await;
@@ -192,7 +192,7 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
     let forwarded = origin.executions(|_| true);
     let unprotected = origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
     assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
-    // Each claim and each completion that got no answer, and the tries from the outbox, which go on.
+    // This counts unanswered claims and completions, plus ongoing outbox retries.
     let errors = value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
     assert!(errors >= 6, "{errors}");
     let expected: &[(&str, &str, u64, usize)] = &[
@@ -271,7 +271,7 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
     })
     .await;
 
-    // What the dashboard and the alerts ask for is in a scrape, and all that the filter counts.
+    // The scrape has every metric that the dashboard, the alerts and the filter use.
     let scraped = names_scraped(&at_end);
     let mut asked: BTreeSet<String> = queries.iter().flat_map(|(_, _, expr)| names_in(expr)).collect();
     let rules = prometheus.get("/api/v1/rules").await;
@@ -301,7 +301,7 @@ fn each_alert_fires_when_it_should_and_not_else() {
     run(Command::new(&promtool)
         .args(["test", "rules", "alerts_test.yaml"])
         .current_dir(repository().join("observability")));
-    // Each has a test of each kind.
+    // Each alert has a test of each kind.
     let (rules, tests) = (read("observability/alerts.yaml"), read("observability/alerts_test.yaml"));
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         for kind in ["fires", "stays quiet"] {
@@ -418,13 +418,13 @@ async fn the_access_log_says_what_the_filter_did() {
     let failure = lines[3]["idempotency"].as_str().unwrap();
     assert!(failure.starts_with("failed.status rule=payments attempt=1 key="), "{failure}");
     assert_eq!(origin.executions_of(&paid), 1);
-    // Neither a key, nor a caller, nor a query.
+    // The log contains no key, caller or query.
     for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
         assert!(!lines.iter().any(|line| line.to_string().contains(secret)), "{secret}: {lines:?}");
     }
 }
 
-/// A load of all kinds for so long: two Envoys on a Redis, and the service fails now and then.
+/// Sends a mixed load with occasional service failures until the deadline.
 async fn mixed_load(addrs: &[SocketAddr], until: Instant) -> usize {
     let mut rng = Rng::new(7);
     let mut sent = 0;

@@ -28,8 +28,7 @@ async fn start(builder: envoy::Builder) -> (Envoy, Origin) {
     (builder.origin_addr(origin.addr()).start().await, origin)
 }
 
-/// A08: what a request is gets decided once, at its claim; whatever filters and routes below make of it, the result is
-/// filed where its retry looks.
+/// A08: the claim fixes a request's identity, so its retry finds the record despite later rewrites.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
     let rewrite = lua("function envoy_on_request(handle)
@@ -68,7 +67,7 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
         );
         let replay = ask(&envoy, proto, &request("alice")).await;
         assert_eq!((replay.is_replay(), &replay.body, runs()), (true, &first.body, 1), "{what}: {replay:?}");
-        // Who would be the same below is not the same here.
+        // Requests that the rewrite makes equal remain distinct here.
         let mismatch = ask(&envoy, proto, &request("alice").body("amount=2")).await;
         assert_eq!((mismatch.kind(), runs()), (refusal(422, "mismatch"), 1), "{what}");
         let bob = ask(&envoy, proto, &request("bob")).await;
@@ -81,7 +80,7 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
 const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";
 const ALICE_ANEW: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjIifQ.T0grU0_ImMQGXI_9aqhueaUxhpDdD6QXvuipWDTN_N4";
 const BOB: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJib2IiLCJqdGkiOiIzIn0.8d9WCu78mDVg3HBS6ajWd7EEMeUyllHDcqkAQ7Jvisk";
-/// Alice's name in tokens that nobody signed: with another secret, and with `alg: none`.
+/// Forged tokens for alice: one with a wrong secret, one with `alg: none`.
 const FORGED: [&str; 2] = [
     "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjQifQ.zQMESO_zBqjM0xzpXPXbhI0wX2yeVe8SsKduCFZ3H2E",
     "Bearer eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjUifQ.",
@@ -128,7 +127,7 @@ fn authenticating(plugin: Value) -> envoy::Builder {
     Envoy::builder().plugin(plugin).filters_before(vec![authentication()])
 }
 
-/// E04, E07: a verified subject is one caller, whatever its token; an unverified one is nobody.
+/// E04, E07: a verified subject is one caller across tokens. An unverified one is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_verified_subject_is_one_caller_whatever_its_token() {
     let (envoy, origin) = start(authenticating(by_subject())).await;
@@ -177,7 +176,7 @@ const ACCOUNTS: [(&str, bool); 5] = [
     ),
 ];
 
-/// E14: Envoy gives the members of an object in any order, so that each retry would be another caller's; and it reads
+/// E14: Envoy serializes object members in arbitrary order, so each retry would look like a new caller. It also reads
 /// 1152921504606846977 and …978 as one number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
@@ -229,7 +228,7 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
     }
 }
 
-/// J04: a browser asks first, without a key; and the lines that let it read the answer are of each exchange.
+/// J04: a CORS preflight has no key, and CORS headers are generated per exchange.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
     let cors = json!({
@@ -302,7 +301,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
             let (key, request) = new_payment(path);
             let mut client = Client::connect(envoy.addr(), proto).await;
             let first = ask(&envoy, proto, &request).await;
-            // Twice on one connection, which must stay in step.
+            // Replay twice to check that the connection stays usable.
             for _ in 0..2 {
                 let replay = client.send(&request).await.unwrap();
                 assert!(replay.is_replay(), "{what}: {replay:?}");
@@ -317,8 +316,8 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     envoy.assert_sound().await;
 }
 
-/// G18: a claim guards the way to the router, not what the router makes of it. Route retries of answers run a request
-/// again; those of connections that took nothing do not.
+/// G18: a claim does not cover the router's retries. Retrying on a response runs the request again, but retrying an
+/// unsent request does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     let retries = |on: &str| {
@@ -330,7 +329,8 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     let (envoy, origin) = start(Envoy::builder().routes(routes(&named))).await;
     origin.on("/busy", Behaviour::Respond(Reply::status(503)));
     for proto in Protocol::BOTH {
-        // Executed three times for one claim; nobody knows what the first two did, so there is no fourth.
+        // The request runs three times under one claim. The first two outcomes are unknown, so the claim is
+        // kept.
         let key = unique_key();
         let request = Request::post("/busy").key(&key).header("x-route", "5xx").body("amount=1");
         assert_eq!(ask(&envoy, proto, &request).await.status, 503);

@@ -1,4 +1,4 @@
-//! Every row of the outcome table, made real: what ended an execution, what the retry gets, how often the upstream ran.
+//! Reproduces each row of the outcome table, and checks the retry's response and the execution count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testkit::envoy::config::{cluster, lua};
 use testkit::*;
 
-/// What an access log line says, with the key first so that a line can be found.
+/// The access log format, with the key first for lookups.
 const LOG: &str = "%REQ(IDEMPOTENCY-KEY)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %RESPONSE_FLAGS% \
                    attempts=%UPSTREAM_REQUEST_ATTEMPT_COUNT% %FILTER_STATE(wasm.idempotency:PLAIN)%";
 
@@ -25,7 +25,7 @@ struct Fault {
     attempts: &'static str,
     /// How often an upstream saw the whole request.
     ran: usize,
-    /// Why the record is kept as failed; `None`: nothing was sent, and the claim is given back.
+    /// The recorded failure reason, or `None` if nothing was sent and the claim is released.
     reason: Option<&'static str>,
 }
 
@@ -185,7 +185,7 @@ fn fault_routes() -> Vec<Value> {
     routes
 }
 
-/// Listens, and never takes a connection: its queue is full, so that a handshake is never finished.
+/// A listener with a full accept queue, so that connecting times out.
 struct Unanswering {
     socket: std::net::TcpListener,
     _queued: Vec<tokio::net::TcpStream>,
@@ -207,7 +207,7 @@ impl Unanswering {
     }
 }
 
-/// An Envoy in which `x-fault` ends an execution in the way of that name, and its upstreams.
+/// An Envoy and upstreams that inject the fault named by `x-fault`.
 struct Faulty {
     envoy: Envoy,
     origin: Origin,
@@ -264,7 +264,7 @@ impl Faulty {
         self.origin.executions_of(key) + self.raw.executions_of(key)
     }
 
-    /// Plays one fault and its retries without the fault.
+    /// Injects one fault, then retries without it.
     async fn play(&self, fault: &Fault, proto: Protocol) {
         let what = format!("{} {proto:?}", fault.name);
         let (key, clean) = new_payment("/pay");
@@ -299,7 +299,7 @@ fn assert_failed(response: &Response, reason: &str, what: &str) {
     assert_eq!(response.json()["reason"], reason, "{what}: {response:?}");
 }
 
-/// The counters of how claims ended, those at 0 left out.
+/// Returns the non-zero counters of claim outcomes.
 async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
     let stats = envoy.stats("wasmcustom.idempotency.re").await;
     let counted = stats.into_iter().filter_map(|(name, count)| {
@@ -327,7 +327,7 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     faulty.envoy.assert_sound().await;
 }
 
-/// Two Envoys in a row: the inner one's own replies are told from the service's.
+/// With two chained Envoys, the inner one's local replies are recognised.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
     // The inner Envoy's fault, its status, whether the outer one keeps the claim, how often the service ran.
@@ -336,7 +336,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
         ("close", 503, true, 1),
         ("garbage", 502, true, 1),
         ("half_head", 502, true, 1),
-        // Whatever `on_failure` says: nobody knows whether it ran.
+        // The outcome is unknown, so `on_failure` does not apply.
         ("route_timeout", 504, true, 1),
         ("try_timeout", 504, true, 1),
         ("upstream_max_duration", 504, true, 1),
@@ -392,7 +392,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
     }
 }
 
-/// B02: what a circuit breaker turned away was not sent.
+/// B02: a request rejected by a circuit breaker was not sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_overflow_is_released() {
     let origin = Origin::start().await;
@@ -454,7 +454,7 @@ enum Leaving {
     Close,
 }
 
-/// A client that hangs up after its request was forwarded leaves an unknown outcome, unless the status was seen.
+/// A disconnect after forwarding leaves the outcome unknown, unless the status has arrived.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decided() {
     let origin = Origin::start().await;

@@ -1,4 +1,4 @@
-//! What the how-tos recommend, run as it is written there.
+//! Runs the how-to recipes as written.
 
 use std::net::SocketAddr;
 
@@ -308,7 +308,7 @@ fn delivery(path: &str, headers: &[(&str, &str)], body: &str) -> Request {
 const PLUGIN: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config/\
                       configuration/value";
 
-/// Before the first delivery somebody guesses the id of the event, and is faster than its sender.
+/// An attacker guesses the event id and sends it before the real delivery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_recipe_runs_an_event_or_a_call_once_on_both_stores_inline_and_detached() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
@@ -400,7 +400,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
             assert_eq!((answer.status, answer.is_replay()), (200, is_retry), "{answer:?}");
         }
     }
-    // The limit grows while the test runs, but more slowly than it sends.
+    // The limit refills more slowly than the test sends.
     let mut late = unique_key();
     for more in 0.. {
         if client.send(&pay("alice", &late)).await.unwrap().status == 429 {

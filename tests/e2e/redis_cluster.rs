@@ -1,5 +1,4 @@
-//! The store in a Redis Cluster: what a batch over several shards, a move of slots, a failover and a dead shard do to
-//! keys, to answers and to time.
+//! Tests a Redis Cluster with cross-shard batches, slot migration, failover and a dead shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -34,7 +33,7 @@ fn slots_of_keys() -> Slots {
     Slots::under(&on_redis(plugin_with(rule(Pace::CLUSTER)), Pace::CLUSTER))
 }
 
-/// One answer to one request.
+/// The result of one request.
 #[derive(Clone, Debug)]
 struct Shot {
     key: String,
@@ -111,7 +110,7 @@ impl Load {
     }
 }
 
-/// Every key answers in the end, and always the same; how often the upstream ran for each.
+/// Checks that every key settles on one response. Returns the execution counts.
 async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeMap<String, usize> {
     let all: Vec<String> = keys.into_iter().collect();
     let probes = all.chunks(all.len().div_ceil(16).max(1)).map(async |part| {
@@ -135,7 +134,7 @@ fn keys_of(shots: &[Shot]) -> BTreeSet<String> {
     shots.iter().map(|shot| shot.key.clone()).collect()
 }
 
-/// Answers by kind, and the times within which half, 99 % and all of them came.
+/// Returns response counts by kind, and the p50, p99 and maximum latency.
 fn summary<'a>(shots: impl Iterator<Item = &'a Shot>) -> (BTreeMap<String, usize>, [Duration; 3]) {
     let (mut kinds, mut times) = (BTreeMap::new(), Vec::new());
     for shot in shots {
@@ -158,7 +157,7 @@ async fn keys_are_spread_over_the_shards_and_each_runs_once() {
     let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
     let (one, two) =
         tokio::join!(envoy(&cluster, &origin, Pace::PATIENT, 2), envoy(&cluster, &origin, Pace::PATIENT, 2));
-    // The same keys through both at the same time.
+    // Send the same keys through both Envoys at once.
     let lanes: Vec<Vec<String>> = (0..16).map(|_| (0..20).map(|_| unique_key()).collect()).collect();
     let race = async |envoy: &Envoy, nth: usize| {
         let mut client = Client::connect(envoy.addr(), Protocol::BOTH[nth % 2]).await;
@@ -220,7 +219,7 @@ async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
     assert!(shots.iter().all(|shot| shot.status == 200), "{:?}", summary(shots.iter()));
     let runs = audit(&one, &origin, keys_of(&shots)).await;
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
-    // Envoy asks for the slots anew: what was moved is asked for where it is.
+    // Envoy refreshes its slot map and uses the new owner directly.
     let (slots, mut client) = (slots_of_keys(), Client::connect(one.addr(), Protocol::Http1).await);
     eventually("no redirect any more", async || {
         let before = redirects(&one).await;
@@ -274,8 +273,8 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 }
 
-/// Primaries die and hang under load, and their replicas take their place. What a primary had acknowledged and not yet
-/// passed on is lost with it: such a key may run once more, and no other.
+/// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged writes were not
+/// replicated may run once more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it() {
     let minutes: Option<u64> = std::env::var("CHAOS_MINUTES").ok().and_then(|minutes| minutes.parse().ok());

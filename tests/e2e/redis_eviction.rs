@@ -1,4 +1,4 @@
-//! A Redis that evicts is told of: in the log, and by a gauge that an alert can watch.
+//! The filter reports an evicting Redis in the log and in a gauge.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use testkit::*;
 
 const TOLD: &str = "Redis: it evicts records when its memory is full";
 
-/// With a timeout that only a store that hangs reaches.
+/// Uses a timeout that only a hung store reaches.
 async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
     let origin = Origin::start().await;
     let mut plugin = plugin_with(json!({}));
@@ -16,7 +16,7 @@ async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
     (origin, envoy)
 }
 
-/// A request, its replay, and how often the upstream ran.
+/// Sends a request and its retry, and checks the execution count.
 async fn pay(envoy: &Envoy, origin: &Origin) {
     let request = Request::payment(unique_key());
     let first = ask(envoy, Protocol::Http1, &request).await;
@@ -36,11 +36,11 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     assert!(line.contains("[warning]"), "{line}");
     assert!(line.contains("maxmemory-policy allkeys-lru"), "{line}");
     assert!(line.contains("set maxmemory-policy noeviction"), "{line}");
-    // Requests do not wait for it, nor ask for it each time.
+    // Requests neither wait for the check nor repeat it.
     pay(&envoy, &origin).await;
     assert!(redis.command("INFO commandstats").await.contains("cmdstat_info:calls=1,"));
     assert_eq!((envoy.metric("redis.evicting").await, envoy.metric("store_errors").await), (1, 0));
-    // Not a key was written for it.
+    // The check writes no key.
     assert_eq!(redis.command("DBSIZE").await.lines().next(), Some(":2"));
 }
 
@@ -56,7 +56,7 @@ async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
     let counts = (envoy.metric("redis.evicting").await, envoy.metric("store_errors").await);
     assert_eq!((counts, envoy.log_contains(TOLD)), ((0, 0), false));
 
-    // Back without that ACL: what was not known is found out, and the gauge outlives a Redis that is gone.
+    // Without the ACL, the check succeeds. The gauge then survives a Redis outage.
     redis.restart().await;
     eventually("it is found out", async || {
         let (key, request) = new_payment("/pay");

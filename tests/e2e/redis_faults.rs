@@ -1,5 +1,4 @@
-//! What becomes of requests when Redis, or the way to it, fails: how often the upstream ran, what the client was told,
-//! and that nobody waited longer than the store's timeout.
+//! Checks execution counts, responses and latency bounds when Redis or its link fails.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,8 +7,7 @@ use serde_json::{Value, json};
 
 use testkit::*;
 
-/// An answer takes no longer, whatever Redis does: the store's timeout of 250 ms, twice where an exchange asks twice,
-/// and the noise of a busy machine.
+/// The latency bound: up to two store timeouts of 250 ms, plus slack for a busy machine.
 const BOUND: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
@@ -42,7 +40,7 @@ async fn world(link: Link, rule: Value) -> (Redis, Origin, Envoy) {
     (redis, origin, envoy)
 }
 
-/// The answer, which comes in time.
+/// Sends a request and asserts a timely response.
 async fn send(envoy: &Envoy, request: &Request) -> Response {
     let start = Instant::now();
     let answer = ask(envoy, Protocol::Http1, request).await;
@@ -50,7 +48,7 @@ async fn send(envoy: &Envoy, request: &Request) -> Response {
     answer
 }
 
-/// The upstream answers a request that it holds, and the client hears it in time.
+/// Releases a held request and asserts a timely response.
 async fn finish(running: Running) -> (String, Request, Response) {
     tokio::time::timeout(BOUND, running.finish()).await.expect("an answer in time")
 }
@@ -60,15 +58,15 @@ fn assert_unavailable(answer: &Response) {
     assert!(answer.header("retry-after").is_some(), "{answer:?}");
 }
 
-/// The retry is answered with what the first execution said, and nothing ran again.
+/// Asserts that a retry replays the first response without executing.
 async fn assert_kept(envoy: &Envoy, origin: &Origin, key: &str, request: &Request, first: &Response) {
     let retry = send(envoy, request).await;
     assert_eq!((retry.is_replay(), &retry.body), (true, &first.body), "{retry:?}");
     assert_eq!(origin.executions_of(key), 1);
 }
 
-/// Retries until the store is back. Each answer comes in time; until then it is 503, or 409 while a claim that nobody
-/// got an answer for is being given back.
+/// Retries until the store recovers. Until then, each response must be a timely 503, or a 409 while an unanswered
+/// claim is being released.
 async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
     let refusals = [refusal(503, "store-unavailable"), refusal(409, "in-flight")];
     poll_until(PATIENCE, "the store is back", async || {
@@ -117,7 +115,7 @@ async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_res
 async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_usable() {
     for link in Link::BOTH {
         let (redis, origin, envoy) = world(link, json!({})).await;
-        // Redis knows the scripts: it makes the claim once it goes on, though nobody waits for it any more.
+        // With the scripts cached, Redis applies the timed-out claim when it resumes.
         assert_eq!(send(&envoy, &new_payment("/pay").1).await.status, 200);
         redis.pause();
         let (key, request) = new_payment("/pay");
@@ -181,7 +179,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     let mut late_claims = 0;
     for delay in [3_000, 10_000].map(Duration::from_millis) {
         let busy = Barrier::new();
-        // The first execution ends as not processed: its claim is given back.
+        // The first execution is not processed, so its claim is released.
         origin.on("/busy", Behaviour::first_waits_and_gets(&busy, || Reply::status(503)));
         let mut keys = Vec::new();
         let mut running = Vec::new();
@@ -194,7 +192,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         tokio::time::sleep(RENEWED - Duration::from_millis(50)).await;
         let late = relay.late();
         assert!(relay.delay(delay) > 0);
-        // Claims of clients that leave are on their way, and soon the renewals.
+        // Delay the claims of disconnecting clients, and then the renewals.
         let mut leaving = Vec::new();
         for _ in 0..8 {
             let (key, request) = new_payment("/pay");

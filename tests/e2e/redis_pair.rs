@@ -37,7 +37,7 @@ async fn of_racing_duplicates_on_two_envoys_one_runs() {
     }
 }
 
-/// A link with a mistake in it: refused within the store's timeout, nothing runs, and the log says what to look at.
+/// Asserts that a misconfigured link refuses in time, executes nothing, and logs the cause.
 async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value)) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = plugin_with(json!({}));

@@ -14,13 +14,12 @@ async fn envoy(redis: &Redis, plugin: Value, change: impl FnOnce(envoy::Builder)
     linked(change(builder), redis.addr(), Pace::PATIENT).start().await
 }
 
-/// Redis knows the scripts from here on: an operation is one command.
+/// Loads the scripts, so that each later operation is one command.
 async fn warm(envoy: &Envoy) {
     assert!(ask(envoy, Protocol::Http1, &Request::post("/warm").key(unique_key())).await.ran());
 }
 
-/// G02: Envoy's own time-out answers while the claim is asked for; the claim's answer makes no second one, and no claim
-/// is left behind.
+/// G02: if Envoy times out during a claim, the claim's reply causes no second response and leaves no claim behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -43,7 +42,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
         .await;
         assert_eq!(origin.executions_of(&key), 0);
         redis.resume();
-        // The connection, where it lives on, is in step.
+        // If the connection is still open, it must be usable.
         if answer.header("connection") != Some("close") && proto == Protocol::Http2 {
             assert!(client.send(&Request::post("/pay").key(&other_key).body("b")).await.unwrap().ran());
         }
@@ -95,7 +94,7 @@ async fn patient_processor() -> std::net::SocketAddr {
     addr
 }
 
-/// G03, G06: while Redis is slow nothing of a body goes on; then all of it does, or nothing.
+/// G03, G06: a body is held while Redis is slow, then forwarded entirely or not at all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -162,7 +161,7 @@ async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
     assert!(!envoy.has_trapped(), "{}", envoy.log_text());
 }
 
-/// G12: a callout that fails at once, for want of a host anywhere on the way, is a store failure like any other.
+/// G12: a callout that fails immediately because a cluster has no hosts is a store failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_way_to_redis_without_hosts_is_a_store_failure() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -198,7 +197,7 @@ async fn a_way_to_redis_without_hosts_is_a_store_failure() {
     .await;
 }
 
-/// G13: where the head decides, the claim's answer comes at any point of the body; none of either is lost.
+/// G13: a headers-only claim may be answered at any point of the body, and nothing is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     const LANES: usize = 8;
@@ -219,7 +218,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
             };
             let answer = match &mut client {
                 Client::Http1(client) => {
-                    // The encoding ends with the end of an empty body, which is still to come.
+                    // Strip the final chunk, which is sent later.
                     let head = client::h1::encode(&head.chunked(&[1]));
                     client.write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap()).await.unwrap();
                     for (nth, piece) in pieces.iter().enumerate() {

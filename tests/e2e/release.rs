@@ -36,7 +36,7 @@ fn json_of(data: &[u8]) -> Value {
     serde_json::from_slice(data).unwrap()
 }
 
-/// What a descriptor leads to, with its digest and size checked.
+/// Reads a descriptor's blob and checks its digest and size.
 fn blob(image: &Path, descriptor: &Value) -> Vec<u8> {
     let name = descriptor["digest"].as_str().unwrap();
     let data = std::fs::read(image.join("blobs").join(name.replace(':', "/"))).unwrap();
@@ -138,7 +138,7 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
     ] {
         assert!(listed.contains(name), "{name}");
     }
-    // The sums tell a byte that was changed.
+    // The checksums detect a changed byte.
     let notes = one.path().join("RELEASE-NOTES.md");
     std::fs::write(&notes, std::fs::read_to_string(&notes).unwrap() + " ").unwrap();
     assert!(!check(one.path()).unwrap().status.success());
@@ -158,7 +158,7 @@ fn runbooks_can_be_published_elsewhere_and_a_schema_goes_along() {
     assert_eq!(json_of(&shipped), json!({"type": "object"}));
 }
 
-/// The crates in a package, told by `cargo tree`.
+/// Lists a package's crates with `cargo tree`.
 fn crates_in(package: &str, targets: &[&str]) -> BTreeSet<String> {
     let tree = run(Command::new("cargo")
         .args(["tree", "--locked", "--package", package, "--edges", "normal,no-proc-macro"])
@@ -202,7 +202,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     let linked = of_scope(&bom, "required");
     assert!(linked.len() > 10, "{linked:?}");
     assert_eq!(linked, crates_in("envoy-idempotency", &["wasm32-wasip1"]));
-    // What only the compiler runs is there, but told apart.
+    // Build-time crates are listed as excluded.
     assert!(of_scope(&bom, "excluded").iter().any(|each| each.starts_with("serde_derive@")));
     let lock = std::fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     for component in bom["components"].as_array().unwrap() {
@@ -211,7 +211,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
         let (_, rest) = lock.split_once(&entry).unwrap_or_else(|| panic!("{entry}"));
         assert!(rest.split("\n\n").next().unwrap().contains(checksum), "{component}");
     }
-    // Edges lead to what is listed.
+    // Dependencies refer only to listed components.
     let edges = bom["dependencies"].as_array().unwrap();
     let refs: Vec<&Value> = edges.iter().map(|each| &each["ref"]).collect();
     for edge in edges {
@@ -260,7 +260,7 @@ fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped()
         let text = |field: &str| component[field].as_str().unwrap();
         expressions.insert(component["licenses"][0]["expression"].as_str().unwrap());
         if component["scope"] == "required" {
-            // Once in the list, and at least once above a text.
+            // Each crate appears in the list and above a licence text.
             let named = format!("{} {}", text("name"), text("version"));
             assert!(
                 texts.contains(&format!("\n{named}: ")) && texts.contains(&format!("\n{named} (")),

@@ -89,7 +89,7 @@ async fn extended_connect(addr: SocketAddr, key: &str) -> (::h2::SendStream<byte
     (send, answer.into_body())
 }
 
-/// A route's metadata picks a rule by name, or none. What can't be understood is refused, and not left to the matchers.
+/// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the matchers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_routes_metadata_overrides_the_rules_matchers() {
     // The metadata, how often two equal requests run, and the mark of the replay.
@@ -130,7 +130,7 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
     }
 }
 
-/// Where Envoy's own limit is the lower one its own 413 comes first; that claims nothing either.
+/// If Envoy's limit is lower, its own 413 comes first and no key is claimed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoys_own_limit_claims_nothing_either() {
     let origin = Origin::start().await;
@@ -180,7 +180,7 @@ async fn every_encoding_of_no_body_is_one_request() {
     }
 }
 
-/// G03, G06: a large body is held until the verdict, goes on byte for byte, and a duplicate's never does.
+/// G03, G06: a large body is held until the claim, then forwarded intact. A duplicate's body is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let origin = Origin::start().await;
@@ -202,7 +202,7 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             assert_eq!(first.status, 200, "{proto:?} {length} {framing:?}: {first:?}");
             assert_eq!(origin.executions_of(&key), 1);
             assert!(origin.requests().pop().unwrap().body == body, "{proto:?} {length} {framing:?}");
-            // C15: cut in another way, it is the same request.
+            // C15: different chunking is still the same request.
             let again = request.clone().chunked(&[8192]);
             assert_replayed(&envoy, &origin, proto, &again, &first).await;
             // C14: only the last byte differs.
@@ -263,7 +263,7 @@ async fn expect_100_continue_does_not_deadlock() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-/// A shadow holds nothing, so it sees each piece of a body only once.
+/// Shadow mode does not buffer, so it sees each chunk only once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shadow_knows_a_body_that_it_does_not_hold() {
     let origin = Origin::start().await;

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use testkit::*;
 
 const KIB: usize = 1024;
-/// What Envoy holds of a message on its way to a client, in bytes; `None` is its default.
+/// Envoy's response buffer limits in bytes. `None` is the default.
 const BOUNDS: [Option<usize>; 4] = [Some(16 * KIB), Some(64 * KIB), Some(KIB * KIB), None];
 const LENGTHS: [usize; 6] = [0, 1, 16 * KIB, 66 * KIB, KIB * KIB, 8 * KIB * KIB];
 const COMMITS: [&str; 2] = ["before_response_end", "after_response"];
-/// A service's writes: all at once, or so many bytes each.
+/// The service's write sizes in bytes.
 const WRITES: [(&str, usize); 2] = [("whole", usize::MAX), ("pieces", 10_000)];
 
-/// The longest body: no part of it can be lost, doubled or moved unseen. The others are its beginnings.
+/// Builds a body that reveals lost, duplicated or reordered parts. Shorter bodies are its prefixes.
 fn longest_body() -> Bytes {
     let mut bytes = Vec::with_capacity(8 * KIB * KIB);
     for word in 0..2 * KIB as u32 * KIB as u32 {
@@ -32,7 +32,7 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
     let mut listener = ListenerSpec::new(name, Some(filter));
     if let Some(bound) = bound {
         listener.per_connection_buffer_limit_bytes = Some(u32::try_from(bound).unwrap());
-        // The least that Envoy takes is 65,535.
+        // Envoy's minimum window is 65,535.
         let window = bound.max(65_535);
         listener.hcm_patch = json!({"http2_protocol_options": {
             "initial_stream_window_size": window, "initial_connection_window_size": window,
@@ -41,7 +41,7 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
     listener
 }
 
-/// Sends each length to one listener, and each a second time.
+/// Requests each length twice from one listener.
 async fn try_every_length(envoy: SocketAddr, proto: Protocol, body: Bytes, what: String) -> Vec<String> {
     let mut keys = Vec::new();
     let mut client = Client::connect(envoy, proto).await;
@@ -60,7 +60,7 @@ async fn try_every_length(envoy: SocketAddr, proto: Protocol, body: Bytes, what:
     keys
 }
 
-/// A last piece that is larger than what Envoy holds was held for its record, and Envoy reset the response.
+/// Regression: holding a final chunk larger than Envoy's buffer made Envoy reset the response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_first_answer_arrives_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -74,7 +74,7 @@ async fn every_first_answer_arrives_whole() {
             origin.on(&format!("/{writes}/{length}"), Behaviour::Respond(reply));
         }
     }
-    // Envoy reads as much from the service at once.
+    // This sets the size of Envoy's upstream reads.
     let large_reads: Value = json!({"per_connection_buffer_limit_bytes": 8 * KIB * KIB});
     let mut builder = Envoy::builder().origin_addr(origin.addr()).cluster_patch(large_reads);
     let mut names = Vec::new();

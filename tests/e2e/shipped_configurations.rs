@@ -15,7 +15,7 @@ const REDIS_NAME: &str = "DNS:redis.example.com";
 /// The commands that envoy/redis-tls.yaml grants.
 const GRANTED: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
 
-/// So long that a busy machine is no store failure.
+/// Raises the timeouts to tolerate a busy machine.
 fn unhurried_link(bootstrap: &mut Value) {
     replace_text(bootstrap, "\"timeout\": \"250ms\"", "\"timeout\": \"8s\"");
     let listeners = bootstrap["static_resources"]["listeners"].as_array_mut().unwrap();
@@ -113,7 +113,7 @@ async fn the_least_privileges_are_what_the_module_needs() {
     // Envoy always lets a module allocate.
     assert!(needed.remove("proxy_on_memory_allocate"));
     assert_eq!(allowed.keys().cloned().collect::<BTreeSet<_>>(), needed);
-    // The list is in force: with less, the module does not load.
+    // The list is enforced: the module fails to load if an entry is missing.
     assert!(allowed.remove("proxy_register_shared_queue").is_some());
     let log = Envoy::shipped(bootstrap).try_start().await.err().unwrap();
     assert!(log.contains("restricted proxy-wasm capability: proxy_register_shared_queue"), "{log}");
@@ -126,7 +126,7 @@ async fn tls_redis(tls: &Tls) -> Redis {
     assert!(text.contains(GRANTED), "the user of this test is not the one that the file names");
     let user = format!("ACL SETUSER idempotency on >s3cret resetkeys ~idem:* resetchannels -@all {GRANTED}");
     assert_eq!(redis.command(&user).await.lines().next(), Some("+OK"));
-    // Nothing works without it.
+    // Restrict the default user, so that the documented one is required.
     assert_eq!(
         redis.command("ACL SETUSER default -@all +ping +acl +auth +quit +keys allkeys").await.lines().next(),
         Some("+OK")
@@ -198,7 +198,7 @@ async fn a_module_fetched_over_http_runs_a_key_once() {
     runs_once(&envoy, &origin, "/pay").await;
 }
 
-/// The digest is another's, the server has nothing, nobody listens: requests are refused, those that no rule covers too.
+/// With a wrong digest, a missing file or an unreachable server, even uncovered requests are refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_module_that_is_not_fetched_lets_nothing_pass() {
     let (artifacts, origin) = (Origin::start().await, Origin::start().await);
@@ -255,7 +255,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     assert!(envoy.log_text().contains("maybe"), "the log names the mistake");
     runs_once(&envoy, &origin, "/pay").await;
 
-    // One that it takes is used at once, and what was executed stays executed.
+    // A valid configuration applies immediately and keeps the records.
     let mut changed = shipped;
     replace_text(
         &mut changed,

@@ -18,7 +18,7 @@ async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
     let envoy = envoy(&origin, json!({"body_timeout": "300ms"})).await;
     let mut refused = 0;
     for proto in Protocol::BOTH {
-        // A body that is there, one in pieces, one beyond every buffer's limit.
+        // A small body, a chunked one, and one above every buffer limit.
         for (length, sizes) in [(1, None), (5000, Some([1000].as_slice())), (900_000, None)] {
             let key = unique_key();
             let request = Request::post("/pay").key(&key).body(vec![b'x'; length]);

@@ -13,7 +13,7 @@ use testkit::envoy::binary_version;
 use testkit::envoy::config::cluster;
 use testkit::*;
 
-/// What the collector was sent, whose texts are readable in the protobuf.
+/// Returns the collector's protobuf payloads as searchable text.
 fn texts(collector: &Origin, path: &str) -> Vec<String> {
     let sent = collector.requests().into_iter().filter(|seen| seen.path.starts_with(path));
     sent.map(|seen| String::from_utf8_lossy(&seen.body).into_owned()).collect()
@@ -39,7 +39,7 @@ async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envo
     let list = |file: &str| documents_of(&format!("observability/{file}.yaml")).remove(0);
     let mut loggers = list("audit-trail");
     let mut tracing = list("tracing");
-    // A request that waited for an export must take longer than one on a busy machine.
+    // Long timeouts distinguish a blocking export from a busy machine.
     for recipe in [&mut loggers, &mut tracing] {
         replace_text(recipe, "1s", "30s");
     }
@@ -62,7 +62,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     let trail = tempfile::NamedTempFile::new().unwrap();
     let started = envoy(&origin, &collector, trail.path()).await;
     if binary_version() < [1, 37, 0] {
-        // Its access logger has no OTLP over HTTP: the recipes say which Envoy they need.
+        // This Envoy's access logger lacks OTLP over HTTP, as the recipes note.
         assert!(started.is_err());
         return;
     }

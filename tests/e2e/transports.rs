@@ -1,4 +1,4 @@
-//! The store contract on every way to Redis: each gets the very commands that the filter sends, on virtual time.
+//! Runs the store contract over every Redis transport, with the filter's commands and virtual time.
 
 use std::borrow::Cow;
 use std::io::{Read as _, Write as _};
@@ -20,8 +20,8 @@ use testkit::*;
 
 const PREFIX: &str = "idem:";
 
-/// The scripts under a clock of each record's own, in the record's slot: a cluster has no key that every shard has. Redis
-/// knows none of their names, so each operation is sent twice, by name and with its text.
+/// Gives each record a virtual clock in its own slot, since shards share no key. The scripts' hashes are unknown to
+/// Redis, so each operation is sent by hash and then by source.
 fn on_virtual_time() -> Scripts {
     let clock = include_str!("../redis_store/virtual_time.lua")
         .replace("'clock'", "'{' .. KEYS[1] .. '}clock'")
@@ -40,7 +40,7 @@ fn on_virtual_time() -> Scripts {
     }
 }
 
-/// Where commands go.
+/// The transport to Redis.
 #[derive(Clone, Copy)]
 enum Road {
     /// Envoy's `redis_proxy`.
@@ -152,7 +152,7 @@ impl suite::Subject for Way {
     }
 }
 
-/// Runs the whole suite; the keys it used.
+/// Runs the suite and returns the keys it used.
 async fn keeps_the_contract(addr: SocketAddr, road: Road) -> Vec<String> {
     tokio::task::spawn_blocking(move || {
         let mut way = Way::new(addr, road);

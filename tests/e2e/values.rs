@@ -1,4 +1,4 @@
-//! Requests that say the same in other words, and keys that are in the body.
+//! Equivalent requests with different encodings, and keys in the body.
 
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached()
     }
 }
 
-/// Old and new Envoys on one Redis, while clients retry: each step meets the one before it and the one after it.
+/// Old and new Envoys share a Redis while clients retry, so adjacent rollout steps overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
     const KEYS: usize = 24;
@@ -76,7 +76,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
                 let send = async |addr, body| {
                     send_once(addr, Protocol::BOTH[lane % 2], &pay(&key, body)).await.unwrap()
                 };
-                // Only a record of the new recipe has a value, which can be written in other words.
+                // Only records of the new recipe match a re-encoded body.
                 let retried = WRITTEN[usize::from(first == new)];
                 for (addr, body, is_replay) in
                     [(first, WRITTEN[0], false), (other, retried, true), (first, retried, true)]

@@ -1,10 +1,10 @@
-//! Everything that a client can write so that a covered request might not look covered: it runs once all the same, or not at all.
+//! Tries to disguise covered requests as uncovered. Each must still run at most once.
 
 use serde_json::{Value, json};
 
 use testkit::*;
 
-/// What a client gets that sends the same request twice.
+/// The result of sending the same request twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     /// One execution and its replay.
@@ -30,7 +30,7 @@ fn post(path: &str) -> Request {
     Request::post(path).body(BODY)
 }
 
-/// What both protocols can carry.
+/// Returns the cases for both protocols.
 fn requests() -> Vec<(Request, Outcome)> {
     let with = |lines: &[(&str, &str)]| {
         lines.iter().fold(post(PATH), |request, (name, value)| request.header(name, value))
@@ -117,7 +117,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     requests
 }
 
-/// What only HTTP/1.1 can carry: the request line and the lines after it. The key and the caller follow, and then the body.
+/// HTTP/1.1-only cases: the request line and headers. The key, caller and body are appended.
 const HTTP1: &[(&str, Outcome)] = &[
     ("POST http://api.example.com/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n", Once),
     ("POST HTTP://API.EXAMPLE.COM:80/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n", Once),
@@ -169,7 +169,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
     };
     for proto in Protocol::BOTH {
         for (request, expected) in requests() {
-            // Neither a header nor the key tells the runs apart: an attack may change both.
+            // Count all requests, because an attack may change any header, including the key.
             let before = origin.requests().len();
             let request = request.key(unique_key());
             let mut answers = [None, None];
@@ -207,7 +207,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
-    // What is another resource to everybody is not covered, or the test could not fail.
+    // Control: a clearly different path is not covered.
     let key = unique_key();
     for _ in 0..2 {
         assert!(ask(&envoy, Protocol::Http1, &post("/pay/charges/1").key(&key)).await.ran());

@@ -10,7 +10,7 @@ use crate::fixture::{Worker, claim_reply, only, write_reply};
 use crate::suite::{self, Subject};
 use testkit::RedisServer;
 
-/// The scripts under a clock that the test moves; their names are those Redis gives them.
+/// Loads the scripts with a virtual clock, using the hashes that Redis returns.
 fn on_virtual_time(redis: &RedisServer) -> Scripts {
     let virtual_time = |script: Script| {
         let source: &'static str =
@@ -28,13 +28,13 @@ fn on_virtual_time(redis: &RedisServer) -> Scripts {
     }
 }
 
-/// What happens to each operation on its way.
+/// The fault injected into each operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Weather {
     Fair,
-    /// It is executed and its reply lost, so that all of them are executed twice.
+    /// The first reply is lost, so each operation executes twice.
     RepliesLost,
-    /// Redis forgets every script before it.
+    /// The script cache is flushed before each operation.
     ScriptsForgotten,
 }
 
@@ -54,7 +54,7 @@ impl<'a> OverRedis<'a> {
             clock: 0,
             weather,
         };
-        // A time of today: what Lua makes of such numbers is part of the test.
+        // A realistic timestamp also tests Lua's handling of large numbers.
         subject.advance(Duration::from_millis(1_790_000_000_123));
         subject
     }
@@ -95,7 +95,7 @@ fn redis_keeps_the_contract() {
     suite::run_all(&mut OverRedis::new(&redis, Weather::Fair));
 }
 
-// A12: whatever was executed may be executed again.
+// A12: every store operation is safe to repeat.
 #[test]
 fn redis_keeps_the_contract_where_every_reply_is_lost_once() {
     let redis = RedisServer::start();

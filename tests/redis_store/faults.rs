@@ -1,4 +1,4 @@
-//! What a real Redis, and the way to it, may do wrong: never an answer, never a second execution.
+//! Faults of a real Redis or its link never yield a false answer or a second execution.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ fn a_redis_that_refuses_takes_no_claim() {
     assert_eq!(worker.context.take_causes(), [Cause::NotAllowed]);
 }
 
-// A12: the claim was executed, and its reply was lost with the stream; the same claim again is the same claim.
+// A12: repeating a claim whose reply was lost finds the same claim.
 #[test]
 fn a_claim_whose_reply_is_lost_finds_itself() {
     let redis = RedisServer::start();
@@ -86,7 +86,7 @@ fn a_claim_whose_reply_is_lost_finds_itself() {
     assert_eq!(worker.lose(), []);
     assert_eq!(claim_reply(only(worker.run_all(), ticket)), CLAIMED);
 
-    // Twice lost, nobody knows. What it was is written, or given back, by the outbox.
+    // After two lost replies the result is unknown, so the outbox writes or releases it.
     let tickets =
         [worker.submit(complete(&claim_ref(1, 1), b"kept")), worker.submit(claim(&claim_ref(2, 1)))];
     worker.send();
@@ -104,7 +104,7 @@ fn a_claim_whose_reply_is_lost_finds_itself() {
     assert_eq!(worker.claim(claim(&claim_ref(2, 2))), CLAIMED);
 }
 
-/// A connection that delays what is on it: the operation arrives when its caller has given it up and gone on.
+/// A delayed operation arrives after its caller has timed out.
 #[test]
 fn an_operation_that_comes_too_late_does_nothing() {
     let redis = RedisServer::start();
@@ -169,7 +169,7 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
     worker.send();
     worker.now = worker.now.after(TIMEOUT / 2);
     let mut settled = Vec::new();
-    // A tick may come before replies that are there already.
+    // A tick may run before replies that have already arrived.
     assert!(worker.lane.on_tick(worker.now, &mut settled));
     worker.now = worker.now.after(Duration::from_millis(10));
     assert!(!worker.lane.on_tick(worker.now, &mut settled));

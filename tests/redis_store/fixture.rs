@@ -37,13 +37,13 @@ impl<'a> Worker<'a> {
         self.tickets
     }
 
-    /// Sends what waits; its replies, as they come.
+    /// Sends the queued operations and returns the raw replies.
     pub fn send(&mut self) -> Vec<u8> {
         let message = self.lane.next_message(&mut self.context, self.now);
         crate::call(self.redis, &message)
     }
 
-    /// Replies arrive.
+    /// Delivers replies to the worker.
     pub fn receive(&mut self, replies: &[u8]) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
         if !self.lane.on_data(replies.to_vec(), &mut self.context, self.now, &mut settled) {
@@ -52,14 +52,14 @@ impl<'a> Worker<'a> {
         answers(settled)
     }
 
-    /// The stream ends, with operations out.
+    /// Ends the stream with operations pending.
     pub fn lose(&mut self) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
         self.lane.on_end(Cause::NoAnswer, &mut self.context, self.now, &mut settled);
         answers(settled)
     }
 
-    /// Everything that waits is sent until all of it is answered.
+    /// Runs until all queued operations are answered.
     pub fn run_all(&mut self) -> Vec<(u64, Answer)> {
         let mut answers = Vec::new();
         while !self.lane.is_idle() {

@@ -18,7 +18,7 @@ mod strays;
 #[path = "../store_contract/suite.rs"]
 mod suite;
 
-/// Sends commands, and gives their replies. The native module runs the same tests with a `call` of its own.
+/// Sends commands and returns the replies. The native module runs these tests with its own `call`.
 fn call(redis: &testkit::RedisServer, commands: &[u8]) -> Vec<u8> {
     redis.call(commands)
 }

@@ -1,4 +1,4 @@
-//! The scripts as they are shipped, in Redis's own time.
+//! Tests the shipped scripts on Redis's real clock.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ fn each_script_has_the_name_that_redis_gives_it() {
     assert_eq!(named.as_slice(), right.as_slice(), "put the right ones into src/store/redis/script.rs");
 }
 
-// H14: exactly the expected names, fields and lives.
+// H14: the names, fields and TTLs match exactly.
 #[test]
 fn a_record_is_a_hash_that_an_operator_can_read() {
     let redis = RedisServer::start();
@@ -57,7 +57,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     assert_eq!(redis.command(&["EXISTS", &name(&claim_ref(3, 1))]), "0");
 }
 
-// A10: every record ends, however it came to be.
+// A10: every record expires, however it was created.
 #[test]
 fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
@@ -73,7 +73,7 @@ fn every_write_sets_the_records_end() {
     worker.claim(claim_for(&claim_ref(2, 1), 2 * LIFE)).unwrap();
     lives(2, 2 * LIFE);
     for (lock_ttl, record_ttl, life) in [(LEASE, 50 * second, LEASE), (LEASE, 5 * LIFE, 5 * LIFE)] {
-        // The second time there is a record, the first time it is made anew.
+        // The first renewal creates the record, and the second updates it.
         for _ in 0..2 {
             assert_eq!(
                 worker.write(&claim_ref(3, 1), Write::Renew { lock_ttl, record_ttl }),
@@ -168,7 +168,7 @@ fn what_is_unreadable_is_never_absent() {
     }
 }
 
-/// What a key holds; its end is not in it.
+/// Returns a key's value without its TTL.
 fn dump(redis: &RedisServer, key: &str) -> String {
     match redis.command(&["TYPE", key]).as_str() {
         "hash" => redis.command(&["HGETALL", key]),
@@ -186,7 +186,7 @@ fn fingerprints_of_another_version_are_not_compared() {
     worker.claim(claim(&holder)).unwrap();
     redis.command(&["HSET", &name(&holder), "fingerprint_version", "9"]);
     assert_eq!(worker.claim(claim(&claim_ref(1, 2))), Err(StoreError::Unreadable));
-    // The owner is the owner in any version, and a stale one is stale.
+    // Fencing works across versions.
     assert_eq!(worker.write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Stale));
     assert_eq!(worker.write(&holder, Write::Release), Ok(WriteReply::Applied));
     worker.run(complete(&holder, b"kept"));
@@ -214,7 +214,6 @@ fn an_attempt_does_not_wrap() {
     }
 }
 
-// What the module's documentation tells an operator to allow is enough.
 #[test]
 fn the_documented_commands_are_all_an_acl_has_to_allow() {
     let redis = RedisServer::start();

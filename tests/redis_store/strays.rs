@@ -18,9 +18,9 @@ enum Fate {
     Fine,
     Dropped,
     Repeated,
-    /// It changes places with the next one.
+    /// Swapped with the next reply.
     Swapped,
-    /// It stays away for so many milliseconds, and all that follow with it.
+    /// Delays this and all later replies, in milliseconds.
     Delayed(u64),
     Error(&'static str),
     Garbage,
@@ -42,7 +42,7 @@ fn any_fate() -> impl Strategy<Value = Fate> {
     ]
 }
 
-/// The reply to a claim of key number `key`: an attempt that says which key it was.
+/// Builds a claim reply whose attempt number identifies the key.
 fn reply(command: &Value<'_>) -> Vec<u8> {
     let Value::Array(argv) = command else { panic!("{command:?}") };
     let word = |at: usize| {
@@ -87,7 +87,7 @@ proptest! {
                 lane.submit(Job::new(errand, now, &context));
                 next_claim = now.after(Duration::from_millis(pause));
             }
-            // What is sent is answered, each reply by its fate.
+            // Answer each command and apply its fault.
             let message = lane.next_message(&mut context, now);
             let mut rest = message.as_slice();
             while !rest.is_empty() {

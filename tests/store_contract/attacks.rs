@@ -15,7 +15,7 @@ fn tries() -> u64 {
     std::env::var("IDEMPOTENCY_ATTACK_TRIES").map_or(4_000, |tries| tries.parse().unwrap())
 }
 
-/// The same operation on a key that can't be told from `target` by its second half. 0.1.0 placed records by that half.
+/// Gives the operation's key the second half of `target`, by which 0.1.0 placed records.
 fn aimed_at(target: &StoreKey, operation: Operation) -> Operation {
     let mut bytes = *operation.key().bytes();
     bytes[16..].copy_from_slice(&target.bytes()[16..]);
@@ -36,7 +36,7 @@ fn a_flood_of_aimed_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
     }
 }
 
-/// Who has many accounts has many shares, but can't make their records meet in one bucket.
+/// An attacker with many accounts has many shares, but cannot target one bucket.
 #[test]
 fn aimed_keys_of_many_accounts_are_spread_over_the_table() {
     let target = *claim(VICTIMS_KEYS, 0).key();
@@ -76,7 +76,7 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
     }
 }
 
-/// 0.1.0 placed records by their keys alone: a table of its own is not read, so that none of its keys runs again.
+/// 0.1.0 placed records without a seed. Its tables are refused, so that no key runs again.
 #[test]
 fn a_table_of_an_earlier_version_is_refused() {
     let cas = FakeCas::default();

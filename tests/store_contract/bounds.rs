@@ -1,4 +1,4 @@
-//! What a table holds at the least, and what it takes at the most.
+//! Tests the table's guaranteed capacity and memory limit.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -47,7 +47,7 @@ fn a_full_table_refuses_and_runs_nothing_again() {
         assert_eq!(claim(number, number).run(&mut store, at(0)), CLAIMED);
     }
     assert_eq!(claim(4, 4).run(&mut store, at(1)), FULL);
-    // What is there is answered, and ends, as ever.
+    // Existing records can still be read and finished.
     assert!(matches!(claim(0, 9).run(&mut store, at(1)), Reply::Claim(Ok(ClaimReply::InFlight { .. }))));
     let kept = response(0, 10);
     assert_eq!(complete(0, 0, &kept).run(&mut store, at(1)), Reply::Write(Ok(WriteReply::Applied)));
@@ -99,7 +99,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
     assert_eq!(replayed(&claim(1, 9).run(&mut store, at(1))).1, Some(vec![1; 700]));
     assert_eq!(replayed(&claim(2, 9).run(&mut store, at(1))), (201, None, Some(b"/payments/1".to_vec())));
     assert_eq!(store.take_events(), StoreEvents { tombstones: 1, ..StoreEvents::default() });
-    // Where not even that has room, the status is told.
+    // If even that does not fit, only the status is kept.
     let mut bare = 0;
     for key in 3..8 {
         claim(key, key).run(&mut store, at(1));
@@ -109,7 +109,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
         bare += usize::from(location.is_none());
     }
     assert!(bare > 0);
-    // The first body expires; it is its room that the next one gets.
+    // The first body expires and frees space for the next.
     let now = at(LIFE.as_secs());
     claim(11, 11).run(&mut store, now);
     let reply = complete(11, 11, &response(11, 700)).run(&mut store, now);
@@ -139,14 +139,14 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     let events = store.take_events();
     assert_eq!((events.evictions, events.tombstones), (0, 0));
     assert_eq!(events.evicted_bodies, 200 - bodies as u64);
-    // What could never fit evicts nobody.
+    // A response that can never fit evicts nothing.
     claim(300, 300).run(&mut store, at(201));
     let reply = complete(300, 300, &response(1, 20_000)).run(&mut store, at(201));
     assert_eq!(reply, Reply::Write(Ok(WriteReply::AppliedAsTombstone)));
     assert!(store.take_events().evicted_bodies <= 1);
 }
 
-/// Grants that no bucket uses take room from bodies: there must be few of them once room is scarce.
+/// Unused bucket grants waste body space, so few may remain when space is scarce.
 #[test]
 fn a_table_without_room_is_full_of_bodies() {
     const BUDGET: u64 = 1_500_000;
@@ -158,7 +158,7 @@ fn a_table_without_room_is_full_of_bodies() {
         let mut least = BUDGET;
         for key in 0..12_000 {
             let store = &mut stores[random.below(2)];
-            // 200 requests a second, and records that live ten seconds: twice what has room.
+            // 200 requests a second with a ten-second TTL need twice the capacity.
             let now = Timestamp::from_millis(1_000_000 + 5 * key);
             let Operation::Claim(mut wanted) = claim(key, key) else { unreachable!() };
             wanted.terms.record_ttl = std::time::Duration::from_secs(10);
@@ -176,8 +176,7 @@ fn a_table_without_room_is_full_of_bodies() {
     }
 }
 
-/// Operations of four workers, each let in at any step of another's, some of them dying there: the host never holds
-/// more than it may.
+/// Four workers interleave and crash at arbitrary steps, and the host never exceeds its byte limit.
 #[test]
 fn bytes_stay_within_max_bytes_under_load() {
     for seed in 0..40 {
@@ -233,7 +232,7 @@ fn random_operation(random: &mut Rng) -> Operation {
     }
 }
 
-/// Eighty times what fits, each claimed and completed, one in eight with a body.
+/// Claims and completes eighty times the capacity, one key in eight with a body.
 #[test]
 fn a_flood_of_keys_leaves_what_it_found() {
     let config = config(512, 1 << 20, WhenFull::EvictCompleted);

@@ -1,4 +1,4 @@
-//! One caller against the table that all callers share: what holds for every embedded store.
+//! Caller isolation tests that every embedded store must pass.
 
 use idempotency::config::WhenFull;
 use idempotency::record::Reason;
@@ -9,10 +9,10 @@ use crate::operation::{LIFE, Operation, Reply, at, claim, complete, replayed, re
 
 const ATTACKER: u64 = 1;
 const VICTIM: u64 = 2;
-/// Above all numbers of the attacker's keys.
+/// Greater than any key number of the attacker.
 pub const VICTIMS_KEYS: u64 = 1 << 32;
 
-/// The same operation as a caller's own.
+/// Assigns the operation to `caller`.
 pub fn by(caller: u64, operation: Operation) -> Operation {
     let key = operation.key().of_caller(Caller::from_number(caller));
     operation.on(key)
@@ -33,7 +33,7 @@ fn assert_replayed(store: &mut dyn Store, number: u64, length: usize) {
     assert_eq!(replayed(&retry).1, Some(vec![VICTIM as u8; length]), "{number}");
 }
 
-/// As many new keys as `tries`, each as `aim` changes it. The table has room for 2,000 records.
+/// Claims `tries` new keys, each transformed by `aim`. The table fits 2,000 records.
 pub fn flood_with_keys(
     store: &mut dyn Store,
     when_full: WhenFull,
@@ -64,7 +64,7 @@ pub fn flood_with_keys(
     assert_eq!(refused > 0, when_full == WhenFull::Reject, "{refused}");
 }
 
-/// Several times what fits. The table has room for 8 MiB.
+/// Stores several times the table's capacity of 8 MiB.
 pub fn flood_with_answers(store: &mut dyn Store) {
     for number in 0..600 {
         by(ATTACKER, claim(number, number)).run(store, at(0));

@@ -1,4 +1,4 @@
-//! Workers that die in the middle of an operation, and slots that hold what they should not.
+//! Tests workers that crash mid-operation, and corrupt slots.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
@@ -20,7 +20,7 @@ fn table_with_room_for(bodies: u64, length: usize, when_full: WhenFull) -> Share
     config(8, index + bodies * slot_bytes(length), when_full)
 }
 
-/// A worker that dies at this step of the operation; `false` if the operation has fewer, and was done.
+/// Crashes a worker at `step`. Returns `false` if the operation finished first.
 fn dies_in(
     cas: &FakeCas,
     config: &SharedDataConfig,
@@ -59,7 +59,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
             let reply = claim(1, 2).run(&mut other, at(2));
             let done = !matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. })));
             if let Reply::Claim(Ok(ClaimReply::Completed { .. })) = &reply {
-                // Never an entry whose body is missing.
+                // An entry must never lack its body.
                 assert_eq!(replayed(&reply).1, Some(vec![1; 100]), "step {step}");
             }
             assert!(done || !last_was_done, "step {step}: {reply:?}");
@@ -72,7 +72,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
     }
 }
 
-// What a trapped VM reserved or wrote, and never published, is found when room is wanted.
+// A trapped VM's unpublished reservations and writes are reclaimed when space is needed.
 #[test]
 fn a_leaked_reservation_is_found_within_half_a_minute() {
     let config = table_with_room_for(1, 100, WhenFull::Reject);
@@ -218,7 +218,7 @@ fn a_ledger_that_cannot_be_read_gives_no_room() {
     let config = table_with_room_for(8, 100, WhenFull::EvictCompleted);
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
-    // More than a bucket has without its ledger.
+    // This body is too large for a bucket without a ledger grant.
     claim(1, 1).run(&mut store, at(0));
     complete(1, 1, &response(1, 400)).run(&mut store, at(0));
     let ledger = cas.names().into_iter().find(|name| name.contains(":l")).unwrap();

@@ -31,7 +31,7 @@ use testkit::{fake_cas::FakeCas, reference::ReferenceStore};
 
 use crate::suite::Subject;
 
-/// What the tables place their records by.
+/// The hash seed for record placement.
 const SEED: [u8; 16] = [7; 16];
 
 /// Workers on one store and one clock. They take the operations in turn.
@@ -70,7 +70,7 @@ fn open(cas: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<FakeCas> {
     worker_on(&cas.another_worker(), config)
 }
 
-/// A worker that meets the faults of this handle.
+/// Opens a worker with this handle's injected faults.
 fn worker_on(handle: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<FakeCas> {
     SharedDataStore::open(handle.clone(), "test", config, SEED).expect("the table opens")
 }
@@ -85,7 +85,7 @@ fn the_reference_store_keeps_the_contract() {
 
 #[test]
 fn the_shared_data_store_keeps_the_contract() {
-    // One bucket, and many: what shares a bucket must not matter.
+    // Try one bucket and many, since collisions must not matter.
     for max_records in [64, 10_000] {
         for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
             let store = open(&FakeCas::default(), &config(max_records, 64 << 20, when_full));

@@ -1,4 +1,4 @@
-//! Random operations on the table and on the reference store: the same replies, whoever of the workers asks.
+//! Random operations must get the same replies from the table and the reference store, on any worker.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, WhenFull};

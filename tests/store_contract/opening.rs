@@ -131,6 +131,6 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
     cas.overwrite(&name, &value);
     assert_eq!(claim(1, 2).run(&mut store, at(1)), Reply::Claim(Err(StoreError::Unreadable)));
     assert_eq!(claim(2, 2).run(&mut store, at(1)), Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })));
-    // Nobody has to compare it any more.
+    // The record has expired, so no comparison is needed.
     assert_eq!(claim(1, 2).run(&mut store, at(9_999)), Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })));
 }

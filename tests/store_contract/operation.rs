@@ -15,14 +15,13 @@ use testkit::Rng;
 pub const LEASE: Duration = Duration::from_secs(60);
 pub const LIFE: Duration = Duration::from_secs(3_600);
 
-/// One call of a store.
 #[derive(Debug, Clone)]
 pub enum Operation {
     Claim(Claim),
     Write(ClaimRef, Write),
 }
 
-/// What a store said to it.
+/// The store's reply to an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     Claim(Result<ClaimReply, StoreError>),
@@ -37,7 +36,7 @@ impl Operation {
         }
     }
 
-    /// The same operation on another key.
+    /// Replaces the operation's key.
     pub fn on(self, key: StoreKey) -> Self {
         match self {
             Self::Claim(claim) => Self::Claim(Claim { key, ..claim }),
@@ -57,7 +56,7 @@ pub fn at(seconds: u64) -> Timestamp {
     Timestamp::from_millis(1_000_000 + seconds * 1_000)
 }
 
-/// A key of its own number; numbers are spread over the buckets.
+/// Derives a key from a number, spread over the buckets.
 pub fn key(number: u64) -> StoreKey {
     StoreKey::from_bytes(spread(number))
 }
@@ -97,7 +96,7 @@ pub fn complete(key_number: u64, owner_number: u64, response: &Rc<[u8]>) -> Oper
     write(key_number, owner_number, Write::Complete { response: Rc::clone(response), record_ttl: LIFE })
 }
 
-/// A response with a Location, whose body is so many bytes of its owner's.
+/// Builds a response with a Location and an owner-specific body of `length` bytes.
 pub fn response(owner_number: u64, length: usize) -> Rc<[u8]> {
     let headers = [(&b"location"[..], &b"/payments/1"[..])];
     let mut encoder = ResponseEncoder::begin(201, headers, None).expect("fits");

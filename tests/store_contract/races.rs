@@ -1,8 +1,8 @@
-//! Every operation against every other, with the second worker let in at each step of the first.
+//! Races every pair of operations, running the second at each step of the first.
 //!
-//! The map's steps are atomic, so running the second operation between two steps of the first is every schedule that
-//! two workers can have with one of them uninterrupted; with a third one, its operations land at two places. What
-//! comes out must be what some order of whole operations gives on the reference store: replies and all later answers.
+//! The map's steps are atomic, so this covers every two-worker schedule in which one worker is uninterrupted. A third
+//! worker adds a second interruption. All replies, including later ones, must match some serial order on the
+//! reference store.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use crate::{config, open, worker_on};
 use testkit::fake_cas::FakeCas;
 use testkit::reference::ReferenceStore;
 
-/// What was there before, and when the race is run.
+/// The setup and the time of a race.
 #[derive(Debug, Clone)]
 struct Scene {
     before: Vec<(Operation, Timestamp)>,
@@ -70,14 +70,14 @@ fn operations(keys: &[u64], owners: &[u64]) -> Vec<Operation> {
     operations
 }
 
-/// What everybody was told, and what anybody is told afterwards.
+/// The replies during and after a race.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Outcome {
     replies: Vec<Reply>,
     after: Vec<Reply>,
 }
 
-/// What two keys answer, now and when every lease is over.
+/// Probes two keys, now and after all leases have expired.
 fn answers(store: &mut dyn Store, now: Timestamp) -> Vec<Reply> {
     let mut answers = Vec::new();
     for now in [now, now.after(LEASE)] {
@@ -88,7 +88,7 @@ fn answers(store: &mut dyn Store, now: Timestamp) -> Vec<Reply> {
     answers
 }
 
-/// The outcomes of every order that keeps the order of what is let in.
+/// Returns the outcomes of all serial orders that preserve the order of `let_in`.
 fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> Vec<Outcome> {
     (0..=let_in.len())
         .map(|place| {
@@ -130,7 +130,7 @@ fn set_up(scene: &Scene) -> Race {
     Race { worker, handle, others: Rc::new(RefCell::new(others)) }
 }
 
-/// Runs `first`, with the others before its steps of these numbers. `None` if it has fewer steps.
+/// Runs `first`, inserting the others before the given steps. Returns `None` if it has fewer steps.
 fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Option<Outcome> {
     let Race { mut worker, handle, others } = set_up(scene);
     let replies = Rc::new(RefCell::new(Vec::new()));
@@ -214,7 +214,7 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
     assert!(races > 10_000);
 }
 
-// A02, A20: contention is retried inside.
+// A02, A20: the store retries on contention.
 #[test]
 fn a_lost_swap_changes_no_reply() {
     let operations = operations(&[1], &[1, 2]);

@@ -1,7 +1,7 @@
 //! The store contract as a list of cases: the same list runs against every store.
 //!
-//! A case gets a [`Subject`], uses keys that nobody used before, and moves time itself. It relies on nothing that is
-//! in the store already, so a list may run again and again against one store.
+//! Each case gets a [`Subject`], uses fresh keys and advances time itself. It needs no existing data, so the list
+//! can run repeatedly against one store.
 //!
 //! This file knows stores and their contract only: `tests/e2e` includes it by path and runs it through the compiled
 //! filter.
@@ -31,7 +31,6 @@ macro_rules! cases {
     ($($name:ident),* $(,)?) => { &[$((stringify!($name), $name)),*] };
 }
 
-/// The whole contract.
 pub const CASES: &[Case] = cases![
     a_claim_that_finds_its_own_owner_is_claimed,
     elapsed_and_remaining_are_exact_to_the_millisecond,
@@ -75,7 +74,7 @@ const LEASE: Duration = Duration::from_secs(60);
 const LIFE: Duration = Duration::from_secs(3_600);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Runs every case; says which one is running when it panics.
+/// Runs every case, printing its name first.
 pub fn run_all(subject: &mut dyn Subject) {
     for (name, case) in CASES {
         println!("store contract: {name}");
@@ -83,7 +82,7 @@ pub fn run_all(subject: &mut dyn Subject) {
     }
 }
 
-/// Bytes that no other call of any run gives.
+/// Returns bytes that are unique across calls and runs.
 fn unique<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     for chunk in bytes.chunks_mut(8) {
@@ -140,7 +139,7 @@ impl Caller {
         self.try_claim(subject, LEASE, LIFE)
     }
 
-    /// Claims, and must get this attempt.
+    /// Claims the key and asserts the attempt number.
     fn claimed(mut self, subject: &mut dyn Subject, attempt: u32) -> Self {
         assert_eq!(self.claim(subject), ClaimReply::Claimed { attempt });
         self.attempt = attempt;
@@ -204,12 +203,12 @@ fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     let (key, caller) = first_claim(subject);
     subject.advance(Duration::from_secs(1));
     caller.claimed(subject, 1);
-    // Claiming again is no renewal.
+    // Claiming again does not renew the lease.
     let beside = Caller::of(key).claim(subject);
     assert_eq!(beside, in_flight(fingerprint(1), Duration::from_secs(1), Duration::from_secs(59)));
 }
 
-// I06: 500 ms and 1500 ms are what they say.
+// I06: 500 ms and 1500 ms are not rounded.
 fn elapsed_and_remaining_are_exact_to_the_millisecond(subject: &mut dyn Subject) {
     for lease in [500, 1_500] {
         let key = fresh_key();
@@ -237,7 +236,7 @@ fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subje
         let reply = Caller::of(key).retaining().claim(subject);
         assert_eq!(reply, ClaimReply::Abandoned { fingerprint: fingerprint(1) });
     }
-    // The rule at hand decides, not the one that claimed.
+    // The current rule decides, not the one that made the claim.
     Caller::of(key).claimed(subject, 2);
 }
 
@@ -255,7 +254,7 @@ fn its_own_owner_is_claimed_after_its_lease_too(subject: &mut dyn Subject) {
     caller.retaining().claimed(subject, 1);
 }
 
-// A10: no claim lives for ever, whatever was lost.
+// A10: every claim expires, even if writes are lost.
 fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
@@ -312,7 +311,7 @@ fn empty_and_falsy_bodies_are_kept(subject: &mut dyn Subject) {
         Caller::of(key).claimed(subject, 1).apply(subject, &complete(&response));
         assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &response));
     }
-    // Not even a header line.
+    // A response without headers.
     let key = fresh_key();
     let bare: Rc<[u8]> = ResponseEncoder::begin(204, [], None).expect("fits").finish().into();
     Caller::of(key).claimed(subject, 1).apply(subject, &complete(&bare));
@@ -405,7 +404,7 @@ fn renewing_keeps_the_attempt_and_its_start(subject: &mut dyn Subject) {
     assert_eq!(reply, in_flight(fingerprint(1), Duration::from_secs(10), LEASE));
 }
 
-// Nobody took over: what is known of the execution is kept.
+// Without a takeover, a late result is still stored.
 fn an_abandoned_owner_may_still_write(subject: &mut dyn Subject) {
     let kept = response(200, b"late");
     for (write, reply) in [
@@ -434,7 +433,7 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
         second.apply(subject, &complete(&kept));
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
         assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
-        // Abandoned again, the stale owner is stale still.
+        // The first owner stays stale after the second lease expires.
         let (key, first) = first_claim(subject);
         subject.advance(LEASE);
         Caller::of(key).claimed(subject, 2);
@@ -468,7 +467,7 @@ fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subje
             let own = if write.kind() == end.kind() { WriteReply::Applied } else { WriteReply::Stale };
             assert_eq!(caller.write(subject, &write), own);
             assert_eq!(Caller::of(caller.key).write(subject, &write), WriteReply::Stale);
-            // Nothing was written, not even by the end that was repeated with other bytes.
+            // The record is unchanged, even by a repeated final write with different bytes.
             assert_eq!(Caller::of(caller.key).claim(subject), reply);
         }
     }
@@ -503,7 +502,7 @@ fn a_repeated_completion_does_not_extend_the_record(subject: &mut dyn Subject) {
 
 fn completing_writes_when_the_record_is_gone(subject: &mut dyn Subject) {
     let kept = response(200, b"kept");
-    // Never there, as when the claim was let through on a store error.
+    // The record never existed, as when a request fails open.
     let unclaimed = Caller::of(fresh_key());
     unclaimed.apply(subject, &complete(&kept));
     assert_eq!(Caller::of(unclaimed.key).claim(subject), completed(fingerprint(1), &kept));
@@ -619,7 +618,7 @@ fn keys_do_not_touch_each_other(subject: &mut dyn Subject) {
     }
 }
 
-// A11: a record that expires between two looks is a new claim, never a hole.
+// A11: a record that expires between two reads results in a new claim.
 fn claims_and_completions_follow_on_each_other(subject: &mut dyn Subject) {
     let key = fresh_key();
     for round in 0..10u8 {

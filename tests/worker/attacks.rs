@@ -1,5 +1,4 @@
-//! One caller takes all it can get of what a worker shares among its callers. The others' requests go on as if it were not there,
-//! wherever the records are and however requests are executed.
+//! One caller tries to exhaust a worker's shared resources. Other callers must be unaffected, with any store and execution mode.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ const REQUESTS: usize = 1_000;
 /// Records that fit in the store.
 const RECORDS: usize = 32_768;
 
-/// Where the records are, and who sends the requests on.
+/// The store and the execution mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Setting {
     is_redis: bool,
@@ -36,7 +35,7 @@ const SETTINGS: [Setting; 4] = [
 struct Target {
     proxy: Proxy,
     redis: Option<ReferenceStore>,
-    /// Requests that the service has and did not answer.
+    /// Requests pending at the service.
     running: BTreeMap<StreamId, Option<CalloutId>>,
 }
 
@@ -45,7 +44,7 @@ impl Target {
         Self::with_store(setting, json!({"shared_data": {"max_records": RECORDS}}), limits, rule)
     }
 
-    /// `embedded`: the store where the records are not in Redis.
+    /// `embedded` configures the store unless Redis is used.
     fn with_store(setting: Setting, embedded: Value, limits: Value, mut rule: Value) -> Self {
         let mut top = json!({"store": embedded, "limits": limits});
         if setting.is_detached {
@@ -69,7 +68,7 @@ impl Target {
         Self { proxy, redis, running: BTreeMap::new() }
     }
 
-    /// Redis answers all that it was asked.
+    /// Answers all pending Redis operations.
     fn settle(&mut self) {
         let Some(redis) = &mut self.redis else { return };
         while let Some(request) = self.proxy.next_request() {
@@ -78,7 +77,7 @@ impl Target {
         }
     }
 
-    /// Sends a request, and gives its outcome.
+    /// Sends a request and returns its outcome.
     fn send(&mut self, request: &Request) -> (StreamId, String) {
         let sent = self.proxy.host().callouts_sent;
         let id = self.proxy.send(request);
@@ -152,7 +151,7 @@ fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
         let mut refused = 0;
         for number in 0..RECORDS * 7 / 4 {
             if number % 16 == 0 {
-                // What the service did not process takes no place.
+                // Unprocessed requests use no space.
                 let (busy, _) = target.attack(&format!("busy{number}"));
                 target.respond(busy, 503, "");
             }
@@ -195,7 +194,7 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
         target.attack("a");
         let refused = (0..100).filter(|_| target.attack("a").1 == "409 in-flight").count();
         assert_eq!(refused, 51, "{setting:?}");
-        // More at once would be a flood of the victim's own.
+        // Larger batches would exceed the victim's own share.
         for begin in (0..REQUESTS).step_by(10) {
             let pairs: Vec<_> = (begin..begin + 10)
                 .map(|number| {
@@ -275,7 +274,7 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
     }
 }
 
-/// The bytes arrive while the claim is out, after it, or while the request waits for another one.
+/// The bytes arrive during the claim, after it, or while the request waits as a duplicate.
 #[test]
 fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
     for (is_duplicate, early, late) in [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)] {

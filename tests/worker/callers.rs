@@ -1,4 +1,4 @@
-//! Who a caller is, and what it can write in a request's head: nothing takes a covered request out of its rule.
+//! Tests caller identity, and that no header lets a covered request escape its rule.
 
 use idempotency::metrics::Counter;
 use prost::Message;
@@ -23,7 +23,7 @@ fn object<const N: usize>(members: [(&str, Kind); N]) -> Struct {
     Struct { fields: fields.into_iter().collect() }
 }
 
-/// A request of a caller whose verified claim `account` has this value; `shown` is how Envoy gives it by itself.
+/// Builds a request with the verified claim `account`. `shown` is Envoy's serialization of that value alone.
 fn with_claim(claim: Kind, shown: impl AsRef<[u8]>) -> Request {
     let payload = Kind::StructValue(object([("account", claim)]));
     let filter_metadata = [(FILTER.to_owned(), object([("payload", payload)]))].into_iter().collect();
@@ -56,7 +56,7 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
     let refused = [
         with_claim(Kind::StructValue(object([("a", Kind::StringValue("a".to_owned()))])), pairs("a")),
         with_claim(Kind::ListValue(list), pairs("")),
-        // Accounts 9007199254740992 and …993 are this one double.
+        // Accounts 9007199254740992 and …993 round to this double.
         number(FIRST_INEXACT),
         number(-FIRST_INEXACT),
         // All bytes of this double are letters.

@@ -1,4 +1,4 @@
-//! What the record of a key does to a request, and how a claim is kept.
+//! Tests how records affect requests, and how claims are maintained.
 
 use std::time::Duration;
 
@@ -131,7 +131,6 @@ fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
     assert_eq!(slow.count(Counter::StaleWrites), 2);
 }
 
-/// Each answer that a store may give to a claim.
 #[test]
 fn every_answer_to_a_claim_has_its_reaction() {
     let response = ResponseEncoder::begin(201, [], None).map(ResponseEncoder::finish).unwrap();

@@ -38,7 +38,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded", "Redis knows the script from here on");
     let mut cost =
         |key, status| cost(&mut proxy, &Request::post(key, "b"), status, |proxy| redis.serve(proxy));
-    // The first completion sends its script.
+    // The first completion also loads its script.
     cost("warm", Some(200));
     assert_eq!(
         [cost("a", Some(200)), cost("a", None)],
@@ -47,7 +47,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     );
 }
 
-/// Host calls, and how many of them returned bytes. `serve`: what Redis does.
+/// Counts host calls, and those that returned bytes. `serve` simulates Redis.
 fn cost(
     proxy: &mut Proxy,
     request: &Request,
@@ -58,7 +58,7 @@ fn cost(
     let id = proxy.send(request);
     serve(proxy);
     if let Some(status) = status {
-        // Envoy's router writes this line.
+        // Envoy's router adds this header.
         proxy.respond_with(id, status, &[("x-envoy-upstream-service-time", "1")], "paid");
         serve(proxy);
     }

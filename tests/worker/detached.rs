@@ -34,13 +34,13 @@ fn with_remote_store(rule: Value) -> (Proxy, ReferenceStore) {
 }
 
 impl Proxy {
-    /// The upstream answers the oldest execution, and the execution listener adds what it knows.
+    /// Completes the oldest execution, with the execution listener's headers.
     fn finish_execution(&mut self, status: &str, body: impl AsRef<[u8]>) {
         let lines = [(":status", status), (DETAILS, "via_upstream"), (ATTEMPTS, "1"), ("location", "/pay/1")];
         self.answer_callout(&lines, body);
     }
 
-    /// How often the worker sent the request; its client's own stream never goes on.
+    /// Counts the detached executions, and asserts that no stream was forwarded.
     fn runs(&mut self) -> u32 {
         assert!(self.executions.is_empty(), "a stream went on");
         self.host().callouts_sent
@@ -64,7 +64,7 @@ fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
     assert_eq!(proxy.worker.exchanges(), 0);
 }
 
-/// Envoy's own answer to the client (an idle time-out) is no answer of the upstream either.
+/// Envoy's local reply (an idle timeout) does not count as the upstream's response.
 #[test]
 fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
     for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -95,7 +95,7 @@ fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
     let mut proxy = proxy();
     let id = proxy.post("k", "amount=1");
     proxy.disconnect(id);
-    // Envoy never says how it ended.
+    // Envoy never reports the callout's result.
     proxy.host().callouts.clear();
     for _ in 0..9 {
         proxy.pass(SECOND);
@@ -109,7 +109,7 @@ fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
     );
 }
 
-/// Nobody took over, so the answer that comes after all is written.
+/// Without a takeover, the late response is stored.
 #[test]
 fn a_late_answer_settles_an_abandoned_record() {
     let mut proxy = proxy();
@@ -135,7 +135,7 @@ fn after_a_takeover_the_first_answer_is_stale() {
     assert_eq!(proxy.retry("amount=1"), "replayed 201 second");
 }
 
-/// What the client gets, and what a retry gets: `held` is a second execution.
+/// Returns the outcomes of a request and its retry. `held` means a second execution.
 fn ends(lines: &[(&str, &str)], body: &str) -> (String, String, Proxy) {
     let mut proxy = proxy();
     let id = proxy.post("k", "amount=1");
@@ -154,7 +154,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         ("via_upstream", "1", "503", "http://a.example/first", "424 failed"),
         ("via_upstream", "1", "500", "", "424 failed"),
         ("route_not_found", "0", "404", "-", "held"),
-        // Where a part of it is missing, nothing is proven.
+        // Incomplete details prove nothing.
         ("route_not_found", "-", "404", "-", "424 failed"),
         ("stream_idle_timeout", "", "408", "-", "424 failed"),
         ("stream_idle_timeout", "many", "408", "-", "424 failed"),
@@ -163,7 +163,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         (connect, "2", "503", "-", "424 failed"),
         ("response_timeout", "1", "504", "-", "424 failed"),
         ("never_heard_of", "1", "200", "-", "424 failed"),
-        // This filter, behind itself, in a key space of its own: its answer is the upstream's.
+        // A second instance of the filter with its own key space counts as the upstream.
         ("idempotency_executed", "0", "201", "-", "replayed 201 body"),
         ("idempotency_replayed", "0", "201", "-", "replayed 201 body"),
     ] {
@@ -173,14 +173,14 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         assert_eq!((outcome, next.as_str()), (format!("{status} body"), retry), "{case}");
         assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{case}");
     }
-    // This filter, behind itself, refused: nothing ran, and the client may come again.
+    // A second instance of the filter refused, so nothing ran and the client may retry.
     for details in ["idempotency_in_flight", "idempotency_store_unavailable", "idempotency_mismatch"] {
         let (outcome, next, _) = ends(&[(":status", "409"), (DETAILS, details), (ATTEMPTS, "0")], "{}");
         assert_eq!((outcome.as_str(), next.as_str()), ("503 execution-unavailable", "held"), "{details}");
     }
 }
 
-/// What lacks its details was made on the way to the execution listener, or by one that doesn't add them.
+/// A response without details did not come from a correctly configured execution listener.
 #[test]
 fn an_answer_without_details_proves_only_a_missing_connection() {
     let connect =
@@ -282,7 +282,7 @@ fn an_execution_without_a_body_takes_room() {
     }
 }
 
-/// The room for the response is granted at the start; what goes beyond it needs more.
+/// Response memory is reserved up front, and a larger response needs another grant.
 #[test]
 fn an_answer_beyond_its_room_is_not_read_and_leaves_a_tombstone() {
     for (length, is_read) in [(2900, true), (3000, false)] {
@@ -300,7 +300,7 @@ fn an_answer_beyond_its_room_is_not_read_and_leaves_a_tombstone() {
     }
 }
 
-/// Unread, a 503 may be a proxy's for a request that ran.
+/// An unread 503 may come from a proxy after the request ran.
 #[test]
 fn a_release_status_whose_body_was_not_read_frees_nothing() {
     let mut proxy = proxy();
@@ -313,7 +313,7 @@ fn a_release_status_whose_body_was_not_read_frees_nothing() {
     );
 }
 
-/// What the execution listener adds is for the filter alone, and no setting keeps it.
+/// The execution listener's headers are internal, and no setting preserves them.
 #[test]
 fn neither_the_answer_nor_a_replay_carries_the_listeners_details() {
     let mut proxy = with_limit(json!({}), json!({"keep_response_headers": [DETAILS, "location"]}));
@@ -353,7 +353,7 @@ fn a_request_with_trailers_is_executed_inline() {
     assert_eq!((proxy.host().callouts_sent, proxy.count(Counter::DetachedInline)), (0, 1));
 }
 
-/// A decompressor in front adds some.
+/// An earlier decompressor adds trailers.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {
     let mut proxy = proxy();
@@ -420,7 +420,6 @@ fn an_unprotected_execution_is_marked_and_still_kept() {
     assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
 }
 
-/// Nothing ran for a client that left while its claim was out.
 #[test]
 fn a_client_that_leaves_before_the_claim_is_answered_runs_nothing() {
     let (mut proxy, mut store) = with_remote_store(json!({}));

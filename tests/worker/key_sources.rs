@@ -107,7 +107,7 @@ fn shadow_counts_by_the_key_in_the_body() {
     assert_eq!(counters.map(|counter| proxy.count(counter)), [2, 1, 2]);
 }
 
-/// What a request costs is mostly what the proxy is asked for.
+/// Host calls dominate the cost of a request.
 #[test]
 fn a_key_in_a_header_takes_no_more_calls_than_ever() {
     let reads = |rule: Value| {

@@ -44,7 +44,7 @@ fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() 
     assert_eq!(proxy.host().warnings.iter().filter(is_named).count(), 1, "once in a while");
 }
 
-/// The claim may have been made all the same: it must not stay.
+/// The claim may still have been applied, so it must be released.
 #[test]
 fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
     for is_late in [false, true] {
@@ -57,7 +57,7 @@ fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
         proxy.pass(SECOND);
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
         if is_late {
-            // The worker has given this stream up.
+            // The worker has abandoned this stream.
             proxy.receive_from(pipe, &replies);
         }
         redis.pass(&mut proxy, SECOND * 2);
@@ -68,7 +68,7 @@ fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
     }
 }
 
-/// The operations that were out are sent again, once: each finds what it has done.
+/// Pending operations are resent once, and are idempotent.
 #[test]
 fn a_stream_that_ends_loses_no_operation() {
     for is_executed in [false, true] {
@@ -91,7 +91,7 @@ fn a_stream_that_ends_loses_no_operation() {
     }
 }
 
-/// A reply too many would give each following operation the answer of another key.
+/// A surplus reply would shift all later replies to the wrong keys.
 #[test]
 fn a_reply_that_nobody_asked_for_ends_the_stream() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));

@@ -39,7 +39,7 @@ fn a_corrected_request_never_gets_the_answer_to_the_wrong_one() {
     }
 }
 
-/// By default it is no part of the fingerprint.
+/// By default, preconditions are not fingerprinted.
 #[test]
 fn a_changed_precondition_is_what_the_rule_says() {
     for (rule, outcome) in [
@@ -155,7 +155,7 @@ fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
     let mut whole = proxy();
     whole.execute(503, TEXT);
     assert_eq!((whole.retry("b").as_str(), whole.count(Counter::RetainedIntermediary)), ("424 failed", 1));
-    // Cut off, it may be one.
+    // A truncated body may be a proxy's error.
     for (server, length) in [("envoy", 0), ("envoy", 22), ("istio-envoy", 0)] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
@@ -197,7 +197,7 @@ fn a_503_in_an_encoding_is_unknown_where_an_envoy_may_have_made_it() {
 #[test]
 fn a_307_or_308_leaves_the_key_to_the_redirected_request() {
     for status in [307, 308] {
-        // By the service, and by a redirect of Envoy's own route.
+        // The service or Envoy's route may send the redirect.
         for made in [("via_upstream", Some(1)), ("direct_response", None)] {
             let mut proxy = proxy();
             let first = proxy.post("k", "b");

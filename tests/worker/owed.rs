@@ -1,4 +1,4 @@
-//! Ends of claims that the store did not take: they reach it later, from this worker or from its successor.
+//! Final writes that the store rejected are retried by the worker or its successor.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
@@ -40,7 +40,7 @@ fn a_write_in_the_outbox_keeps_its_lease() {
     assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("replayed 201 paid", 1));
 }
 
-/// Redis takes renewals, but not this response: its key is not blocked for as long as the record would live.
+/// Redis accepts renewals but not this response. The key must not stay blocked for the record's whole TTL.
 #[test]
 fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));

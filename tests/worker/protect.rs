@@ -1,4 +1,4 @@
-//! Records whose readers learn nothing: responses are sealed, fingerprints are keyed, and keys change while requests run.
+//! Tests record confidentiality: sealed responses, keyed fingerprints, and key rotation under load.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
@@ -62,7 +62,7 @@ fn shared_data_has_no_byte_of_a_response_and_a_retry_gets_all_of_it() {
     }
 }
 
-/// What the store did not take waits in the outbox, and is left in shared data when the worker ends.
+/// Failed writes wait in the outbox, and spill to shared data when the worker stops.
 #[test]
 fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
     let mut old = Proxy::with_remote_store(&Memory::default(), &sealing());
@@ -111,7 +111,7 @@ fn a_record_that_was_moved_to_another_key_is_not_replayed_and_nothing_runs_again
     assert_eq!(proxy.host().warnings.len(), 1);
 }
 
-/// Each step of the how-to, worker by worker, with both settings at work beside each other.
+/// Follows the how-to worker by worker, with old and new settings side by side.
 #[test]
 fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     let memory = Memory::default();
@@ -134,11 +134,11 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
             for key in &keys {
                 workers[at].assert_replayed(key);
             }
-            // The step before reads what this one writes, or the change could not go from one Envoy to the next.
+            // A rolling update requires the previous step to read this step's records.
             workers[at - 1].assert_replayed(keys.last().unwrap());
         }
     }
-    // Dropped too early.
+    // The old key is dropped too early.
     let mut last = Proxy::new(&memory, &configuration(&protect(&["2"], Some("2")), &json!({})));
     let retry = last.post("3-0", "amount=1");
     assert_eq!((last.outcome(retry).as_str(), last.executions.len()), ("409 response-not-kept", 0));

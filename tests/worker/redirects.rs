@@ -9,7 +9,7 @@ use crate::redis::on_redis;
 use crate::{SECOND, proxy, with_remote_store, with_rule};
 use testkit::reference::ReferenceStore;
 
-/// Its retry begins where it began, and the redirected request has the key by then.
+/// The retry starts at the original URL, but the redirected request now owns the key.
 #[test]
 fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
     for is_remote in [false, true] {
@@ -85,7 +85,7 @@ fn a_claim_that_no_further_pass_adopts_ends_as_failed() {
     assert_eq!((proxy.outcome(late).as_str(), proxy.executions.len()), ("424 failed", 1));
 }
 
-/// Nobody renews its lease meanwhile.
+/// The lease is not renewed during the handover.
 #[test]
 fn a_claim_is_not_handed_over_for_longer_than_its_lease() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s", "on_abandoned": "takeover"}));

@@ -1,4 +1,4 @@
-//! Redis as the worker's stream finds it: the scripts are the rules of the record, in Rust.
+//! A fake Redis that implements the scripts with the record rules in Rust.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,22 +22,21 @@ use testkit::reference::ReferenceStore;
 
 const PREFIX: &str = "idem:";
 
-/// A Redis of the test's own.
 pub struct Redis {
     pub store: ReferenceStore,
-    /// Its memory is full: it keeps no response.
+    /// Redis is out of memory and stores no response.
     pub is_full: bool,
     /// It refuses every write, and still reads.
     pub is_read_only: bool,
-    /// Longer responses never reach it in time.
+    /// Writes of longer responses time out.
     pub longest: usize,
     /// How far its clock is ahead of Envoy's.
     pub ahead: Duration,
-    /// It carries out what is too late.
+    /// Redis applies operations past their deadline.
     pub ignores_time: bool,
-    /// What `INFO` says of its `maxmemory-policy`, under a `maxmemory`.
+    /// The `maxmemory-policy` that `INFO` reports, with `maxmemory` set.
     pub policy: &'static str,
-    /// Scripts that can be called by name.
+    /// The script cache.
     known: BTreeSet<&'static str>,
 }
 
@@ -68,16 +67,16 @@ pub fn on_redis(redis: Json, rule: Json) -> (Proxy, Redis) {
 }
 
 impl Redis {
-    /// Sends a request with the key `k`, and gives its outcome.
+    /// Sends a request with the key `k` and returns its outcome.
     pub fn retry(&mut self, proxy: &mut Proxy, body: &str) -> String {
         let id = proxy.post("k", body);
         self.serve(proxy);
         proxy.outcome(id)
     }
 
-    /// Lets time pass, and answers what is asked meanwhile.
+    /// Advances time while serving operations.
     pub fn pass(&mut self, proxy: &mut Proxy, time: Duration) {
-        // Below the time that a reply has.
+        // Shorter than the reply timeout.
         const STEP: Duration = Duration::from_millis(50);
         for _ in 0..time.as_millis() / STEP.as_millis() {
             proxy.pass(STEP);
@@ -85,7 +84,7 @@ impl Redis {
         }
     }
 
-    /// Answers operations until none is out.
+    /// Serves all pending operations.
     pub fn serve(&mut self, proxy: &mut Proxy) {
         while let Some((pipe, commands)) = self.take(proxy) {
             let replies = self.answer(&commands, proxy.memory.now());
@@ -99,12 +98,12 @@ impl Redis {
         Some((*id, std::mem::take(&mut pipe.sent)))
     }
 
-    /// What commands call, in their order.
+    /// Returns the scripts that `commands` call, in order.
     pub fn scripts(&self, commands: &[u8]) -> Vec<Script> {
         words_of_each(commands).iter().filter_map(|words| script_of(words[1])).collect()
     }
 
-    /// Carries commands out.
+    /// Executes commands.
     pub fn answer(&mut self, commands: &[u8], now: Timestamp) -> Vec<u8> {
         let now = now.after(self.ahead);
         let mut replies = Vec::new();
@@ -183,7 +182,7 @@ fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
     all
 }
 
-/// The script of this name or text.
+/// Looks up a script by hash or source.
 fn script_of(word: &[u8]) -> Option<Script> {
     let all = [SCRIPTS.claim, SCRIPTS.renew, SCRIPTS.complete, SCRIPTS.fail, SCRIPTS.release];
     all.into_iter().find(|script| [script.sha1, script.source].map(str::as_bytes).contains(&word))

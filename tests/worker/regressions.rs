@@ -12,7 +12,7 @@ use crate::redis::on_redis;
 use crate::{SECOND, configuration, proxy, with_remote_store};
 use testkit::reference::ReferenceStore;
 
-/// A worker leaves at most 32 MiB of responses behind. Beyond them, only the fact is left.
+/// A worker spills at most 32 MiB of responses. Beyond that, it records only that they ran.
 #[test]
 fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
     let keys = ["a", "b", "c"];
@@ -37,7 +37,7 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
     assert_eq!((old.count(Counter::OutboxSpilled), old.count(Counter::Tombstones)), (3, 1));
 }
 
-/// The lease would end if each were repeated only after another third of it.
+/// The lease would expire if each retry waited another third of it.
 #[test]
 fn a_lease_survives_two_renewals_that_fail() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({}));
@@ -114,7 +114,7 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
     assert_eq!(slow.host().callouts_sent, 0, "it ran beside the takeover");
 }
 
-/// Redis takes everything in time but this response. The tries to write it must not take the time of its lease.
+/// Only this response's write times out. Its retries must not starve the lease renewals.
 #[test]
 fn a_response_that_redis_never_answers_for_keeps_its_lease() {
     let (mut owner, mut redis) = on_redis(json!({"timeout": "4s"}), json!({"lock_ttl": "16s"}));
@@ -151,7 +151,7 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
     proxy.respond(second, 500, "x");
-    // The renewal is slower than everything else that is out.
+    // The renewal arrives after all other pending operations.
     let mut late = Some(renewal);
     while let Some(request) = proxy.next_request().or_else(|| late.take()) {
         proxy.answer(request.ticket, carry_out(&mut store, &request.operation, proxy.memory.now()));
@@ -176,7 +176,7 @@ fn a_response_with_the_refusal_of_another_call_is_no_refusal() {
     }
 }
 
-/// It was never answered, so it can't know of the outage.
+/// A new worker has had no reply yet, so it cannot know of the outage.
 #[test]
 fn a_new_worker_takes_nothing_over_right_after_an_outage() {
     let (mut owner, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
@@ -195,8 +195,7 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
     assert!(new.executions.is_empty(), "it ran twice");
 }
 
-/// Workers come with every configuration: if each had to find out for itself that the store answers, nothing would be taken over while
-/// configurations change often.
+/// Each configuration creates new workers. If they did not share the store's health, frequent updates would prevent all takeovers.
 #[test]
 fn a_new_worker_knows_from_others_that_the_store_answers() {
     let (mut gone, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
@@ -210,7 +209,7 @@ fn a_new_worker_knows_from_others_that_the_store_answers() {
     assert_eq!(redis.retry(&mut new, "b"), "forwarded");
 }
 
-/// Its workers wake up one after the other, and the first must not take the others for dead.
+/// Workers resume one by one, and the first must not assume that the others are dead.
 #[test]
 fn a_process_that_slept_takes_nothing_over_from_itself() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
@@ -226,8 +225,8 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight", "its owner has renewed the lease");
 }
 
-/// A client leaves while its claim is out, and then the worker is replaced. However late Redis carries the claim out, and however soon
-/// another worker takes over what the old one owes, the claim must not hold the key for a request that never runs.
+/// A client disconnects during its claim, and the worker is replaced. However late Redis applies the claim, and however soon another
+/// worker adopts the release, the key must not stay blocked.
 #[test]
 fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
     let times = |step| (0..10).map(move |nth| Duration::from_millis(step) * nth);
@@ -254,7 +253,7 @@ fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
     }
 }
 
-/// When Redis is back, its leases have run out, and their owners live.
+/// When Redis recovers, the leases have expired but their owners are alive.
 #[test]
 fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
     for (is_running, timeout, lock_ttl) in
@@ -286,7 +285,7 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
     }
 }
 
-/// In an outage each refused request leaves a release behind. The lease of a request that runs does not wait for them.
+/// Each request refused in an outage queues a release. Renewals must not wait behind them.
 #[test]
 fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
@@ -306,7 +305,7 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
     assert!(first.iter().all(|script| *script == SCRIPTS.renew));
 }
 
-/// An owner that is gone for good is found out after an outage, too.
+/// A dead owner is still detected after an outage.
 #[test]
 fn a_takeover_after_an_outage_is_only_delayed() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
@@ -322,7 +321,7 @@ fn a_takeover_after_an_outage_is_only_delayed() {
     assert_eq!(redis.retry(&mut other, "b"), "forwarded");
 }
 
-/// A lease is a moment on Redis's clock. Its owner renews it so early that half of it may be lost in a jump.
+/// Leases expire by Redis's clock. Renewals come early enough to survive a jump of half a lease.
 #[test]
 fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
     const HOURS: Duration = Duration::from_secs(10_000);

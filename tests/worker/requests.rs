@@ -14,7 +14,7 @@ fn two_callers_with_the_same_key_each_run() {
         let request = Request::post("k", "b").with("x-account-id", caller);
         let first = proxy.send(&request);
         proxy.respond(first, 200, caller);
-        // The client's address is no part of the scope.
+        // The client's address is not part of the scope.
         let retry = proxy.send(&request.with("x-forwarded-for", "192.0.2.2"));
         assert_eq!(proxy.outcome(retry), format!("replayed 200 {caller}"));
     }
@@ -33,7 +33,7 @@ fn a_request_without_a_key_is_refused_or_passes_as_the_rule_says() {
     let both = [pass.send(&keyless), pass.send(&keyless)];
     assert_eq!(pass.executions, both);
     assert_eq!(pass.count(Counter::BypassedNoKey), 2);
-    // A key protects the request, even if nobody asked for one.
+    // An optional key still protects the request.
     pass.execute(200, "x");
     assert_eq!(pass.retry("b"), "replayed 200 x");
 }
@@ -164,7 +164,7 @@ fn a_request_whose_body_does_not_end_claims_nothing() {
     }
 }
 
-/// Its client may be gone without a word, and another worker may have taken over.
+/// The client may have vanished, and another worker may have taken over.
 #[test]
 fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     let rule = json!({
@@ -187,7 +187,7 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     }
 }
 
-/// G06: Envoy below 1.38.4 loses a part of a body that was held and goes on before its end.
+/// G06: Envoy below 1.38.4 loses data if a buffered body resumes before its end.
 #[test]
 fn a_body_that_was_held_goes_on_only_whole() {
     let begun = |part: &str| {

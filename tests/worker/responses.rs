@@ -116,7 +116,7 @@ fn the_frame_that_completes_the_length_waits_for_the_end() {
     assert_eq!((proxy.outcome(id).as_str(), proxy.retry("b").as_str()), ("200 whol", "replayed 200 whol"));
 }
 
-/// Envoy resets a response of which it holds more than its buffer bound, after the service has run.
+/// Envoy resets a response that overflows its buffer, after the service has run.
 #[test]
 fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
     for commit in ["before_response_end", "after_response"] {
@@ -156,7 +156,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
     }
 }
 
-/// Another filter may answer with as much.
+/// Another filter's reply can be just as large.
 #[test]
 fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
@@ -183,7 +183,7 @@ fn a_last_frame_whose_end_does_not_come_is_let_go_and_kept() {
 fn a_response_with_trailers_is_a_tombstone_unless_they_are_envoys_remarks() {
     for (wait, name, outcome) in [
         (0, "x-sum", "409 response-not-kept"),
-        // Its last frame was let go before.
+        // The last frame was already forwarded.
         (2, "x-sum", "409 response-not-kept"),
         (0, "x-envoy-decompressor-gzip-compressed-bytes", "replayed 200 whol"),
     ] {
@@ -201,7 +201,7 @@ fn a_response_with_trailers_is_a_tombstone_unless_they_are_envoys_remarks() {
     }
 }
 
-/// Its end waits for the record, so the client may still leave.
+/// The client can disconnect while the response's end waits for the record.
 #[test]
 fn what_the_client_does_after_the_responses_end_changes_nothing() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
@@ -281,7 +281,7 @@ fn a_rule_keeps_and_drops_lines_and_names_the_mark_of_a_replay() {
     let replayed = &proxy.received[&retry];
     assert_eq!(replayed.lines.lines("set-cookie").collect::<Vec<_>>(), [b"a=1", b"b=2"]);
     assert_eq!((replayed.line("x-made"), replayed.line("x-again")), (None, Some("true")));
-    // With another mark, this is a line of the service.
+    // With a custom replay header, this is an ordinary upstream header.
     assert_eq!(replayed.line("idempotent-replayed"), Some("maybe"));
 }
 

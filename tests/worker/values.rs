@@ -1,4 +1,4 @@
-//! Requests that say the same in other words: `fingerprint`.
+//! Tests `fingerprint` with equivalent requests in different encodings.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -123,7 +123,7 @@ fn values_that_do_not_count_may_change() {
     assert_eq!(outcome(&mut proxy, JSON, "{}"), "422 mismatch");
 }
 
-/// Two requests that are different, and would be the same if less of them were hashed.
+/// Pairs of different requests that an incomplete hash would confuse.
 #[test]
 fn no_two_bodies_are_the_same_for_what_they_lack() {
     const FORM: &str = "application/x-www-form-urlencoded";

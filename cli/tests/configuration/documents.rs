@@ -1,4 +1,4 @@
-//! Every YAML that is shipped or shown passes `validate --strict`, or has its finding here.
+//! All shipped or documented YAML passes `validate --strict`, except for the findings listed here.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{Scratch, project};
 use crate::records::command::run_in;
 
-/// What is found on purpose: a file, or a page and words of its block, with the codes.
+/// Expected findings: the file, text that identifies a page's block, and the codes.
 const EXPECTED: &[(&str, &str, &[&str])] = &[
     // Checked as a part of envoy/detached-rds.yaml.
     ("envoy/rds/routes.yaml", "", &["no-filter"]),
@@ -82,7 +82,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         let findings = ended["files"][index]["findings"].as_array().unwrap_or_else(|| panic!("{ended:#}"));
         let codes: BTreeSet<&str> =
             findings.iter().map(|finding| finding["code"].as_str().unwrap()).collect();
-        // A page may show another part of a file than the filter.
+        // A page may show a fragment without the filter.
         let is_fragment = !["rules", "kind: ", ".Wasm"].iter().any(|mark| text.contains(mark));
         let listed = EXPECTED.iter().find(|(page, words, _)| page == source && text.contains(words));
         let expected = listed.map_or(if is_fragment { &["no-filter"][..] } else { &[] }, |(.., codes)| codes);

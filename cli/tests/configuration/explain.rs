@@ -1,4 +1,4 @@
-//! `explain` says what the filter does; what it says of records is held against Redis in `snippet.rs`.
+//! Tests of `explain`. `snippet.rs` checks its record output against Redis.
 
 use serde_json::{Value, json};
 
@@ -151,7 +151,7 @@ fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
     assert!(!told.expect(0, "hashed").out.contains("sesame"));
 }
 
-/// The same request in three forms is one claim, and what is said of it fits a screen.
+/// Three forms of one request yield the same claim, and the output fits on a screen.
 #[test]
 fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
     let scratch = Scratch::new();

@@ -27,7 +27,7 @@ fn map(kind: &str, name: &str, entries: Value) -> Value {
     json!({"matcher_tree": {"input": header(name), kind: {"map": entries}}})
 }
 
-/// What `validate` says of this matcher in front of a rule that covers these requests.
+/// Returns the finding for `matcher` in front of a rule that matches `covers`.
 fn found(covers: &Value, matcher: &Value) -> Option<String> {
     let plugin =
         json!({"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": "shared", "match": covers}]});
@@ -109,7 +109,7 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         (&covers_pay, map("exact_match_map", ":path", json!({"/static": skip(), "/pal": skip()})), false),
         (&covers_pay, map("exact_match_map", ":path", json!({"/pay": skip()})), true),
         (&covers_pay, skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))), true),
-        // What can't be known may be so.
+        // An undecidable condition may be true.
         (&covers_pay, skip_if(when("x-internal", json!({"exact": "1"}))), true),
         (
             &covers_pay,

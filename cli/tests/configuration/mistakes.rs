@@ -1,11 +1,11 @@
-//! What operators get wrong: one change to a right file each, and the finding that has to name the changed line.
+//! Plants operator mistakes in valid files and checks that each finding names the changed line.
 
 use serde_json::Value;
 
 use super::{Scratch, project, read};
 use crate::records::command::run_in;
 
-/// A file, what is changed in it, and what has to be found.
+/// A file, an edit, and the expected finding.
 type Mistake = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
 const MISTAKES: &[Mistake] = &[
@@ -233,7 +233,7 @@ const MISTAKES: &[Mistake] = &[
     ),
     ("embedded", "match: { prefix: \"/\" }", "match: { prefix: \"/orders\" }", "warning", "rule-unrouted"),
     ("embedded", "domains: [\"*\"]", "domains: [\"orders.example.com\"]", "", ""),
-    // The plugin's own settings, by their line in the YAML around them.
+    // Plugin settings, reported by their line in the enclosing YAML.
     ("embedded", "\"lock_ttl\": \"60s\"", "\"lock_ttl\": \"1d\"", "error", "config"),
     ("embedded", "\"lock_ttl\": \"60s\",", "\"lock_ttl\": \"60s\", // a minute", "error", "config"),
     ("embedded", "\"on_failure\": \"retain\"", "\"on_failure\": \"retain\",", "error", "config"),
@@ -247,7 +247,7 @@ const MISTAKES: &[Mistake] = &[
         "stream-idle-timeout",
     ),
     ("detached", "timeout: 15s", "timeout: 45s", "error", "execute-timeout"),
-    // Files that Envoy reads beside its own.
+    // Referenced xDS files.
     (
         "ecds",
         "path: envoy/ecds/idempotency.yaml",
@@ -328,7 +328,7 @@ const MISTAKES: &[Mistake] = &[
     ("envoy-gateway/redis", "timeout: 250ms", "timeout: 150ms", "error", "redis-op-timeout"),
 ];
 
-/// Where the line to change is not the one that the test changed: it is gone, or the other half of a pair is named.
+/// Findings reported at another line, because the edited one was removed or is half of a pair.
 const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("internal-listener", "x.Other", "bootstrap_extensions:"),
     ("execute-circuit-breakers", "", "- name: idempotency-execute"),
@@ -343,7 +343,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("redis-op-timeout", "timeout: 150ms", "op_timeout: 0.1s"),
 ];
 
-/// The lines of `changed` that `original` does not have, from 1.
+/// Returns the 1-based range of changed lines.
 fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usize> {
     let same = |(one, two): &(&str, &str)| one == two;
     let before = original.lines().zip(changed.lines()).take_while(same).count();
@@ -351,7 +351,7 @@ fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usiz
     before + 1..=changed.lines().count() - after.min(changed.lines().count() - before)
 }
 
-/// All of them in one run of the command, each file by itself.
+/// One run of the command validates all files independently.
 #[test]
 fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     let scratch = Scratch::new();

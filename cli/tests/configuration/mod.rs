@@ -12,7 +12,6 @@ mod validate;
 
 use std::path::{Path, PathBuf};
 
-/// A file of the project.
 pub fn project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
@@ -21,7 +20,7 @@ pub fn read(path: &str) -> String {
     std::fs::read_to_string(project(path)).unwrap()
 }
 
-/// A file of a test's own.
+/// A test's temporary directory.
 pub struct Scratch(tempfile::TempDir);
 
 impl Default for Scratch {

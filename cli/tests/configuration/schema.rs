@@ -1,4 +1,4 @@
-//! The schema and the reference say what the loader does.
+//! The schema and the reference agree with the loader.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -14,7 +14,7 @@ fn schema() -> Value {
     run(&["schema"]).expect(0, "").json()
 }
 
-/// Says for each document whether the schema accepts it.
+/// Returns a predicate that validates against the schema.
 fn judge() -> impl Fn(&Value) -> bool {
     let mut compiler = boon::Compiler::new();
     compiler.set_default_draft(boon::Draft::V2020_12);
@@ -51,8 +51,8 @@ fn the_schema_accepts_every_good_configuration() {
     assert!(accepts(&serde_json::from_str(camel).unwrap()));
 }
 
-/// What a schema can't say: settings compared with each other, durations' bounds, regular expressions, items that differ
-/// in case only, and members given twice, which a JSON value has lost.
+/// Errors a schema cannot express: relations between settings, duration bounds, regular expressions, items that differ
+/// only in case, and duplicate members.
 const BEYOND_A_SCHEMA: &[&str] = &[
     "defaults_do_not_fit_rule",
     "detached_body",
@@ -107,7 +107,7 @@ fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
     let accepts = judge();
     let mut accepted = Vec::new();
     for (name, text) in files("tests/config/bad") {
-        // What is no JSON at all is no question for a schema.
+        // A schema does not apply to invalid JSON.
         let Ok(document) = serde_json::from_str::<Value>(&text) else { continue };
         if accepts(&document) {
             accepted.push(name);
@@ -116,7 +116,7 @@ fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
     assert_eq!(accepted, BEYOND_A_SCHEMA);
 }
 
-/// A configuration in which `value` stands at a place of the schema, where `*` is the first item.
+/// Builds a configuration with `value` at a schema path, where `*` is the first item.
 fn with(place: &[&str], value: Value) -> Value {
     let rule = json!({"name": "r", "scope": "shared"});
     let mut config = json!({"store": {"shared_data": {}}, "rules": [rule]});
@@ -227,7 +227,7 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
     }
 }
 
-/// The settings with their places.
+/// Returns the settings and their paths.
 fn settings() -> Vec<(Vec<String>, Value)> {
     let schema = schema();
     let mut all = Vec::new();
@@ -241,7 +241,7 @@ fn settings() -> Vec<(Vec<String>, Value)> {
     all
 }
 
-/// Whether the loader refuses the value for itself, and not beside another.
+/// Whether the loader rejects the value itself, rather than a combination.
 fn is_refused(place: &[String], value: Value) -> bool {
     let names: Vec<&str> = place.iter().map(String::as_str).collect();
     let own = [
@@ -342,7 +342,7 @@ fn a_default_that_is_written_out_changes_nothing() {
     );
 }
 
-/// With `UPDATE_REFERENCE=1` the page is written anew.
+/// `UPDATE_REFERENCE=1` regenerates the page.
 #[test]
 fn the_pages_tables_are_those_of_the_settings() {
     const END: &str = "<!-- end of settings -->\n";

@@ -1,4 +1,4 @@
-//! What `envoy-snippet` prints is taken by a real Envoy, and a request goes through it.
+//! A real Envoy loads the output of `envoy-snippet` and serves a request.
 
 use std::process::Command;
 
@@ -29,7 +29,7 @@ fn plugin(store: &str, detached: bool) -> String {
     format!("{plugin:#}")
 }
 
-/// A bootstrap for this plugin, which `validate` finds nothing wrong with.
+/// Generates and validates a bootstrap for this plugin.
 fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
     let plugin = scratch.put("plugin.json", plugin);
     let module = Wasm::Dist.path();
@@ -209,7 +209,7 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     ] {
         let key = unique_key();
         for _ in 0..2 {
-            // The filter removes this line from every request that enters it.
+            // The filter strips this header from every request it sees.
             let request = Request::post(path).key(&key).header(MARK, "7");
             assert_eq!(send_once(envoy, Protocol::BOTH[0], &request).await.unwrap().status, 200, "{path}");
         }

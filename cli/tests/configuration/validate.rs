@@ -166,7 +166,7 @@ fn a_key_that_the_vm_does_not_get_is_found() {
     assert_eq!(missing(&istio.replace("spec:", env), ""), [""; 0]);
 }
 
-/// The filter of envoy/redis.yaml, as a piece of another document.
+/// Returns the filter of envoy/redis.yaml, indented for embedding.
 fn filter_at(depth: usize) -> String {
     let text = read("envoy/redis.yaml");
     let begin = text.find("          - name: idempotency\n").unwrap();
@@ -216,7 +216,7 @@ fn a_file_without_the_filter_and_standard_input() {
     ended.expect(0, "found 1 filter");
 }
 
-/// It takes the place of the listener's and of the window.
+/// The route's limit overrides the listener's limit and the stream window.
 #[test]
 fn a_routes_own_buffer_limit_is_the_one_that_counts() {
     let text = read("envoy/embedded.yaml")

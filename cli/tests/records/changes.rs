@@ -1,4 +1,4 @@
-//! Records removed and resolved, and what the filter makes of them then.
+//! Tests how the filter treats forgotten and resolved records.
 
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
@@ -57,7 +57,7 @@ fn several_records_are_changed_after_one_question() {
     let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
     let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
     let resolve = ["resolve", "--release", "--redis", &url, "--redis-key", "-", "--note", "ticket 7"];
-    // A session of its own has no terminal that could be asked.
+    // A new session has no controlling terminal to prompt on.
     let without_terminal = |command: &mut std::process::Command| {
         // SAFETY: setsid is async-signal-safe.
         unsafe {
@@ -142,7 +142,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
         let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
         assert!((7_100_000..=7_200_000).contains(&left), "{left}");
         assert_eq!(redis.command(&["HMGET", key, "lease_until", "reason"]), "\n");
-        // It is final, and says whose word it is.
+        // The record is final and names the operator.
         let shown =
             run(&["inspect", "--redis", &redis.url(), "--redis-key", key]).expect(0, "by ann; it was: ");
         let shown = shown.expect(0, "ticket 7");
@@ -152,7 +152,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
     }
 }
 
-// An Envoy that was asleep comes back: what it still has to write is stale.
+// A suspended Envoy resumes, and its pending writes are stale.
 #[test]
 fn what_the_old_owner_still_writes_is_stale() {
     let redis = RedisServer::start();

@@ -1,4 +1,4 @@
-//! The command, run to its end or held at its question.
+//! Runs the command to completion or up to its prompt.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_idempotency");
 
-/// What came of it.
+/// The command's exit code and output.
 #[derive(Debug)]
 pub struct Ended {
     pub code: i32,
@@ -24,7 +24,7 @@ impl Ended {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// What was printed as one object a line.
+    /// Parses the output as JSON Lines.
     pub fn lines(&self) -> Vec<Value> {
         self.out
             .lines()
@@ -53,20 +53,20 @@ pub fn run(arguments: &[&str]) -> Ended {
     run_with(arguments, b"", |_| {})
 }
 
-/// Runs it in a folder.
+/// Runs the command in `folder`.
 pub fn run_in(folder: &Path, arguments: &[&str]) -> Ended {
     run_with(arguments, b"", |command| {
         command.current_dir(folder);
     })
 }
 
-/// Runs it with this standard input, which is no terminal.
+/// Runs the command with `input` piped to it.
 pub fn run_with(arguments: &[&str], input: &[u8], change: impl FnOnce(&mut Command)) -> Ended {
     let mut command = command(arguments);
     change(&mut command);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // It may end before it has read anything.
+    // The command may exit without reading.
     let _ = child.stdin.take().unwrap().write_all(input);
     end(child, String::new())
 }
@@ -80,20 +80,20 @@ fn end(child: Child, told: String) -> Ended {
     }
 }
 
-/// A command that waits for its answer at a terminal: what it shows is read by then, nothing is written.
+/// A command waiting at its prompt. It has read the record but not yet written.
 pub struct Asking {
     child: Child,
     terminal: File,
     told: String,
 }
 
-/// A terminal: this side, and the command's.
+/// Opens a pseudo-terminal and returns both ends.
 fn terminal() -> (File, OwnedFd) {
     let (mut master, mut slave) = (0, 0);
     let null = std::ptr::null_mut();
-    // SAFETY: both numbers are there to be written, and nothing else is asked for.
+    // SAFETY: both output pointers are valid, and the others may be null.
     assert_eq!(unsafe { libc::openpty(&mut master, &mut slave, null, null.cast(), null.cast()) }, 0);
-    // SAFETY: both are open and nobody else's.
+    // SAFETY: both descriptors are open and have no other owner.
     unsafe { (File::from_raw_fd(master), OwnedFd::from_raw_fd(slave)) }
 }
 
@@ -102,11 +102,11 @@ pub fn run_watched(arguments: &[&str]) -> Ended {
     let (mut terminal, told) = terminal();
     let mut command = command(arguments);
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(told).spawn().unwrap();
-    // The command's side is open here as long as this is.
+    // `command` holds the child's end of the terminal open.
     drop(command);
     let watching = std::thread::spawn(move || {
         let mut told = Vec::new();
-        // A terminal that nobody holds any more ends with an error.
+        // Reading fails once the other end is closed.
         let _ = terminal.read_to_end(&mut told);
         String::from_utf8_lossy(&told).into_owned()
     });
@@ -174,7 +174,7 @@ impl Config {
         self.directory.path().join(name)
     }
 
-    /// Another file beside it.
+    /// Writes a file next to the configuration.
     pub fn put(&self, name: &str, bytes: &[u8]) -> String {
         std::fs::write(self.path(name), bytes).unwrap();
         self.path(name).to_str().unwrap().to_owned()

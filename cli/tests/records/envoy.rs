@@ -1,5 +1,4 @@
-//! What a real Envoy with the filter makes of records that `idempotency` changed. What counts is how often the upstream
-//! executed.
+//! Counts upstream executions through a real Envoy after `idempotency` has changed a record.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -44,7 +43,7 @@ impl Operator {
         command::run(&["list", "--json", "--redis", &self.url, "--state", state]).expect(0, "").lines()
     }
 
-    /// It was done after all: this is what the upstream would have answered.
+    /// Resolves the record as completed, with the upstream's presumed response.
     fn resolve(&self, key: &str) -> Ended {
         let body = self.config.put("body", BODY);
         let lines = ["--header", "content-type: application/json", "--header", "location: /payments/pay-7"];
@@ -128,7 +127,7 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     let request = Request::post("/held").key(&key).body("amount=1");
     let pending = Client::connect(doomed.addr(), Protocol::Http1).await.start(&request).await.unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
-    // While it runs nobody may say how it ended.
+    // A running request cannot be resolved.
     operator.resolve(&key).expect(4, "the request is running");
     operator.run("forget", &key, &["--yes"]).expect(4, "--force");
     doomed.kill9();

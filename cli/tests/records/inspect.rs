@@ -1,4 +1,4 @@
-//! One record, found by what a request brings, and shown.
+//! Finds a record from a request's values and shows it.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ fn a_body_is_shown_only_where_it_is_asked_for() {
     show(&text, &["--show-body"]).expect(0, "card 4111");
     assert_eq!(show(&text, &["--show-body", "--json"]).json()["response"]["body"], json!("card 4111"));
     assert_eq!(show(&bytes, &["--show-body", "--json"]).json()["response"]["body_hex"], json!("ff00"));
-    // A terminal is given no control characters of a stranger.
+    // Untrusted control characters never reach the terminal.
     assert!(!show(&bytes, &["--show-body"]).out.contains('\0'));
 }
 
@@ -98,7 +98,7 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
     redis.command(&["SET", &text, "1"]);
     assert_eq!(redis.claim(&claim_for(&claim_ref(99, 2), LEASE)), Err(Fault::Unreadable));
     assert_eq!(inspect(&redis, &text)["state"], json!("unreadable"));
-    // The control: the same record, unspoilt.
+    // Control: the same record without corruption.
     let sound = redis.failed(98);
     assert!(matches!(redis.claim(&claim_for(&claim_ref(98, 2), LEASE)), Ok(ClaimReply::Failed { .. })));
     assert_eq!(inspect(&redis, &sound)["state"], json!("failed"));
@@ -111,7 +111,7 @@ fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
     run(&arguments).expect(1, "absent").json()["redis_key"].as_str().unwrap().to_owned()
 }
 
-// What a filter under these rules asked Redis for: the derivation of store keys is frozen.
+// The expected keys come from a real filter. Store key derivation must not change.
 #[test]
 fn rule_scope_and_key_lead_to_one_place_each() {
     let redis = RedisServer::start();
@@ -119,7 +119,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
     let alice = place(&redis, &plain, &["--scope", "x-account-id=alice", "--key", "order-1"]);
     assert!(alice.starts_with("idem:") && alice.len() == 5 + 64, "{alice}");
     let same = [
-        // A String and a bare token are one key; a header's name has no case.
+        // Quoted and bare keys are equal, and header names are case-insensitive.
         &["--rule", "payments", "--scope", "X-Account-Id=alice", "--key", "\"order-1\""][..],
         &["--scope-file", &format!("x-account-id={}", plain.put("alice", b"alice\n")), "--key", "order-1"],
     ];

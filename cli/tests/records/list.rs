@@ -91,7 +91,7 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
     as_reader(&["forget", "--yes", "--redis-key", &key]).expect(3, "may not do this");
     assert_eq!(redis.record(&key), before);
 
-    // With these rights more, the same user may change records.
+    // These extra permissions let the user change records.
     let rights = ["+eval", "+hset", "+hdel", "+del", "+exists", "+pexpire"];
     redis.command(&[&["ACL", "SETUSER", "reader"], &rights[..]].concat());
     let config = Config::payments(json!({}));
@@ -123,7 +123,7 @@ fn a_hundred_thousand_records_are_scanned_in_small_steps() {
     let number = |name: &str| -> f64 {
         scan.split([':', ',']).find_map(|part| part.strip_prefix(name)).unwrap().parse().unwrap()
     };
-    // Each step is short on the average: nobody else waits for longer than that.
+    // SCAN calls are short on average, so other clients barely wait.
     assert!(number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0, "{scan}");
     let read_only =
         ["scan", "dbsize", "hmget", "hexists", "pttl", "time", "info", "quit", "config|resetstat", "ping"];
@@ -131,14 +131,14 @@ fn a_hundred_thousand_records_are_scanned_in_small_steps() {
         let name = line.split(':').next().unwrap();
         assert!(read_only.contains(&name), "{name}");
     }
-    // Whoever watches sees how far it is, and a pipe stays a pipe.
+    // Progress goes to the terminal, not into the pipe.
     let watched = run_watched(&["list", "--redis", &redis.url(), "--state", "failed"])
         .expect(0, "of about 100001 keys");
     assert_eq!(watched.out.lines().count(), 1 + MANY / 1000 + 1);
     assert!(!found.err.contains('\r'), "{}", found.err);
 }
 
-/// By the digits that the access log, a refusal or a record's name has.
+/// The digits come from the access log, a refusal or a Redis key.
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
     let redis = RedisServer::start();

@@ -1,4 +1,4 @@
-//! A record that changes between what was shown and what is written: the command waits at its question meanwhile.
+//! Changes a record while the command waits at its confirmation prompt.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::records::command::{Config, ask, run};
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
 
-/// Asks each kind of change for a record that `make` makes, lets `meanwhile` happen, says yes, and expects the record
-/// to be what `meanwhile` left.
+/// Starts each kind of change on a record from `make`, runs `meanwhile`, confirms, and expects the record to stay as
+/// `meanwhile` left it.
 fn changed_meanwhile(
     make: impl Fn(&RedisServer, u64) -> String,
     says: &str,
@@ -117,7 +117,7 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
     assert_eq!(redis.record(&key), "");
 }
 
-/// The control: when nothing happens meanwhile, the same question leads to the change.
+/// Control: without a concurrent write, the change is applied.
 #[test]
 fn nothing_happened() {
     let redis = RedisServer::start();

@@ -1,4 +1,4 @@
-//! Sealed responses: shown without what they say, opened with the keys in the command's environment.
+//! Sealed responses stay hidden unless the keys are in the command's environment.
 
 use idempotency::clock::Timestamp;
 use idempotency::config;

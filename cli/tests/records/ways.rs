@@ -1,4 +1,4 @@
-//! The ways to Redis: a password, TLS, a cluster, and a Redis that does not answer.
+//! Connects to Redis with a password, TLS or a cluster, and to an unresponsive server.
 
 use std::time::{Duration, Instant};
 
@@ -138,7 +138,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     }
     assert_eq!(list().len(), made.len() - 12);
 
-    // A part is never taken for the whole.
+    // A single node is never mistaken for the whole cluster.
     run(&["list", "--redis", &url]).expect(2, "--cluster");
     let (elsewhere, _) = made.iter().skip(12).find(|(_, node)| node.addr() != nodes[1].addr()).unwrap();
     run(&["inspect", "--redis", &url, "--redis-key", elsewhere]).expect(3, "--cluster");

@@ -1,5 +1,5 @@
-//! The runbooks, played: a fault is caused, its alert fires in a real Prometheus, the runbook's first command says what is wrong,
-//! the fault is mended, and the alert ends while the requests that raised it go on.
+//! Exercises the runbooks. Each test injects a fault, waits for its alert in a real Prometheus, checks the runbook's first
+//! command, fixes the fault, and expects the alert to clear under continued traffic.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -13,10 +13,10 @@ use testkit::*;
 use crate::configuration::read;
 use crate::records::command::BINARY;
 
-/// An alert, its runbook, and the exit code and words of the runbook's first command while the fault is there.
+/// An alert, its runbook, and the exit code and output of the runbook's first command during the fault.
 type Played = (&'static str, &'static str, i32, &'static str);
 
-/// What the alerts look back on in these tests.
+/// The alerts' lookback window in these tests.
 const WINDOW: Duration = Duration::from_secs(6);
 
 const REQUESTS: [Played; 8] = [
@@ -79,7 +79,7 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     path
 }
 
-/// Runs the first command of a runbook as somebody on call would, and expects its exit code and words.
+/// Runs a runbook's first command and checks its exit code and output.
 fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, says: &str) {
     let page = read(&format!("docs/runbooks/{runbook}.md"));
     let command = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
@@ -362,7 +362,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let fault = |fault: &str| pay("/pay", &unique_key()).header("x-test-fault", fault);
     assert_ne!(testkit::ask(&evicting, Protocol::Http1, &fault("unreadable")).await.status, 200);
     let _ = send_once(full.addr(), Protocol::Http1, &fault("trap")).await;
-    // The next request asks for the new VM.
+    // The next request triggers the VM reload.
     let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
 
     all_fire(&prometheus, &PROCESS).await;
@@ -399,7 +399,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let protected = |key: &str| {
         let mut plugin = on_redis(default_plugin(), Pace::STEADY);
-        // The record of a result that Redis does not take is given up after 12 s.
+        // A result that Redis rejects is dropped after 12 s.
         add_rule(
             &mut plugin,
             "/held",
@@ -443,7 +443,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     assert_eq!(ask(sealed.clone()).await, 200);
     barrier.open();
     assert_eq!(running.await.unwrap().remove(0).unwrap().status, 200);
-    // The key is replaced, where it had to be added.
+    // The mistake: the key is replaced instead of added.
     envoy.reload_listener(protected("2")).await.unwrap();
     let refused = testkit::ask(&envoy, Protocol::Http1, &sealed).await;
     assert_eq!(refused.kind(), refusal(409, "response-not-kept"));
@@ -461,7 +461,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     };
     all_end(&prometheus, &REDIS, &traffic).await;
 
-    // Results that Redis does not take wait, and are given up in the end.
+    // Results that Redis rejects are queued and eventually dropped.
     let barrier = Barrier::new();
     origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let held = (0..60).map(|_| pay("/held", &unique_key())).collect();

@@ -71,7 +71,7 @@ impl H1 {
         self.stream.write_all(bytes).await.map_err(|e| ClientError::Closed(format!("writing: {e}")))
     }
 
-    /// The head of the next response that isn't interim (1xx).
+    /// Reads the next response head, skipping 1xx responses.
     pub async fn read_head(&mut self) -> Result<Response> {
         assert_eq!(self.rest, Rest::Head, "the head was already read");
         loop {
@@ -90,7 +90,7 @@ impl H1 {
         }
     }
 
-    /// The next piece of the body; `None` at its end.
+    /// Reads the next body chunk, or `None` at the end.
     pub async fn read_chunk(&mut self) -> Result<Option<Vec<u8>>> {
         loop {
             match self.rest {
@@ -141,7 +141,7 @@ impl H1 {
         }
     }
 
-    /// The rest of the response; afterwards the connection is ready for the next request.
+    /// Reads the rest of the response, leaving the connection reusable.
     pub async fn read_response(&mut self) -> Result<Response> {
         if self.rest == Rest::Head {
             self.read_head().await?;
@@ -185,7 +185,7 @@ impl H1 {
         }
     }
 
-    /// Header or trailer lines, up to the empty one.
+    /// Reads headers or trailers up to the empty line.
     async fn read_lines(&mut self) -> Result<Vec<HeaderLine>> {
         let mut lines = Vec::new();
         loop {

@@ -40,7 +40,7 @@ impl H2 {
 
     pub async fn send(&self, request: &Request) -> Result<Response> {
         let mut stream = self.open(request, false).await?;
-        // A server may answer before it has read everything, so the answer counts more than the rest of the body.
+        // A server may respond early, so a response takes precedence over a send error.
         let sent = stream.send_rest(request).await;
         match stream.response().await {
             Err(ClientError::Closed(why)) => Err(sent.err().unwrap_or(ClientError::Closed(why))),
@@ -91,7 +91,7 @@ pub struct H2Stream {
 }
 
 impl H2Stream {
-    /// One DATA frame, within the peer's frame size; waits for window.
+    /// Sends a DATA frame within the peer's frame size, subject to flow control.
     pub async fn send_data(&mut self, data: &[u8], end: bool) -> Result<()> {
         let mut rest = data;
         while !rest.is_empty() {
@@ -115,7 +115,7 @@ impl H2Stream {
         self.send.send_trailers(header_map(trailers)?).map_err(closed)
     }
 
-    /// Body and trailers of `request`, up to its end.
+    /// Sends the body and trailers of `request`.
     pub async fn send_rest(&mut self, request: &Request) -> Result<()> {
         if self.send_ended {
             return Ok(());
@@ -154,7 +154,7 @@ impl H2Stream {
         }
         let failure = match body.data().await {
             Some(Ok(data)) => {
-                // The stream may be closed already; then there is no window left to give back.
+                // This fails harmlessly if the stream is closed.
                 let _ = body.flow_control().release_capacity(data.len());
                 self.partial.body.extend_from_slice(&data);
                 return Ok(Some(data.to_vec()));
@@ -172,7 +172,7 @@ impl H2Stream {
         Err(ClientError::Truncated(Box::new(std::mem::take(&mut self.partial)), failure.to_string()))
     }
 
-    /// The rest of the response.
+    /// Reads the rest of the response.
     pub async fn response(&mut self) -> Result<Response> {
         if self.receive.is_none() {
             self.head().await?;

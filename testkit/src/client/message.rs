@@ -6,12 +6,12 @@ use serde_json::Value;
 
 pub type HeaderLine = (Vec<u8>, Vec<u8>);
 
-/// How a request's body is cut on the wire.
+/// How a request body is framed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Framing {
     /// `content-length` on HTTP/1.1 and HTTP/2, one piece.
     Length,
-    /// The same without a `content-length` where the protocol allows it: HTTP/2, or a request without a body.
+    /// One piece without `content-length`, for HTTP/2 or a request without a body.
     NoLength,
     /// Chunks (HTTP/1.1) or DATA frames (HTTP/2) of these sizes; the last size repeats.
     Chunks(Vec<usize>),
@@ -46,7 +46,7 @@ impl Request {
         Self::new("POST", path)
     }
 
-    /// One payment, the same for all who ask for it.
+    /// Builds the standard test payment.
     pub fn payment(key: impl AsRef<[u8]>) -> Request {
         Self::post("/pay").key(key).body("amount=1")
     }
@@ -74,7 +74,7 @@ impl Request {
         self.without("x-account-id").header("x-account-id", account)
     }
 
-    /// Adds a header line; the same name again makes a second line.
+    /// Appends a header, keeping others of the same name.
     pub fn header(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Request {
         self.headers.push((name.as_ref().to_vec(), value.as_ref().to_vec()));
         self
@@ -104,13 +104,13 @@ impl Request {
         self
     }
 
-    /// A trailer line; HTTP/1.1 sends trailers only with `chunked`.
+    /// Adds a trailer. HTTP/1.1 sends trailers only with `chunked`.
     pub fn trailer(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Request {
         self.trailers.push((name.as_ref().to_vec(), value.as_ref().to_vec()));
         self
     }
 
-    /// The first header line of that name, if it is UTF-8.
+    /// Returns a header's first value, if it is UTF-8.
     pub fn value(&self, name: &str) -> Option<&str> {
         first_value(&self.headers, name)
     }
@@ -134,7 +134,7 @@ impl Request {
     }
 }
 
-/// Header lines are in the order of the wire. (HTTP/2: the lines of one name stand together.)
+/// Headers are in wire order, but grouped by name on HTTP/2.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Response {
     pub status: u16,
@@ -144,7 +144,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// The first line of that name, if it is UTF-8.
+    /// Returns a header's first value, if it is UTF-8.
     pub fn header(&self, name: &str) -> Option<&str> {
         first_value(&self.headers, name)
     }
@@ -179,7 +179,7 @@ impl Response {
         Some(kind.trim_end_matches('/').rsplit(['/', '#']).next()?.to_owned())
     }
 
-    /// The status and, of a refusal, its type.
+    /// Returns the status and the problem type, if any.
     pub fn kind(&self) -> (u16, Option<String>) {
         (self.status, self.problem_type())
     }
@@ -188,23 +188,23 @@ impl Response {
         self.header_lines("idempotent-replayed") == [b"true"]
     }
 
-    /// It is a replay with the status and the body of `first`.
+    /// Whether this replays the status and body of `first`.
     pub fn replays(&self, first: &Response) -> bool {
         self.is_replay() && (self.status, &self.body) == (first.status, &first.body)
     }
 
-    /// The service ran for this response, and succeeded.
+    /// Whether this is a 200 and not a replay.
     pub fn ran(&self) -> bool {
         self.status == 200 && !self.is_replay()
     }
 }
 
-/// What [`Response::kind`] gives for a refusal of the filter.
+/// Builds the [`Response::kind`] of a refusal.
 pub fn refusal(status: u16, kind: &str) -> (u16, Option<String>) {
     (status, Some(kind.to_owned()))
 }
 
-/// Readable in a failed assertion: text where it is text.
+/// Prints bytes as text where possible.
 impl fmt::Debug for Response {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = |(name, value): &HeaderLine| format!("{}: {}", name.escape_ascii(), value.escape_ascii());
@@ -236,9 +236,9 @@ fn first_value<'a>(headers: &'a [HeaderLine], name: &str) -> Option<&'a str> {
 pub enum ClientError {
     /// The connection or stream ended before a response began.
     Closed(String),
-    /// The response began and was cut off: what came of it, and how it ended.
+    /// A truncated response, with the part received and the cause.
     Truncated(Box<Response>, String),
-    /// Bytes that are no HTTP response, or a request that can't be expressed.
+    /// The response is not valid HTTP, or the request cannot be encoded.
     Malformed(String),
     TimedOut,
 }

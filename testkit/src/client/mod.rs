@@ -58,7 +58,7 @@ impl Client {
         .await
     }
 
-    /// Sends the whole request and leaves the response to be read piece by piece, or the exchange to be given up.
+    /// Sends the request and returns a handle to read the response or abort.
     pub async fn start(self, request: &Request) -> Result<Pending> {
         within(CLIENT_TIMEOUT, async {
             Ok(match self {
@@ -76,7 +76,7 @@ impl Client {
         .await
     }
 
-    /// Sends the request but for the last byte of its body, and disconnects.
+    /// Sends all but the last body byte, then disconnects.
     pub async fn leave_within_the_body(self, request: &Request) -> Result<()> {
         match self {
             Client::Http1(mut client) => {

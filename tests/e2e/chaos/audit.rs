@@ -1,13 +1,13 @@
-//! Owns the verdict over a storm: an independent reading of the guarantees, with no knowledge of the filter's insides.
+//! Audits a storm against the guarantees, without knowledge of the filter's internals.
 //!
-//! Every run of the upstream after a key's first needs a licence of its own:
+//! Each repeated execution of a key needs a justification, called a licence:
 //!
 //! | licence | what has to have happened between the two runs |
 //! |---|---|
-//! | released | the run before gave a status that means "not processed" |
-//! | unknown | the run before failed in any way, under a rule that releases failures |
-//! | taken over | its worker trapped (as far as can be told) or its Envoy was killed; the lease is over; the upstream was told the attempt; and no client had seen the whole answer while the store was up |
-//! | taken over untold | the same, but another try that was never forwarded took over first and gave its claim back, and with it the attempt (decision 4) |
+//! | released | the previous run returned a status that means "not processed" |
+//! | unknown | the previous run failed in any way, under a rule that releases failures |
+//! | taken over | its worker trapped (as far as is known) or its Envoy was killed; the lease is over; the upstream received the attempt number; and no client had seen the whole answer while the store was up |
+//! | taken over untold | as above, but an unforwarded request took over first and released its claim and attempt number (decision 4) |
 //! | forgotten | embedded store only: its Envoy process ended |
 //!
 //! Under `on_abandoned: retain` there is no takeover, so on Redis nothing but a release licenses a second run.
@@ -31,19 +31,18 @@ pub enum Licence {
 pub enum Kind {
     /// The upstream ran once more without a licence.
     RanTwice,
-    /// The upstream ran though a client had been told how the key ended.
+    /// The upstream ran after a client had received the key's final result.
     RanAfterItsEnd,
-    /// Bytes that no run for this key and body made.
+    /// A response matches no execution of this key and body.
     ForeignBytes,
-    /// A first answer that is another try's.
+    /// A non-replayed response belongs to another request.
     NotItsOwnRun,
-    /// Two replays that differ.
     ReplaysDiffer,
-    /// A key that was settled was answered otherwise later.
+    /// A settled key later got a different response.
     Unsettled,
-    /// A refusal for which there is no cause.
+    /// A refusal has no cause.
     UnjustRefusal,
-    /// A status that nobody may give.
+    /// A response has an unexpected status.
     StrangeAnswer,
     /// Only 409 or 503 for longer than a lease.
     Wedged,
@@ -65,9 +64,9 @@ pub struct Verdict {
     pub licences: BTreeMap<Licence, usize>,
 }
 
-/// What a process may gain after its warm-up, beside what its store holds.
+/// The allowed memory growth after warm-up, excluding stored records.
 const RSS_SLACK: u64 = 64 << 20;
-/// How long the filter waits for Redis before it lets a response's end go unwritten, and the noise of a busy machine.
+/// How long the filter holds a response's end for Redis, plus slack for a busy machine.
 const UNWRITTEN: Millis = 2500;
 
 pub fn audit(history: &History) -> Verdict {
@@ -94,7 +93,7 @@ impl Verdict {
 }
 
 fn rest_is_quiet(rest: &Rest, verdict: &mut Verdict) {
-    // What VMs that trapped had counted stays, but nothing is added to it once they trap no more.
+    // Trapped VMs leak gauge counts, but the leak must not grow after the last trap.
     if rest.traps > 0 && rest.in_flight > rest.in_flight_before {
         let what = format!("Envoy {}: in_flight {} -> {}", rest.envoy, rest.in_flight_before, rest.in_flight);
         verdict.find(Kind::Metric, what);
@@ -131,7 +130,7 @@ fn memory_is_bounded(history: &History, life: &Life, verdict: &mut Verdict) {
     }
 }
 
-/// How a key ended, as an answer tells it. What an answer says that is not replayed may not have been written.
+/// A key's final result according to a response. A first response may not have been stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
     Replay(usize),
@@ -178,7 +177,7 @@ impl KeyAudit<'_> {
         self.verdict.find(kind, what);
     }
 
-    /// All that is known of the key, in the order of time.
+    /// Formats the key's history in chronological order.
     fn story(&self) -> String {
         let mut lines: Vec<(Millis, String)> = Vec::new();
         for run in &self.key.executions {
@@ -197,7 +196,8 @@ impl KeyAudit<'_> {
     }
 
     fn needs_a_licence(&mut self, before: &Execution, next: &Execution) {
-        // A run whose client had left before it began was on its way meanwhile: it may be the earlier one.
+        // A run that began after its client disconnected was delayed in transit, so it may be the earlier
+        // one.
         let late = self.left_at(next).filter(|at| *at < next.start);
         let swapped = || self.licence(&Execution { start: late?, ..next.clone() }, before);
         match self.licence(before, next).or_else(swapped) {
@@ -257,7 +257,7 @@ impl KeyAudit<'_> {
         died.then_some(if told { Licence::TakenOver } else { Licence::Untold })
     }
 
-    /// The upstream got what the try sent.
+    /// Checks that the upstream received what the client sent.
     fn run_is_as_asked(&mut self, run: &Execution) {
         let asked = |one: &Try| one.id == run.by && one.variant == run.variant && one.sent <= run.start;
         if !self.key.tries.iter().any(asked) {
@@ -265,7 +265,7 @@ impl KeyAudit<'_> {
         }
     }
 
-    /// An attempt beyond the first is told only where something was abandoned.
+    /// Checks that an attempt number above 1 follows an abandoned claim.
     fn attempt_is_earned(&mut self, run: &Execution) {
         if run.attempt == 1 {
             return;
@@ -279,7 +279,7 @@ impl KeyAudit<'_> {
     fn answer_is_just(&mut self, one: &Try, answer: &Answer) {
         let Answer { status, replayed, problem, body } = answer;
         let Some((kind, reason)) = problem else {
-            // Envoy's own: the upstream broke the connection, or a VM is being loaded anew.
+            // Envoy generates a 503 after an upstream reset or during a VM reload.
             if *body == Body::Own && matches!(status, 503) && !replayed {
                 return;
             }
@@ -298,8 +298,8 @@ impl KeyAudit<'_> {
             (424, "abandoned") => self.key.rule.retains() && self.was_disturbed(begin, one.ended),
             (424, "failed") => match reason.as_deref() {
                 Some("status") => self.key.executions.iter().any(|run| run.status == 500),
-                // The upstream may close a connection at the moment that Envoy picks it; a listener that goes cuts
-                // what it executes detached.
+                // The upstream may close a connection just as Envoy picks it, and a removed listener aborts its
+                // detached executions.
                 Some("reset") => true,
                 Some("truncated") => broken() || unheard(),
                 Some("client_gone") => unheard(),
@@ -319,7 +319,7 @@ impl KeyAudit<'_> {
         }
     }
 
-    /// `whole`: none for a response that broke off.
+    /// `whole` is `None` for a truncated response.
     fn bytes_are_its_own(&mut self, one: &Try, body: &Body, whole: Option<&Answer>) {
         let Body::Made { key, nth, variant, length } = body else {
             if whole.is_some() || matches!(body, Body::Strange(_)) {
@@ -346,7 +346,7 @@ impl KeyAudit<'_> {
         }
     }
 
-    /// Once a client was told how the key ended, everybody is told the same, and nothing runs.
+    /// Checks that a key's final result never changes and that nothing runs after it.
     fn settled_stays_settled(&mut self) {
         let key = self.key;
         let ends: Vec<(&Try, End)> = key.tries.iter().filter_map(|one| Some((one, end_of(one)?))).collect();
@@ -379,14 +379,14 @@ impl KeyAudit<'_> {
         }
     }
 
-    /// The embedded store's process ended in that time.
+    /// Whether the embedded store's process exited in the interval.
     fn forgot(&self, from: Millis, until: Millis) -> bool {
         let ended = |it: &Fault| matches!(it, Fault::EnvoyKilled(_));
         self.history.store == Store::SharedData
             && self.history.faults.iter().any(|it| ended(&it.fault) && it.until >= from && it.from <= until)
     }
 
-    /// Something that can lose a claim happened in that time.
+    /// Whether a fault in the interval could lose a claim.
     fn was_disturbed(&self, from: Millis, until: Millis) -> bool {
         self.history.faults.iter().any(|it| {
             let loses =
@@ -395,7 +395,7 @@ impl KeyAudit<'_> {
         })
     }
 
-    /// The filter lets a response go whose record Redis does not take in time.
+    /// The filter forwards a response if Redis does not store it in time.
     fn may_be_unwritten(&self, at: Millis) -> bool {
         self.history.faults.iter().any(|it| {
             let hinders = kills(it.fault).is_none() && !matches!(it.fault, Fault::Reloaded(_));
@@ -404,7 +404,7 @@ impl KeyAudit<'_> {
     }
 }
 
-/// The Envoy whose claims it may lose.
+/// Returns the Envoy whose claims the fault may lose.
 fn kills(fault: Fault) -> Option<usize> {
     match fault {
         Fault::EnvoyKilled(envoy) | Fault::TrapAtRequest(envoy) | Fault::TrapAtResponse(envoy) => Some(envoy),

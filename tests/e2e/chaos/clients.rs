@@ -1,4 +1,4 @@
-//! Owns the clients of a storm: what they ask for, how they retry, when they hang up. All they see goes into the ledger.
+//! The storm's clients, which send, retry and disconnect, and record all results in the ledger.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -14,11 +14,11 @@ use testkit::*;
 pub const TRY_HEADER: &str = "x-chaos-try";
 pub const ENVOY_HEADER: &str = "x-chaos-envoy";
 
-/// A client gives an operation up after so long.
+/// A client's deadline for one operation.
 const OPERATION: Duration = Duration::from_secs(12);
-/// How long a client waits for one answer: longer than the slowest run, and what a trapped VM leaves hanging.
+/// The response timeout. It exceeds the slowest run and ends requests that a trapped VM leaves hanging.
 const PATIENT: Duration = Duration::from_secs(6);
-/// How many of its old keys a client asks for again.
+/// The number of old keys that a client retries.
 const REMEMBERED: usize = 40;
 
 pub struct Crowd {
@@ -26,7 +26,7 @@ pub struct Crowd {
     pub ledger: Arc<Ledger>,
     pub envoys: Vec<SocketAddr>,
     pub stop: AtomicBool,
-    /// What a client does between two operations.
+    /// A client's pause between operations.
     pub leisure: Duration,
 }
 
@@ -34,7 +34,7 @@ pub struct Crowd {
 const BARE: u8 = 2;
 pub const VARIANTS: [u8; 3] = [0, 1, BARE];
 
-/// The body of a key's requests: variants of which only one can be the key's.
+/// Builds a body variant. Only one variant can match the key's record.
 pub fn request_body(key: &str, variant: u8) -> Vec<u8> {
     if variant == BARE {
         return vec![];
@@ -42,7 +42,7 @@ pub fn request_body(key: &str, variant: u8) -> Vec<u8> {
     format!("variant={variant}&key={key}").into_bytes()
 }
 
-/// What one try is to be.
+/// The parameters of one request.
 #[derive(Clone, Copy)]
 struct Shape {
     envoy: usize,
@@ -59,7 +59,7 @@ enum Leaves {
 }
 
 impl Crowd {
-    /// One client, until the storm is over.
+    /// Runs one client until the storm ends.
     pub async fn client(self: Arc<Self>, number: usize) {
         let mut rng = Rng::new(mix(self.seed, &format!("client {number}")));
         let mut connections = Connections::default();
@@ -152,9 +152,9 @@ impl Crowd {
         }
     }
 
-    /// One request without a body that traps the VM which claims for it.
+    /// Sends a bodyless request that traps the VM after its claim.
     pub async fn trap(&self, key: &str, envoy: usize) {
-        // The fault is looked for once the claim is made, and that is at the head if there is no body.
+        // The fault triggers after the claim, which a bodyless request makes at its headers.
         let shape = Shape { envoy, variant: BARE, protocol: Protocol::Http1, leaves: Leaves::Never };
         self.ledger.register(key, Rule::Takeover);
         let limit = Duration::from_secs(1);
@@ -166,7 +166,7 @@ impl Crowd {
         .await;
     }
 
-    /// After the storm: the key's answer, or what it gave when the time was over.
+    /// Retries a key after the storm. Returns its final response, or the last one on timeout.
     pub async fn probe(&self, key: &str, rule: Rule, variant: u8, envoy: usize) -> Got {
         let shape = Shape { envoy, variant, protocol: Protocol::BOTH[key.len() % 2], leaves: Leaves::Never };
         self.attempt(key, rule, shape, &mut Connections::new()).await
@@ -221,7 +221,7 @@ impl Crowd {
     }
 }
 
-/// What a client keeps open, by Envoy and whether it is HTTP/2.
+/// A client's open connections, by Envoy and HTTP/2 flag.
 type Connections = BTreeMap<(usize, bool), Client>;
 
 /// Whether a client stops retrying.
@@ -247,7 +247,7 @@ fn got(answer: Result<Response, ClientError>) -> Got {
         }
         Err(ClientError::Truncated(response, _)) => Got::Cut(body(&response)),
         Err(ClientError::Closed(_)) => Got::Lost,
-        // A client that has waited enough leaves.
+        // A client disconnects on timeout.
         Err(ClientError::TimedOut) => Got::HungUp,
         Err(ClientError::Malformed(what)) => Got::Cut(Body::Strange(what)),
     }

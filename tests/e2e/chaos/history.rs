@@ -1,4 +1,4 @@
-//! Owns what a storm leaves behind: what the upstream ran, what the clients were told, what was broken and when.
+//! The history of a storm: upstream executions, client responses and faults.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -28,9 +28,9 @@ pub fn millis(duration: Duration) -> Millis {
 /// The rule that covers a key; its name is the first segment of the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// The defaults: `on_abandoned: takeover`.
+    /// The default, `on_abandoned: takeover`.
     Takeover,
-    /// The same, and duplicates wait.
+    /// Like `Takeover`, but duplicates wait.
     Wait,
     /// `on_abandoned: retain`.
     Retain,
@@ -43,7 +43,7 @@ pub enum Rule {
 impl Rule {
     pub const ALL: [Rule; 5] = [Rule::Takeover, Rule::Wait, Rule::Retain, Rule::Atomic, Rule::Detached];
 
-    /// Nothing that was abandoned is taken over.
+    /// Whether the rule forbids takeovers.
     pub fn retains(self) -> bool {
         matches!(self, Rule::Retain | Rule::Detached)
     }
@@ -62,19 +62,19 @@ impl Rule {
 /// One run of the upstream.
 #[derive(Clone, Debug)]
 pub struct Execution {
-    /// From 1, of its key.
+    /// The 1-based execution number for the key.
     pub nth: usize,
-    /// What `x-idempotency-attempt` said; 1 where it was missing.
+    /// The value of `x-idempotency-attempt`, or 1 if absent.
     pub attempt: u32,
-    /// The try that it runs for.
+    /// The request that caused the run.
     pub by: TryId,
     pub variant: u8,
     pub start: Millis,
-    /// When its answer was given; none if Envoy cancelled it before.
+    /// The time of the response, or `None` if Envoy cancelled the run.
     pub answered: Option<Millis>,
     pub status: u16,
     pub length: usize,
-    /// Reset, or cut off in the middle.
+    /// Whether the response was reset or truncated.
     pub broken: bool,
 }
 
@@ -95,7 +95,7 @@ pub struct Try {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Got {
     Whole(Answer),
-    /// The response broke off after so much.
+    /// The response was truncated to this body.
     Cut(Body),
     /// The connection ended without a response.
     Lost,
@@ -118,10 +118,10 @@ impl Answer {
     }
 }
 
-/// What the bytes of a response say about where they come from.
+/// The origin of a response body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// The upstream's, of this run.
+    /// The upstream produced it in this run.
     Made { key: String, nth: usize, variant: u8, length: usize },
     /// The filter's or Envoy's own text, which names no key.
     Own,
@@ -129,7 +129,7 @@ pub enum Body {
     Strange(String),
 }
 
-/// The line that the upstream's bodies repeat: no two runs have the same bytes, and any piece shows whose they are.
+/// Returns the line that a run's body repeats, so that any fragment identifies the run.
 pub fn mark(key: &str, nth: usize, variant: u8) -> String {
     format!("{key}#{nth}/{variant}")
 }
@@ -141,10 +141,10 @@ pub fn made_body(mark: &str, length: usize) -> Vec<u8> {
 const NAMES_A_KEY: &str = "chaos-";
 
 impl Body {
-    /// `header` is the response's `x-execution`, if any: it has to say the same as the body.
+    /// `header` is the response's `x-execution`, which must agree with the body.
     pub fn read(bytes: &[u8], header: Option<&str>) -> Body {
         let begin = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        // A piece too short for a whole line is told by the header.
+        // The header identifies a fragment shorter than a line.
         let line = if begin.len() < bytes.len() { std::str::from_utf8(begin).ok() } else { header };
         if let Some((line, (key, nth, variant))) = line.and_then(|line| Some((line, parse_mark(line)?)))
             && header == Some(line)
@@ -171,25 +171,25 @@ pub struct KeyHistory {
     pub rule: Rule,
     pub executions: Vec<Execution>,
     pub tries: Vec<Try>,
-    /// After the storm, the key gave nothing but 409 and 503 for so long.
+    /// How long the key returned only 409 and 503 after the storm.
     pub wedged: Option<Millis>,
 }
 
-/// What was broken.
+/// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// SIGKILL, and started again.
+    /// Envoy was killed and restarted.
     EnvoyKilled(usize),
     /// A worker's VM trapped at a request: its claim is made, nothing was forwarded.
     TrapAtRequest(usize),
-    /// The same at a response: the upstream has run, nothing is stored.
+    /// A VM trapped at a response: the upstream ran, but nothing was stored.
     TrapAtResponse(usize),
-    /// The listener was pushed anew.
+    /// The listener was updated.
     Reloaded(usize),
     RedisPaused,
-    /// SIGKILL, and started again from its append-only file.
+    /// Redis was killed and restarted from its append-only file.
     RedisRestarted,
-    /// What was on its connections to Redis arrived seconds later.
+    /// This Envoy's Redis traffic was delayed by seconds.
     Delayed(usize),
     ReplyDamaged(testkit::Damage),
     /// The listeners between the filter and Redis were replaced.
@@ -203,7 +203,7 @@ pub struct Happened {
     pub until: Millis,
 }
 
-/// What one Envoy process weighed, from the end of its warm-up to its end.
+/// The memory use of one Envoy process from warm-up to exit.
 #[derive(Clone, Debug)]
 pub struct Life {
     pub envoy: usize,
@@ -214,11 +214,11 @@ pub struct Life {
     pub traps: usize,
 }
 
-/// What an Envoy says of itself once all leases are over.
+/// An Envoy's metrics after all leases have expired.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
     pub envoy: usize,
-    /// Traps of the process that runs: their claims stay in its gauges (README, "Limits").
+    /// Traps in the current process, whose claims stay in its gauges (README, "Limits").
     pub traps: usize,
     pub in_flight: u64,
     pub outbox: u64,
@@ -238,10 +238,10 @@ pub struct History {
     pub faults: Vec<Happened>,
     pub lives: Vec<Life>,
     pub rests: Vec<Rest>,
-    /// Traps that the Envoys report; those at a response among them are asked for, and may not come.
+    /// The traps that the Envoys logged. A requested response trap may not occur.
     pub traps_logged: usize,
-    /// Requests that reached Redis after Envoy had given them up.
+    /// Commands that reached Redis after Envoy had timed out.
     pub late: usize,
-    /// Envoys that ended by themselves, VMs that trapped unasked.
+    /// Unplanned Envoy exits and VM traps.
     pub crashes: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Owns the book that clients, upstream and storm write into while the storm is on.
+//! The shared event log of the clients, the upstream and the storm.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Shows that the audit can fail: histories made by hand, each with one fault, and the finding it has to give.
+//! Tests the audit with handwritten histories that each contain one violation.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ fn history(store: Store, rule: Rule, executions: Vec<Execution>, tries: Vec<Try>
     }
 }
 
-/// Executed once, refused meanwhile, replayed afterwards.
+/// A key is executed once, refused while in flight, then replayed.
 fn healthy() -> History {
     let tries = vec![
         try_of(1, 1000, made(1, false)),
@@ -56,7 +56,7 @@ fn healthy() -> History {
     history(Store::Redis, Rule::Takeover, vec![run(1, 1, 1005)], tries)
 }
 
-/// Its Envoy is killed while the upstream works; taken over as attempt 2 when the lease is over.
+/// Envoy is killed mid-execution, and attempt 2 takes over after the lease.
 fn taken_over(store: Store, rule: Rule) -> History {
     let lost = Execution { answered: None, ..run(1, 1, 1005) };
     let second = Execution { attempt: 2, ..run(2, 2, 3100) };
@@ -71,7 +71,7 @@ fn key(history: &mut History) -> &mut KeyHistory {
     history.keys.get_mut(KEY).unwrap()
 }
 
-/// The history, spoiled, has findings of this kind.
+/// Asserts that `spoil` causes a finding of this kind.
 fn spoiled(what: &str, mut history: History, kind: Kind, spoil: impl FnOnce(&mut History)) {
     let before = audit(&history);
     assert!(before.findings.is_empty(), "{what}: {:?}", before.findings);
@@ -100,7 +100,7 @@ fn audit_finds_nothing_in_histories_that_the_guarantees_allow() {
     assert_eq!(licences(&released), [(Licence::Released, 1)]);
 }
 
-/// A busy machine: the upstream sees the request after others were told that its client had left.
+/// On a busy machine, a request may reach the upstream after its disconnect was reported.
 #[test]
 fn audit_allows_a_run_that_was_on_its_way_when_its_client_left() {
     let gone = refused(424, "failed", Some("client_gone"));

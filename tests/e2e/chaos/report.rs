@@ -1,4 +1,4 @@
-//! Owns the table that a storm ends in.
+//! The summary table of a storm.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
@@ -8,7 +8,6 @@ use testkit::Damage;
 use super::audit::{Kind, Licence, Verdict};
 use super::history::{Answer, Body, Execution, Fault, Got, History};
 
-/// Counts by name, in the order of the names.
 pub type Counts = BTreeMap<&'static str, usize>;
 
 #[derive(Debug, Default)]

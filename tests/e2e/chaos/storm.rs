@@ -1,4 +1,4 @@
-//! Owns the storm: the processes, what is broken and when, and the calm afterwards in which every key is asked again.
+//! Runs a storm: starts the processes, injects faults, and finally retries every key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use super::upstream::{LARGEST_KEPT, Upstream, mix};
 use crate::crashes::traps as traps_of;
 use testkit::*;
 
-/// How often a configuration is pushed at least.
+/// The longest interval between configuration pushes.
 const PUSH_PAUSE: Duration = Duration::from_secs(4);
-/// Renewed at a third of it: the rest is for what a busy machine may stall.
+/// The lease is renewed after a third. The rest absorbs stalls of a busy machine.
 pub const LOCK_TTL: Duration = Duration::from_secs(3);
-/// What a key may take beyond a lease until it answers: a client's pause, a VM that is loaded anew, a busy machine.
+/// Slack beyond the lease for client back-off, VM reloads and a busy machine.
 const WEDGE_SLACK: Duration = Duration::from_secs(4);
-/// How many keys are asked at a time after the storm.
+/// The number of concurrent probes after the storm.
 const PROBES: usize = 32;
-/// The Envoy whose link has no `redis_proxy`: a reply too many reaches the filter itself.
+/// The Envoy whose link has no `redis_proxy`, so that surplus replies reach the filter.
 const DIRECT: usize = 1;
 
-/// How long, how hard.
+/// A storm's duration and intensity.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub store: Store,
@@ -35,19 +35,18 @@ pub struct Plan {
     pub clients: usize,
     /// The longest time between two acts.
     pub pause: Duration,
-    /// An Envoy has been under load for so long when its memory is first looked at.
+    /// The time under load before the first memory measurement.
     pub warm_up: Duration,
-    /// How long Redis is away at most.
     pub longest_outage: Duration,
-    /// How late a request reaches Redis at most.
+    /// The maximum delay of a Redis command.
     pub longest_delay: Duration,
-    /// What a client does between two operations.
+    /// A client's pause between operations.
     pub leisure: Duration,
 }
 
 struct Running {
     envoy: Envoy,
-    /// Its way to Redis.
+    /// The relay to Redis.
     relay: Option<Relay>,
     booted: Millis,
     warm: Option<(Millis, u64)>,
@@ -79,7 +78,7 @@ enum Act {
     TrapAtRequest(usize),
     TrapAtResponse,
     Reload(usize),
-    /// For a moment, or for longer than a lease.
+    /// Pauses Redis briefly, or for longer than a lease.
     Pause(Duration),
     Restart,
     Delay(usize, Duration),
@@ -107,7 +106,7 @@ impl Storm {
         origin.on("/", upstream.behaviour());
         let redis = match plan.store {
             Store::SharedData => None,
-            // Nothing that it acknowledged is lost.
+            // Redis loses no acknowledged write.
             Store::Redis => {
                 Some(Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await)
             }
@@ -163,7 +162,7 @@ impl Storm {
         }
     }
 
-    /// Breaks one thing after the other, each kind once before any comes again, until the time is over.
+    /// Injects faults until the deadline, using each kind once per round.
     async fn rage(&mut self) {
         let end = Instant::now() + self.plan.length;
         let mut bag = Vec::new();
@@ -173,7 +172,7 @@ impl Storm {
                 round += 1;
                 bag = self.acts(round, end);
             }
-            // The load goes on meanwhile: what is broken next breaks something.
+            // Let the load run, so that the next fault hits active requests.
             let meanwhile = self.plan.pause.mul_f64(0.2 + self.rng.below(80) as f64 / 100.0);
             self.load(meanwhile).await;
             if self.pushed_at.elapsed() >= PUSH_PAUSE {
@@ -184,7 +183,7 @@ impl Storm {
             let act = bag.swap_remove(next);
             let beside = (self.rng.one_in(3) && self.redis.is_some()).then(|| bag.pop()).flatten();
             match (act, beside) {
-                // Two at once: the other while Redis does not answer.
+                // Inject a second fault while Redis is paused.
                 (Act::Pause(long), Some(other)) if !matches!(other, Act::Pause(_) | Act::Restart) => {
                     let from = self.pause();
                     self.load(long / 2).await;
@@ -201,14 +200,14 @@ impl Storm {
             }
         }
         if self.redis.is_some() {
-            // One process of which no VM has trapped: its gauges have to come back to zero.
+            // Ensure one process without traps, whose gauges must return to zero.
             self.act(Act::Kill(1)).await;
         }
         self.load(LOCK_TTL / 2).await;
     }
 
-    /// One of each kind. The last Envoy dies in every round, the first one only while the storm is young, so that one
-    /// process lives long under load.
+    /// Returns one fault of each kind. The last Envoy is killed every round and the first only early on, so that one
+    /// process runs long under load.
     fn acts(&mut self, round: usize, end: Instant) -> Vec<Act> {
         let last = self.envoys.len() - 1;
         let any = |rng: &mut Rng| rng.below(last + 1);
@@ -241,7 +240,7 @@ impl Storm {
             ]);
         }
         if native::is_asked_for(0) {
-            // It has no VM, and no link.
+            // The native module has no VM or link.
             acts.retain(|act| {
                 !matches!(act, Act::TrapAtRequest(_) | Act::TrapAtResponse | Act::ReplaceLink(_))
             });
@@ -249,7 +248,7 @@ impl Storm {
         acts
     }
 
-    /// Whether it happened: a trap may not find the VM that it is for.
+    /// Injects a fault and returns whether it occurred. A trap may miss its VM.
     async fn act(&mut self, act: Act) -> bool {
         let from = self.ledger.clock.now();
         match act {
@@ -259,7 +258,7 @@ impl Storm {
                 let key = format!("chaos-{:x}-trap-{}", self.plan.seed, self.traps);
                 let before = self.traps_logged();
                 self.crowd.trap(&key, envoy).await;
-                // A worker whose VM is down, or a Redis that does not answer, saves it.
+                // No trap occurs if the VM is down or Redis is unresponsive.
                 if !self.traps_beyond(before).await {
                     return false;
                 }
@@ -268,7 +267,7 @@ impl Storm {
             Act::TrapAtResponse => {
                 let before = self.traps_logged();
                 self.upstream.armed.store(1, Ordering::Relaxed);
-                // The client may leave before the answer, and while Redis does not answer there is none.
+                // There is no response if the client disconnects or Redis is unresponsive.
                 let trapped = self.traps_beyond(before).await;
                 self.upstream.armed.store(0, Ordering::Relaxed);
                 return trapped;
@@ -354,7 +353,7 @@ impl Storm {
         running.traps_before = traps_of(&running.envoy);
     }
 
-    /// Lets the clients do their work, and looks at the processes meanwhile.
+    /// Lets the load run, then checks the processes.
     async fn load(&mut self, long: Duration) {
         tokio::time::sleep(long).await;
         let now = self.ledger.clock.now();
@@ -383,7 +382,7 @@ impl Storm {
         self.envoys.iter().map(|it| traps_of(&it.envoy)).sum()
     }
 
-    /// Nothing is broken any more: every key has to answer, and the filter to come to rest.
+    /// Stops the faults. Every key must then respond, and the filter must become idle.
     async fn calm(mut self) -> History {
         self.upstream.calm.store(true, Ordering::Relaxed);
         self.upstream.armed.store(0, Ordering::Relaxed);
@@ -432,7 +431,7 @@ impl Storm {
         }
     }
 
-    /// What an Envoy says of itself once it has nothing to do any more, or after the time it has for that.
+    /// Reads an Envoy's metrics once it is idle, or at the deadline.
     async fn rest(&self, at: usize, in_flight_before: u64) -> Rest {
         let running = &self.envoys[at];
         let deadline = Instant::now() + LOCK_TTL + WEDGE_SLACK;
@@ -472,7 +471,7 @@ impl Crowd {
 /// What Envoy writes when a VM traps.
 const TRAPPED: &str = "Function: ";
 
-/// `push` changes nothing that anybody could notice.
+/// `push` changes the configuration but not the behaviour.
 fn plugin(store: Store, envoy: usize, push: u64) -> Value {
     let rule = |rule: Rule| {
         let mut json = json!({

@@ -1,4 +1,4 @@
-//! Owns what the upstream of a storm does: every run is recorded, and answered as the seed says, with bytes of its own.
+//! The storm's upstream, which records each run and sends a unique, seeded response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,17 +13,17 @@ use testkit::*;
 
 pub const EXECUTION_HEADER: &str = "x-execution";
 pub const LARGEST_KEPT: usize = 32 * 1024;
-/// A body that is none of its key's.
+/// Marks a body that matches no variant.
 const NO_VARIANT: u8 = 255;
 
 pub struct Upstream {
     seed: u64,
     ledger: Arc<Ledger>,
-    /// So many of the next whole answers trap the VM that they come to.
+    /// The number of upcoming complete responses that trap their VM.
     pub armed: AtomicUsize,
-    /// Some runs then last longer than that, so that their leases are lost while they are alive.
+    /// Whether Redis is down. Some runs outlast the outage and lose their leases.
     pub redis_away: watch::Sender<bool>,
-    /// The storm is over: every run is answered at once and well.
+    /// After the storm, every run succeeds immediately.
     pub calm: AtomicBool,
 }
 
@@ -32,7 +32,7 @@ struct Plan {
     length: usize,
     delay: Duration,
     end: PlannedEnd,
-    /// If Redis is away when the run ends, it ends so long after Redis is back.
+    /// If Redis is down, the run continues this long after it recovers.
     outlasts_redis: Option<Duration>,
 }
 
@@ -78,7 +78,7 @@ impl Upstream {
         let (status, length) = (plan.status, plan.length);
         let run = Execution { nth, attempt, by, variant, start, answered: None, status, length, broken };
         self.ledger.ran(&key, run);
-        // The upstream works; if Envoy cancels it, this ends here.
+        // Simulate work. If Envoy cancels the request, the task ends here.
         tokio::time::sleep(plan.delay).await;
         if let Some(longer) = plan.outlasts_redis.filter(|_| *self.redis_away.borrow()) {
             let _ = self.redis_away.subscribe().wait_for(|away| !*away).await;
@@ -89,7 +89,7 @@ impl Upstream {
         let body = made_body(&mark, plan.length);
         let reply = Reply::status(plan.status).header("content-type", "text/plain");
         let reply = reply.header(EXECUTION_HEADER, &mark);
-        // A callout's answer passes no filter of this kind: the line would be kept, and each replay would trap.
+        // A callout's response skips the filter, so the header would be stored and every replay would trap.
         let passes = !seen.path.starts_with("/detached");
         let reply = if plan.end == PlannedEnd::Whole && passes && self.traps() {
             let envoy = seen.header(ENVOY_HEADER).and_then(|envoy| envoy.parse().ok()).expect("an Envoy");
@@ -102,7 +102,7 @@ impl Upstream {
         match plan.end {
             PlannedEnd::Whole => reply.chunk(body),
             PlannedEnd::Chunked => reply.no_content_length().chunk(begin.to_vec()).chunk(rest.to_vec()),
-            // What comes before a barrier is on the wire when the reply breaks off.
+            // The barrier flushes earlier chunks before the abort.
             PlannedEnd::CutOff => {
                 let sent = Barrier::new();
                 sent.open();
@@ -133,7 +133,7 @@ impl Upstream {
         let longer = Duration::from_millis(rng.below(1500) as u64);
         plan.outlasts_redis = rng.one_in(2).then_some(longer);
         plan.length = rng.pick(&[100, 200, 400, 3000, 20_000]);
-        // From the third run on all is well, so that every key ends.
+        // The third run always succeeds, so that every key settles.
         let luck = if nth < 3 { rng.below(100) } else { 0 };
         match luck {
             0..50 => {}
@@ -151,7 +151,7 @@ impl Upstream {
     }
 }
 
-/// A seed of its own for each name (FNV-1a).
+/// Derives a seed from a name (FNV-1a).
 pub fn mix(seed: u64, name: &str) -> u64 {
     name.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)

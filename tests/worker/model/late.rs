@@ -1,5 +1,5 @@
-//! Every way in which a few messages to Redis come late, or their replies never, on the shipped worker and its link: a claim or a renewal
-//! that is carried out after its release would hold the key for nobody.
+//! Enumerates delayed Redis messages and lost replies on the real worker and link. A claim or renewal applied after its release would
+//! block the key without an owner.
 
 use std::time::Duration;
 
@@ -15,25 +15,24 @@ use crate::redis::{Redis, on_redis};
 
 /// The worker's tick: a tenth of its time-out.
 const STEP: Duration = Duration::from_millis(25);
-/// After so many milliseconds a message reaches Redis; and whether its replies reach the worker. An operation is tried again after 125 ms, and
-/// given up after 250.
+/// A message's delay in milliseconds, and whether its replies arrive. An operation is retried after 125 ms and times out after 250 ms.
 const FATES: [(u64, bool); 6] =
     [(0, true), (0, false), (100, true), (125, false), (300, false), (10_000, false)];
 
-/// What becomes of the first request.
+/// The scenario for the first request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Story {
     /// Its client leaves, perhaps before the claim is answered.
     Leaves,
-    /// The same, and the worker is replaced at once.
+    /// Like `Leaves`, and the worker is replaced at once.
     Replaced,
-    /// No service can be reached, when the lease has just been renewed.
+    /// The service proves unreachable just after a renewal.
     NotSent,
-    /// The service answers then.
+    /// The service responds just after a renewal.
     Paid,
 }
 
-/// Leads through every combination of choices, one run each.
+/// Enumerates all combinations of choices, one per run.
 #[derive(Debug, Default)]
 struct Choices {
     taken: Vec<(usize, usize)>,
@@ -49,7 +48,7 @@ impl Choices {
         of[self.taken[self.at - 1].0]
     }
 
-    /// Prepares the next run; `false` when there was each.
+    /// Prepares the next run, or returns `false` when done.
     fn advance(&mut self) -> bool {
         self.at = 0;
         while let Some((chosen, of)) = self.taken.pop() {
@@ -71,7 +70,7 @@ struct Message {
     is_answered: bool,
 }
 
-/// Two workers of an Envoy, and Redis behind a bad line.
+/// Two workers with an unreliable link to Redis.
 struct Sea<'a> {
     workers: [Proxy; 2],
     redis: Redis,
@@ -112,7 +111,7 @@ impl Sea<'_> {
         let fate = self.choices.pick(fates);
         self.mishaps -= u8::from(fate != FATES[0]);
         let due = self.workers[0].memory.now().after(Duration::from_millis(fate.0));
-        // Nothing overtakes on a connection.
+        // A connection preserves message order.
         let before = self.messages.iter().rfind(|message| (message.from, message.pipe) == (from, pipe));
         let (due, is_answered) =
             before.map_or((due, fate.1), |before| (due.max(before.due), fate.1 && before.is_answered));
@@ -120,7 +119,7 @@ impl Sea<'_> {
     }
 }
 
-/// One run, in which so many messages may have another fate than the first. Gives what is wrong at its end.
+/// Runs one scenario with up to `mishaps` faulty messages. Returns any violation.
 fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), String> {
     let (mut old, mut redis) = on_redis(json!({}), json!({}));
     let mut new = old.another();
@@ -172,7 +171,7 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
         sea.workers[1].respond(second, 201, "paid");
     }
     sea.mishaps = 0;
-    // What is latest has arrived by then, and nothing is on its way.
+    // Wait until even the slowest message has arrived.
     sea.workers[0].memory.pass(SECOND * 10);
     sea.pass(SECOND * 2);
     let third = sea.workers[1].post("k", "b");
@@ -188,7 +187,7 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     if is_right { Ok(()) } else { Err(format!("{story:?}, ran {has_run} and {ran_again}, then {outcome}")) }
 }
 
-/// Gives how many runs there are, or the first that goes wrong.
+/// Returns the number of runs, or the first failure.
 fn all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
     let (mut choices, mut runs) = (Choices::default(), 1);
     loop {
@@ -203,7 +202,7 @@ fn all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
 
 #[test]
 fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
-    // Two take half a minute.
+    // Two mishaps take half a minute.
     let mishaps = if from_environment("MODEL_RUNS", RUNS) > RUNS { 2 } else { 1 };
     let runs = all(mishaps, false).unwrap_or_else(|why| panic!("{why}"));
     println!("{runs} runs");

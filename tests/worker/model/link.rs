@@ -1,4 +1,4 @@
-//! The way to the store elsewhere: slow, failing, late, or there again after a while.
+//! Models the link to the remote store, with delays, failures and outages.
 
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::{Answer, Operation};
@@ -10,10 +10,10 @@ use super::steps::OpId;
 use super::store::{Mistake, carry_out_with, unavailable};
 use super::world::World;
 
-/// How long an operation may take: after that, the store does nothing for it.
+/// The store ignores operations older than this.
 const TIMEOUT: u64 = 500;
 
-/// An operation that is out, or that nobody waits for any more.
+/// A pending or timed-out operation.
 pub struct Op {
     pub worker: usize,
     ticket: Ticket,
@@ -24,7 +24,7 @@ pub struct Op {
 }
 
 impl World {
-    /// Takes what a worker asks. `acting`: whose claim an unknown one is.
+    /// Collects a worker's operations. Unknown claims are attributed to `acting`.
     pub fn take_operations(&mut self, worker: usize, acting: Option<u32>) -> Verdict {
         while self.settings.remote
             && let Some(request) = self.proxy(worker).next_request()
@@ -65,7 +65,7 @@ impl World {
         self.now() < self.away_until
     }
 
-    /// The store carries an operation out.
+    /// Applies an operation to the store.
     pub fn carry(&mut self, id: OpId) -> Verdict {
         let (now, at, is_away) = (self.now(), self.store_now(), self.is_away());
         let is_in_time = |op: &&mut Op| !is_away && now < op.asked_at + TIMEOUT;
@@ -80,7 +80,7 @@ impl World {
             self.count("an operation was carried out late");
         }
         if self.streams[&id.0].store_key != Some(*operation.store_key()) {
-            // It looks for a redirect.
+            // This is a redirect lookup.
             return Ok(());
         }
         if let Answer::Write(Ok(WriteReply::Stale)) = answer {
@@ -102,7 +102,7 @@ impl World {
         self.call(worker, None, |proxy| proxy.answer(ticket, answer))
     }
 
-    /// Gives up what took too long. A busy thread gets its answers later.
+    /// Times out overdue operations. A busy thread gets its answers later.
     pub fn give_up_late(&mut self, busy: Option<usize>) -> Verdict {
         let now = self.now();
         self.ops.retain(|_, op| op.is_awaited || now < op.asked_at + TIMEOUT);
@@ -125,7 +125,7 @@ impl World {
         self.tell(id, answer)
     }
 
-    /// Tells a worker what became of its operation.
+    /// Delivers an operation's result to its worker.
     fn tell(&mut self, id: OpId, answer: Answer) -> Verdict {
         let Op { worker, ticket, operation, .. } = self.ops.remove(&id).expect("an operation that is out");
         let is_end =

@@ -1,4 +1,4 @@
-//! The model has to notice what it is there for: each deliberate mistake breaks a guarantee within the budget.
+//! Checks that the model detects each deliberate mistake within its budget.
 
 use super::oracle::Broken;
 use super::store::Mistake;

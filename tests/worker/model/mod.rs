@@ -28,7 +28,7 @@ use world::{Settings, Tally, World};
 const RUNS: u64 = 500;
 const STEPS: u64 = 160;
 
-/// A run that broke something.
+/// A run that violated a guarantee.
 struct Failure {
     seed: u64,
     settings: Settings,
@@ -53,7 +53,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// One run of the product from its seed: what happened in it, and the most executions of one key.
+/// Runs one seed. Returns the event counts and the highest execution count of any key.
 fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize), Box<Failure>> {
     let mut rng = Rng::new(seed);
     let settings = Settings::random(&mut rng, mistake);
@@ -76,7 +76,7 @@ fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize)
     Err(Box::new(Failure { seed, settings, steps, violation }))
 }
 
-/// Takes a panic of the strict proxy, or of the worker, as a violation. Shortening repeats it many times: it is not reported each time.
+/// Converts a proxy or worker panic into a violation. It silences the panic, which shrinking repeats many times.
 fn judge(act: impl FnOnce() -> Verdict) -> Verdict {
     thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
     static HOOK: Once = Once::new();
@@ -109,7 +109,7 @@ fn repeat(settings: &Settings, steps: &[Step]) -> Verdict {
     })
 }
 
-/// Leaves steps out as long as the same guarantee is broken.
+/// Removes steps as long as the same guarantee is violated.
 fn shorten(settings: &Settings, mut steps: Vec<Step>, mut violation: Violation) -> (Vec<Step>, Violation) {
     let mut length = steps.len().div_ceil(2);
     while length > 0 {

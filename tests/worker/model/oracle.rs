@@ -1,5 +1,5 @@
-//! What must hold, told from outside: from what clients sent and saw, what the upstream did, and which claims the store granted. It
-//! calls none of the product's decisions, so that a wrong one shows. All times are the store's, in milliseconds.
+//! Checks the guarantees using only client traffic, upstream executions and granted claims. It shares no decision logic with the
+//! product. All times are milliseconds on the store's clock.
 
 use std::collections::BTreeMap;
 
@@ -25,19 +25,19 @@ pub enum Broken {
     RanAgain,
     /// A request was forwarded that no claim protects.
     NoClaim,
-    /// Somebody else's write took the place of a record.
+    /// A write by a non-owner replaced a record.
     Overwritten,
     /// A replay is not what the upstream answered, or not what an earlier replay was.
     ReplayDiffers,
     /// Another request's response was replayed, or its execution taken over.
     MismatchReplayed,
-    /// A key is held by no execution.
+    /// A key is blocked although nothing is executing.
     Wedged,
     /// A client saw the whole response before its record was stored.
     SeenBeforeStored,
-    /// A client or a write waits for ever, or something was never given back.
+    /// A client or a write waits indefinitely, or a resource leaked.
     LeftWaiting,
-    /// The worker did what Envoy punishes.
+    /// The worker misused Envoy's API.
     Punished,
 }
 
@@ -66,7 +66,7 @@ pub enum Ending {
     NotSent,
 }
 
-/// What an ending makes of the claim.
+/// The required effect on the claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Due {
     Keep,
@@ -95,33 +95,32 @@ struct Run {
     key: u8,
     body: u8,
     is_executed: bool,
-    /// Nobody may take it over before.
+    /// The earliest time for a takeover.
     lease: u64,
-    /// Nor before this, as long as its worker lives.
+    /// The earliest takeover while the worker is alive.
     guarded: u64,
-    /// Nobody may claim its key anew before.
+    /// The earliest time for a fresh claim.
     expires: u64,
     due: Option<Due>,
     ended_at: u64,
-    /// The store said that its end is written.
+    /// The store acknowledged the result.
     is_recorded: bool,
-    /// It gave its claim back.
     is_released: bool,
-    /// It has no claim to the key any more, or never had one.
+    /// The run lost its claim or never had one.
     is_superseded: bool,
     /// What the upstream answered: status and body.
     answer: Option<(u16, Vec<u8>)>,
 }
 
 impl Run {
-    /// Its end is kept from `at` on.
+    /// Retains the result from `at`.
     fn keep(&mut self, at: u64, rules: &Rules) {
         self.expires = at + if self.due == Some(Due::Fail) { rules.failed_ttl } else { rules.record_ttl };
         self.lease = self.expires;
     }
 }
 
-/// A replay, and until when every other one has to be the same.
+/// A replay, and the time until which later replays must match it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Shown {
     until: u64,
@@ -134,7 +133,7 @@ pub struct Oracle {
     rules: Rules,
     runs: BTreeMap<u32, Run>,
     shown: BTreeMap<u8, Shown>,
-    /// The last moment at which a lease may be alive.
+    /// The latest possible lease expiry.
     pub last_lease: u64,
 }
 
@@ -178,7 +177,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A request went on to the upstream.
+    /// Records that a request was forwarded.
     pub fn forwarded(&mut self, id: u32, (key, body): (u8, u8), is_protected: bool) -> Verdict {
         if !is_protected {
             let run = self.runs.entry(id).or_insert_with(|| Run { key, body, ..Run::default() });
@@ -198,7 +197,7 @@ impl Oracle {
         }
     }
 
-    /// The store carried out what was asked for a request.
+    /// Records that the store applied a request's operation.
     pub fn carried_out(
         &mut self,
         id: u32,
@@ -217,7 +216,7 @@ impl Oracle {
         };
         let (key, body) = key_and_body;
         if reply != WriteReply::Stale && *write != Write::Release {
-            // It takes the place of a record that is forgotten, even if the clock is set back later.
+            // The write replaces an expired record, even if the clock is later set back.
             let others = self.runs.iter_mut().filter(|(other, run)| **other != id && run.key == key);
             others.for_each(|(_, run)| run.is_superseded |= at >= run.expires);
         }
@@ -241,7 +240,7 @@ impl Oracle {
                 self.last_lease = self.last_lease.max(run.lease);
             }
             Write::Complete { .. } | Write::Fail { .. } => {
-                // The same again changes nothing.
+                // A repeated write changes nothing.
                 if !run.is_recorded || at >= run.expires {
                     run.keep(at, &self.rules);
                     run.is_recorded = true;
@@ -251,18 +250,18 @@ impl Oracle {
         Ok(())
     }
 
-    /// The worker that sees to an execution lives, and nothing but an outage of the store hinders it: nobody takes it over.
-    /// `is_written`: the store has answered for a while, so its lease was renewed, or its end written.
+    /// Forbids a takeover, because the execution's worker is alive and hindered at most by a store outage. `is_written`
+    /// means that the store has been up long enough to renew the lease or write the result.
     pub fn cared_for(&mut self, id: u32, at: u64, is_written: bool) {
         let Rules { lock_ttl, record_ttl, .. } = self.rules;
         let Some(run) = self.runs.get_mut(&id).filter(|run| run.is_executed && !run.is_recorded) else {
             return;
         };
         if at >= run.lease.max(run.guarded) {
-            // Another may have taken over.
+            // Another request may have taken over.
             return;
         }
-        // A third of it was gone, and a tick was late.
+        // Allow for a third of the lease and one late tick.
         run.guarded = at + lock_ttl * 7 / 12;
         match run.due {
             Some(Due::Keep | Due::Fail) if is_written => run.keep(run.ended_at, &self.rules),
@@ -275,7 +274,7 @@ impl Oracle {
         }
     }
 
-    /// Its worker is gone.
+    /// Records that the run's worker died.
     pub fn lost(&mut self, id: u32) {
         if let Some(run) = self.runs.get_mut(&id) {
             run.guarded = 0;
@@ -287,7 +286,7 @@ impl Oracle {
         let due = self.rules.due(ending, ran_before);
         if let Some(run) = self.runs.get_mut(&id).filter(|run| run.is_executed && run.due.is_none()) {
             (run.due, run.ended_at) = (Some(due), at);
-            // A failure is kept for a shorter time than the execution would have been.
+            // A failed record expires sooner than an in-flight one.
             run.expires = run.expires.min(at + self.rules.failed_ttl);
             if let Ending::Whole(status) | Ending::CutOff(status) = ending {
                 run.answer = Some((status, answer.to_vec()));
@@ -303,7 +302,7 @@ impl Oracle {
     /// Whether an execution ended in a way that has to be written, and was not.
     pub fn is_owed(&self, id: u32, at: u64) -> bool {
         let run = self.runs.get(&id).filter(|run| matches!(run.due, Some(Due::Keep | Due::Fail)));
-        // It is tried for as long as it would be kept.
+        // The write is retried until the record would expire.
         let is_due = |run: &Run| at < run.expires.min(run.ended_at + self.rules.failed_ttl);
         run.is_some_and(|run| !run.is_recorded && !run.is_superseded && is_due(run))
     }
@@ -328,9 +327,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// The store refused a claim because of what a request with its key does or did.
+    /// Checks that a request with this key explains a refused claim.
     fn refused(&self, id: u32, key: u8) -> Verdict {
-        // A late claim finds what became of itself.
+        // A late claim may find its own result.
         let explains = |(other, run): (&u32, &Run)| {
             run.key == key && !run.is_released && (*other != id || run.due.is_some())
         };

@@ -1,8 +1,8 @@
 //! Every reachable state of a few requests with one key, each on a worker of its own, with one of each fault.
 //!
-//! One worker a request: whatever order two workers were told things in, it leads to one state. A worker can be neither copied nor
-//! compared. So a state has what each was told, and a worker is made anew from that when more happens to it. Time moves by whole steps,
-//! and every budget is finite, so that each path ends: "eventually" is decided where it does.
+//! Each request has its own worker, so the order of events across workers does not affect the state. Workers cannot be cloned or
+//! compared, so a state stores their event logs and rebuilds them by replay. Time is discrete and budgets are finite, so every path
+//! ends, and "eventually" is checked at its end.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -32,13 +32,13 @@ const RENEWED: u64 = 21_000;
 /// Longer than an outbox waits before it tries again.
 const PAUSE: u64 = 1_500;
 
-/// How often each thing may still happen.
+/// The remaining count of each event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Budget {
     crashes: u8,
-    /// A worker is replaced when its request is over, but not what it asked the store.
+    /// Worker replacements after the request has ended, with store operations pending.
     pushes: u8,
-    /// The store is away: everything that is out fails.
+    /// Store outages, which fail all pending operations.
     outages: u8,
     lost_replies: u8,
     late_replies: u8,
@@ -62,7 +62,7 @@ enum Phase {
     Over,
 }
 
-/// What a worker is told.
+/// An event delivered to a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Told {
     Request,
@@ -75,24 +75,24 @@ enum Told {
     Reset,
     Ticked,
     ClientGone,
-    /// It ends, and another worker of its Envoy goes on.
+    /// Another worker of the same Envoy replaces it.
     Replaced,
 }
 
-/// The only one of a worker.
+/// Each worker's only stream.
 const STREAM: StreamId = StreamId(1);
 
-/// Stands for everything that a worker was told, and when.
+/// Identifies a worker's timed event log.
 type LogId = u64;
 
-/// A worker that was told something.
+/// A worker's state after an event log.
 struct Known {
     log: Vec<(u64, Told)>,
-    /// Everything it asked the store, in order.
+    /// The worker's store operations, in order.
     operations: Vec<Operation>,
-    /// Its request went on to the upstream: protected or not.
+    /// If the request was forwarded, whether it was protected.
     forwarded: Option<bool>,
-    /// What its client has.
+    /// The response that the client received.
     response: Option<Message>,
     is_at_rest: bool,
 }
@@ -113,7 +113,7 @@ struct Op {
     is_awaited: bool,
 }
 
-/// Names an operation: whose it is, and the how-many-th.
+/// An operation's client and sequence number.
 type OpId = (u8, u8);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -130,14 +130,14 @@ struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Action {
     Start(u8),
-    /// The store carries it out, and whoever asked is told at once. What others do in between could as well come before or after;
-    /// what the clock does is [`Action::Delay`].
+    /// The store applies the operation and replies at once. Other actions in between commute with it, and [`Action::Delay`]
+    /// covers the clock.
     Serve(OpId),
-    /// It is carried out, and the worker is told that the store is unavailable.
+    /// The operation is applied, but the worker sees an unavailable store.
     LoseReply(OpId),
-    /// It is carried out, and the worker is told some time later.
+    /// The operation is applied, and its reply arrives later.
     Delay(OpId),
-    /// It is lost, and the worker is told that the store is unavailable.
+    /// The operation is lost, and the worker sees an unavailable store.
     GiveUp(OpId),
     Respond(u8, u16),
     Body(u8),
@@ -151,18 +151,18 @@ enum Action {
     LeaseEnd,
 }
 
-/// A configuration, and how much may go wrong.
+/// A configuration and its fault budget.
 #[derive(Debug, Clone)]
 struct Search {
     name: &'static str,
     rules: Rules,
-    /// One for each request.
+    /// The body of each request.
     bodies: Vec<u8>,
     /// The upstream's statuses.
     statuses: Vec<u16>,
     budget: Budget,
     mistake: Option<Mistake>,
-    /// What happened somewhere: outside of the states, which it would multiply.
+    /// Event counts, kept outside the states to avoid multiplying them.
     seen: Arc<Mutex<BTreeMap<String, u64>>>,
 }
 
@@ -189,7 +189,7 @@ impl Search {
         CONFIGS.with_borrow_mut(|configs| Rc::clone(configs.entry(self.name).or_insert_with(load)))
     }
 
-    /// A worker that was told one thing more.
+    /// Appends an event to a worker's log.
     fn told(&self, client: u8, before: Option<LogId>, at: u64, told: Told) -> LogId {
         let mut hasher = DefaultHasher::new();
         (self.name, client, before, at, &told).hash(&mut hasher);
@@ -203,7 +203,7 @@ impl Search {
         id
     }
 
-    /// Makes a worker, and tells it everything again.
+    /// Rebuilds a worker from its event log.
     fn replay(&self, client: u8, log: Vec<(u64, Told)>) -> Known {
         let memory = Memory::of_process(client.into());
         memory.pass(Duration::from_millis(log[0].0 - memory.now().as_millis()));
@@ -225,7 +225,7 @@ impl Search {
                 }
                 Told::Ticked => {
                     ticks += 1;
-                    // What a worker finds in one tick it may ask for in the next.
+                    // Work found in one tick may be sent in the next.
                     for _ in 0..2 {
                         memory.pass(Duration::from_millis(PAUSE / 2));
                         proxy.pass(Duration::ZERO);
@@ -254,7 +254,7 @@ impl Search {
         Known { log, operations, forwarded, response, is_at_rest }
     }
 
-    /// Tells a client's worker something, and does what follows.
+    /// Delivers an event to a client's worker and applies its effects.
     fn tell(&self, state: &mut State, id: u8, told: Told) -> Verdict {
         let client = &mut state.clients[usize::from(id)];
         let before = client.log.map_or(0, |log| known(log).operations.len());
@@ -303,7 +303,7 @@ impl Search {
         *self.seen.lock().unwrap().entry(what.to_owned()).or_default() += 1;
     }
 
-    /// The store carries an operation out.
+    /// Applies an operation to the store.
     fn carry(&self, state: &mut State, id: OpId) -> Verdict {
         let log = state.clients[usize::from(id.0)].log.expect("it asked");
         let operation = &known(log).operations[usize::from(id.1)];
@@ -315,7 +315,7 @@ impl Search {
         let told = if operation.store_key() == known(log).operations[0].store_key() {
             Arc::make_mut(&mut state.oracle).carried_out(client, key_and_body, operation, &answer, state.now)
         } else {
-            // It looks for a redirect.
+            // This is a redirect lookup.
             Ok(())
         };
         if op.is_awaited {
@@ -342,7 +342,7 @@ impl Search {
         state.clients[usize::from(id)].phase = Phase::Ended;
     }
 
-    /// Nobody waits for what a worker asked, and some of it may still be carried out.
+    /// Orphans a worker's operations. The store may still apply some.
     fn orphan(state: &mut State, client: u8) {
         state.ops.retain(|(of, _), op| *of != client || op.answer.is_none());
         state.ops.iter_mut().filter(|((of, _), _)| *of == client).for_each(|(_, op)| op.is_awaited = false);
@@ -405,7 +405,7 @@ impl Search {
                 self.tell(state, id, Told::ClientGone)
             }
             Action::Tick(id) => {
-                // That takes longer than an operation may.
+                // The pause exceeds the operation timeout.
                 state.ops.retain(|(of, _), op| *of != id || op.is_awaited);
                 self.tell(state, id, Told::Ticked)
             }
@@ -444,7 +444,7 @@ impl Search {
 
     fn pass(state: &mut State, millis: u64) -> Verdict {
         state.now += millis;
-        // The store does nothing for an operation whose time is over.
+        // The store ignores timed-out operations.
         state.ops.retain(|_, op| op.is_awaited);
         Ok(())
     }
@@ -455,7 +455,7 @@ impl Search {
         for (id, client) in (0..).zip(&state.clients) {
             let is_open = !matches!(client.phase, Phase::NotStarted | Phase::Over);
             match client.phase {
-                // Of requests that are alike one order is enough.
+                // Identical requests need only one ordering.
                 Phase::NotStarted => {
                     let at = usize::from(id);
                     let is_next = at == 0
@@ -506,7 +506,7 @@ fn known(log: LogId) -> Rc<Known> {
     KNOWN.with_borrow(|known| Rc::clone(&known[&log]))
 }
 
-/// Whether a worker that ended left something that no other one has taken over.
+/// Whether a stopped worker left a spill that is not yet adopted.
 fn has_spill(proxy: &mut Proxy) -> bool {
     let shared_data = proxy.shared_data();
     let mut spills = shared_data.names().into_iter().filter(|name| name.starts_with("idem:outbox:"));
@@ -541,7 +541,7 @@ impl Model for Search {
         if let Err(violation) = self.step(&mut state, action) {
             state.broken = Some(violation.broken);
         }
-        // What can make no difference any more is forgotten: fewer states are told apart.
+        // Drop irrelevant data to reduce the number of states.
         for (id, client) in (0..).zip(&mut state.clients) {
             let is_out = state.ops.keys().any(|(of, _)| *of == id);
             let is_over = client.is_crashed || client.log.is_some_and(|log| known(log).is_at_rest);
@@ -670,7 +670,7 @@ fn every_state_where_an_unknown_outcome_is_released() {
     visit(search, 1_000, &["a replay", "the upstream runs again"]);
 }
 
-/// Looks for what a deliberate mistake breaks; `None` for a client that waits for ever.
+/// Searches for the violation that a mistake causes. `None` expects a hung client.
 fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
     let search = Search { mistake: Some(mistake), ..search };
     let checker = search.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();

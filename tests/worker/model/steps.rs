@@ -4,7 +4,7 @@ use testkit::Rng;
 
 use super::world::{LOCK_TTL, RECORD_TTL, TICK, World};
 
-/// Names an operation: whose claim it is about, and the how-many-th. The same in a shortened run.
+/// An operation's request and sequence number, stable under shrinking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpId(pub u32, pub u32);
 
@@ -23,13 +23,13 @@ pub enum Action {
     Carry(OpId),
     // Its answer arrives, perhaps twice.
     Answer { op: OpId, twice: bool },
-    // The operation is lost, or its answer: the worker is told that the store is unavailable.
+    // The operation or its reply is lost, and the worker sees an unavailable store.
     GiveUp(OpId),
-    // The next answer to this thread is lost, with its operation or without.
+    // The next reply to this thread is lost, whether or not the operation was applied.
     FailNext { thread: usize, carried_out: bool },
-    // The store is away for so many milliseconds.
+    // A store outage, in milliseconds.
     Away(u64),
-    // The store's clock is set.
+    // The store's clock jumps.
     StepStore(i64),
     // Time passes. A busy thread does nothing meanwhile.
     Pass { millis: u64, busy: Option<usize> },
@@ -62,7 +62,7 @@ pub enum Move {
     Local(&'static str),
 }
 
-/// A step, and one of another thread inside of it: before its so-many-th access to shared data.
+/// An action, optionally interrupted by another thread before its nth access to shared data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
     pub action: Action,
@@ -80,7 +80,7 @@ const DETAILS_NOT_SENT: [&str; 2] =
 const STATUSES: [u16; 8] = [200, 201, 204, 302, 404, 429, 500, 503];
 
 impl World {
-    /// A step that can be taken. `next_id`: two new requests may get names from here on.
+    /// Picks an enabled step. Up to two new requests take ids from `next_id`.
     pub fn choose(&self, rng: &mut Rng, next_id: u32) -> Step {
         let action = self.choose_action(rng, next_id);
         let other = (rng.below(8), self.choose_action(rng, next_id + 1));
@@ -185,7 +185,7 @@ impl World {
             choices.add(if self.settings.at_once { often } else { 0 }, fail);
             let away = Action::Away(rng.pick(&[500, 15_000, 40_000, 3 * LOCK_TTL]));
             choices.add(usize::from(rng.one_in(3)), away);
-            // An answer on its way knows nothing of it.
+            // A reply in transit does not reflect the clock jump.
             let set = Action::StepStore(rng.pick(&[-70_000, -2_000, 2_000, 70_000]));
             choices.add(usize::from(self.settings.at_once && rng.one_in(4)), set);
         }

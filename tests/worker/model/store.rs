@@ -1,4 +1,4 @@
-//! The store elsewhere, and the wrong ones that a model must tell from it.
+//! The remote store, and faulty variants that the model must detect.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
@@ -12,21 +12,21 @@ use crate::proxy::carry_out;
 /// A deliberate mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mistake {
-    /// Whoever writes is taken for the owner.
+    /// Every writer is treated as the owner.
     NoFencing,
     /// The host's "no version": a swap in shared data overwrites whatever is there.
     NoVersions,
     /// A claim holds as long as its record is kept.
     LeaseIsRecordTtl,
-    /// A client that leaves gives its claim back.
+    /// A client disconnect releases the claim.
     ReleaseOnClientGone,
-    /// A failed record is not written, though the store says so.
+    /// The store acknowledges a failed record without writing it.
     FailureForgotten,
-    /// The rule takes over, whatever it was told.
+    /// The rule takes over regardless of its configuration.
     AlwaysTakeover,
-    /// A takeover does not look whose request it is.
+    /// A takeover does not compare fingerprints.
     FingerprintIgnored,
-    /// A lost answer is lost on the worker, too.
+    /// The worker is never notified of a lost reply.
     Silence,
 }
 
@@ -68,7 +68,7 @@ pub fn carry_out_with(
     carry_out(store, &operation, now)
 }
 
-/// What the worker is told when no answer came: it may have been carried out.
+/// Returns the result of an unanswered operation, which may have been applied.
 pub fn unavailable(operation: &Operation) -> Answer {
     match operation {
         Operation::Claim(_) => Answer::Claim(Err(StoreError::Unavailable)),

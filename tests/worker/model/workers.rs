@@ -8,9 +8,9 @@ use super::oracle::{Broken, Ending, Verdict, broken};
 use super::world::{LOCK_TTL, TICK, World};
 use crate::proxy::{Memory, Proxy};
 
-/// How long a worker may take, once the store answers again, to renew its leases and to write what it owes.
+/// The time a worker has after an outage to renew its leases and flush its outbox.
 const PATIENCE: u64 = LOCK_TTL / 4 + TICK;
-/// Where workers on one store leave what they owe, and how much room there is for responses.
+/// The shared data key for spilled writes, and its byte limit for responses.
 const SPILL: (&str, usize) = ("idem:outbox:elsewhere", 32 << 20);
 
 /// A worker on its thread.
@@ -49,25 +49,25 @@ impl World {
         *newest.expect("each thread has one").0
     }
 
-    /// Something that an Envoy asked was not answered at once.
+    /// Notes that an operation of this Envoy was not answered promptly.
     pub fn disturb(&mut self, envoy: usize) {
         self.calm_since[envoy] = self.now();
     }
 
-    /// Time passes. Each thread ticks, if late, but for one that is busy.
+    /// Advances time. Every thread except `busy` ticks, possibly late.
     pub fn pass(&mut self, millis: u64, busy: Option<usize>) -> Verdict {
         let mut left = millis;
         while left > 0 {
             let since_outage = self.now().checked_sub(self.away_until);
             let time = left.min(match since_outage {
                 None => TICK.min(self.away_until - self.now()),
-                // Owners that live have little time now.
+                // Live owners now have little time to renew.
                 Some(..TICK) => TICK / 10,
                 Some(_) => TICK,
             });
             left -= time;
             self.envoys.iter().for_each(|memory| memory.pass(Duration::from_millis(time)));
-            // What is asked last may wait for the steps that follow.
+            // The last operations may stay pending for later steps.
             self.is_prompt = left > 0;
             if let Some(thread) = busy {
                 self.disturb(self.envoy_of(thread));
@@ -85,7 +85,7 @@ impl World {
         Ok(())
     }
 
-    /// Says which leases have to be alive by now, and which ends written.
+    /// Tells the oracle which leases and results must be written by now.
     fn care(&mut self, busy: Option<usize>) {
         let (now, at) = (self.now(), self.store_now());
         let patience = if self.settings.remote { PATIENCE } else { 0 };
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// What the workers of a thread asked for may still be carried out.
+    /// Kills a thread's workers. Their operations may still be applied.
     pub fn trap(&mut self, thread: usize) {
         self.count("a thread died");
         let next = self.seats[&self.newest(thread)].proxy.another();
@@ -120,7 +120,7 @@ impl World {
     fn lose(&mut self, thread: usize) {
         let envoy = self.threads_of(self.envoy_of(thread));
         self.seats.retain(|_, seat| seat.thread != thread);
-        // What an earlier worker left may have been taken over by this one.
+        // This worker may have adopted an earlier worker's spill.
         let gone = self.streams.iter_mut().filter(|(_, stream)| !self.seats.contains_key(&stream.worker));
         for (id, stream) in gone.filter(|(_, stream)| envoy.contains(&stream.thread)) {
             (stream.is_open, stream.has_ended, stream.is_lost) = (false, true, true);
@@ -129,7 +129,7 @@ impl World {
         self.orphan();
     }
 
-    /// Nobody waits for the operations of workers that are gone.
+    /// Orphans the operations of dead workers.
     fn orphan(&mut self) {
         let seats = &self.seats;
         self.ops.retain(|_, op| seats.contains_key(&op.worker) || op.answer.is_none());
@@ -183,7 +183,7 @@ impl World {
         Ok(())
     }
 
-    /// Others have left as many bytes as there is room for: an entry that nobody can read.
+    /// Fills the spill to its limit with an unreadable entry.
     fn fill_spill(&mut self, worker: usize) {
         let ((name, room), shared_data) = (SPILL, self.proxy(worker).shared_data());
         if shared_data.get(name).is_none_or(|spill| spill.is_empty()) {
@@ -195,7 +195,7 @@ impl World {
         }
     }
 
-    /// Nothing waits in a worker, and what it counts is even.
+    /// Checks that a worker is idle and its gauges are balanced.
     pub fn is_at_rest(&mut self, worker: usize) -> Verdict {
         let proxy = self.proxy(worker);
         let gauges = [Gauge::InFlight, Gauge::Outbox, Gauge::DetachedBytes].map(|gauge| proxy.gauge(gauge));

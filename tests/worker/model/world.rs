@@ -22,23 +22,22 @@ use crate::proxy::{Answer, Memory, Message, Proxy, Request};
 pub const LOCK_TTL: u64 = 60_000;
 pub const RECORD_TTL: u64 = 400_000;
 const FAILED_TTL: u64 = 300_000;
-/// How late a busy worker ticks at most.
+/// The maximum tick delay of a busy worker.
 pub const TICK: u64 = LOCK_TTL / 12;
 
-/// What is the same for a whole run.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     rules: Rules,
     waits: bool,
     pub after_response: bool,
     detached: bool,
-    /// The store is elsewhere. Otherwise it is the shared data of the only Envoy.
+    /// Whether the store is remote, rather than a single Envoy's shared data.
     pub remote: bool,
-    /// The store elsewhere answers before anything else happens, unless a step says otherwise.
+    /// The remote store replies immediately unless a step overrides that.
     pub at_once: bool,
-    /// It often fails.
+    /// The store fails often.
     pub is_unsteady: bool,
-    /// Other workers left so much behind that there is no room for a response.
+    /// The spill has no space for another response.
     pub is_spill_full: bool,
     pub envoys: usize,
     pub threads_per_envoy: usize,
@@ -108,13 +107,13 @@ impl Settings {
 pub struct Stream {
     pub thread: usize,
     pub worker: usize,
-    /// Its newest pass.
+    /// The stream of the latest pass.
     at: StreamId,
     key: u8,
     body: u8,
     pub is_open: bool,
     pub is_sent: bool,
-    /// It went on to the upstream, by itself or detached.
+    /// The request was forwarded, inline or detached.
     pub is_executed: bool,
     pub callout: Option<CalloutId>,
     pub has_reached: bool,
@@ -127,19 +126,18 @@ pub struct Stream {
     pub waits_for_record: bool,
     /// Its claim waits for a pass that never arrives.
     pub is_handed_over: bool,
-    /// Whoever saw to its claim is gone.
+    /// The worker that held the claim is gone.
     pub is_lost: bool,
-    /// Nothing can happen to it any more.
+    /// The request has reached its final state.
     is_over: bool,
-    /// Operations about its claim.
+    /// The number of operations on the claim.
     pub asked: u32,
     pub store_key: Option<StoreKey>,
 }
 
-/// How often each thing happened that a run is about.
+/// Event counts by name.
 pub type Tally = BTreeMap<&'static str, u64>;
 
-/// The world of one run.
 #[derive(Default)]
 pub struct World {
     pub settings: Settings,
@@ -151,15 +149,15 @@ pub struct World {
     pub store: ReferenceStore,
     store_offset: i64,
     pub away_until: u64,
-    /// It answers at once, whatever the settings say.
+    /// Forces the store to reply immediately.
     pub is_prompt: bool,
     pub ops: BTreeMap<OpId, Op>,
     pub owners: BTreeMap<Owner, u32>,
     /// What happens to the next answer to a thread.
     pub fails_next: BTreeMap<usize, bool>,
-    /// Since when the store has answered at once whatever an Envoy asked.
+    /// For each Envoy, the time since which the store has replied promptly.
     pub calm_since: Vec<u64>,
-    /// What happens inside of the next callback.
+    /// The action that interrupts the next callback.
     meets: Option<(usize, Action)>,
     is_probing: bool,
     pub oracle: Oracle,
@@ -196,7 +194,7 @@ impl World {
         self.now().saturating_add_signed(self.store_offset)
     }
 
-    /// Takes a step. One that can't be taken (a shortened run) changes nothing.
+    /// Takes a step, or skips it if shrinking has made it impossible.
     pub fn step(&mut self, step: Step) -> Verdict {
         self.meets = step.meets.filter(|(_, other)| self.can_meet(step.action, *other));
         self.act(step.action)?;
@@ -231,7 +229,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets a worker handle something, perhaps with a step of another thread inside.
+    /// Runs a worker callback, possibly interrupted by another thread's step.
     pub fn run<T>(&mut self, worker: usize, handle: impl FnOnce(&mut Proxy) -> T) -> Result<T, Violation> {
         let mut seat = self.seats.remove(&worker).expect("a worker that lives");
         let Some((at, other)) = self.meets.take() else {
@@ -257,7 +255,7 @@ impl World {
         met.unwrap_or_else(|| self.act(other)).map(|()| result)
     }
 
-    /// As [`Self::run`], and does what follows from it. `id`: whose callback it is.
+    /// Like [`Self::run`], and applies the effects. `id` is the callback's request.
     pub fn call(&mut self, worker: usize, id: Option<u32>, handle: impl FnOnce(&mut Proxy)) -> Verdict {
         self.run(worker, handle)?;
         self.observe(worker, id)
@@ -270,7 +268,7 @@ impl World {
 
     fn start(&mut self, id: u32, thread: usize, key: u8, body: u8) -> Verdict {
         let worker = self.newest(thread);
-        // The upstream and the execution listener see whose request it is.
+        // `x-request` identifies the request to the upstream and the execution listener.
         let request =
             Request::post(&format!("k{key}"), [b'b', b'0' + body]).with("x-request", id.to_string());
         let at = self.run(worker, |proxy| proxy.begin(&request))?;
@@ -314,7 +312,7 @@ impl World {
         if !stream.is_executed || stream.has_ended || !(stream.is_open || stream.callout.is_some()) {
             return Ok(());
         }
-        // Half of a body; no two streams' are the same.
+        // Half of a body, unique to the stream.
         let chunk = format!("run {id:03}, {} bytes", stream.sent.len() % 7).into_bytes();
         match (to, stream.head) {
             (Move::Reach, None) => {
@@ -347,7 +345,7 @@ impl World {
                     return Ok(());
                 }
                 let chunk = if left == Some(0) { Vec::new() } else { chunk };
-                // The end comes with the announced length, neither sooner nor later.
+                // The body ends exactly at the declared length.
                 let end = end && left.is_none_or(|left| left == chunk.len());
                 stream.sent.extend_from_slice(&chunk);
                 if end {
@@ -410,7 +408,7 @@ impl World {
         self.observe(worker, Some(id))
     }
 
-    /// What a worker's callback came to.
+    /// Processes the effects of a worker's callback.
     pub fn observe(&mut self, worker: usize, acting: Option<u32>) -> Verdict {
         let of_worker = self.streams.iter().filter(|(_, stream)| stream.worker == worker && !stream.is_over);
         let ids: Vec<u32> = of_worker.map(|(id, _)| *id).collect();
@@ -420,7 +418,7 @@ impl World {
             if callout
                 .is_some_and(|callout| !has_ended && callouts.iter().all(|running| running.id != callout))
             {
-                // Its time was over.
+                // The callout timed out.
                 self.end(id, Ending::Unknown);
             }
         }
@@ -428,7 +426,7 @@ impl World {
         ids.into_iter().try_for_each(|id| self.look_at(id))
     }
 
-    /// What became of a request.
+    /// Checks a request's progress.
     fn look_at(&mut self, id: u32) -> Verdict {
         let at = self.store_now();
         let Stream { worker, at: stream_id, key, body, .. } = self.streams[&id];
@@ -473,7 +471,7 @@ impl World {
         received.map_or(Ok(()), |response| self.answered(id, &response))
     }
 
-    /// A client has its whole response.
+    /// Checks a client's complete response.
     fn answered(&mut self, id: u32, response: &Message) -> Verdict {
         let Stream { key, body, waits_for_record, .. } = self.streams[&id];
         if response.line("idempotent-replayed").is_some() {
@@ -499,7 +497,7 @@ impl World {
         Ok(())
     }
 
-    /// No more faults: everybody has to come to an end, and nothing may be left behind.
+    /// Stops the faults and checks that all requests finish without leaks.
     pub fn settle(&mut self) -> Verdict {
         self.fails_next.clear();
         self.away_until = 0;
@@ -531,7 +529,7 @@ impl World {
         self.pass(1_000, None)
     }
 
-    /// Once every lease is over: no key may be held by nobody, and what was stored is still there.
+    /// After all leases expire, checks that no key is stuck and no record is lost.
     pub fn probe(&mut self) -> Verdict {
         let alive = self.oracle.last_lease.saturating_sub(self.store_now());
         self.pass(alive.max(LOCK_TTL) + TICK, None)?;
@@ -581,14 +579,14 @@ impl World {
         *self.tally.entry(what).or_default() += 1;
     }
 
-    /// How often requests with a key went to the upstream.
+    /// Returns the highest execution count of any key.
     pub fn most_executions(&self) -> usize {
         (0..self.settings.keys).map(|key| self.oracle.executions(key)).max().unwrap_or(0)
     }
 }
 
 impl Stream {
-    /// What it comes to when the stream ends here.
+    /// Returns the outcome if the stream ends now.
     fn cut_off(&self) -> Ending {
         match self.head {
             None => Ending::Unknown,

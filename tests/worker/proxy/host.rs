@@ -1,5 +1,4 @@
-//! The proxy as the worker sees it: each call does what Envoy does, or fails the test where Envoy traps, hangs or loses
-//! something.
+//! A fake host that imitates Envoy, and fails the test where Envoy would trap, hang or lose data.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -23,11 +22,11 @@ use testkit::fake_cas::FakeCas;
 
 pub(super) const LOSES_DATA: &str = "a request goes on before its end, and a part of its body was held";
 const BAD_ARGUMENT: HostError = HostError(2);
-/// Envoy drops all lines of a longer map without a word.
+/// Envoy silently drops all headers of a larger map.
 const MOST_LINES: usize = 1024;
 const MOST_LINE_BYTES: usize = 1 << 20;
 
-/// A kind of call that the proxy can be told to refuse.
+/// A kind of host call that a test can make fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     Random,
@@ -36,7 +35,7 @@ pub enum Call {
     Callout(CalloutError),
     /// Reading the body of a callout's answer.
     AnswerBody,
-    /// Reading a whole header map; single lines can still be read.
+    /// Reading a whole header map. Single headers remain readable.
     Headers,
     Body,
     Attribute,
@@ -44,27 +43,27 @@ pub enum Call {
     Change,
 }
 
-/// A request of the worker's own.
+/// An HTTP request sent by the worker.
 #[derive(Debug, Clone)]
 pub struct Callout {
     pub id: CalloutId,
     pub cluster: String,
     pub lines: HeaderBlock,
     pub body: Vec<u8>,
-    /// It fails then, unless it is answered.
+    /// The callout's deadline.
     pub until: Timestamp,
 }
 
-/// A flow of bytes that the worker opened.
+/// A byte stream that the worker opened.
 #[derive(Debug, Default)]
 pub struct Pipe {
-    /// What it sent, and nobody has taken.
+    /// Bytes sent but not yet consumed.
     pub sent: Vec<u8>,
     /// The proxy ended it. It keeps an entry until the worker closes it.
     pub has_ended: bool,
 }
 
-/// One half of a stream: what arrived at the filter and has not gone on.
+/// One direction of a stream, with the data not yet forwarded.
 #[derive(Default)]
 pub(super) struct Half {
     pub head: Option<HeaderBlock>,
@@ -72,12 +71,12 @@ pub(super) struct Half {
     pub trailers: Option<HeaderBlock>,
     pub has_ended: bool,
     pub is_held: bool,
-    /// The worker resumed it: it goes on once the callback is over.
+    /// The worker resumed this half, which continues after the callback.
     pub is_resumed: bool,
 }
 
 impl Half {
-    /// Envoy before 1.37.6 and 1.38.4 loses data where a part of a body was held and goes on before its end (envoy#46842).
+    /// Envoy before 1.37.6 and 1.38.4 loses data if a partly buffered body resumes before its end (envoy#46842).
     pub fn is_held_in_part(&self) -> bool {
         self.is_held && !self.body.is_empty() && !self.has_ended
     }
@@ -89,12 +88,12 @@ pub(super) struct Stream {
     pub origin: Request,
     pub request: Half,
     pub response: Half,
-    /// A response has begun, whoever made it.
+    /// A response from any source has started.
     pub is_answered: bool,
-    /// The filter's own, on its way to the client.
+    /// The filter's pending local reply.
     pub reply: Option<LocalReply>,
     pub attributes: BTreeMap<String, Vec<u8>>,
-    /// Its closing event runs.
+    /// The close callback is running.
     pub is_closing: bool,
 }
 
@@ -123,29 +122,28 @@ pub struct FakeHost {
     pub(super) streams: BTreeMap<StreamId, Stream>,
     /// The stream whose callback runs.
     pub(super) callback: Option<StreamId>,
-    /// The period, and when it is over.
+    /// The tick period and the next tick.
     pub(super) tick: Option<(Duration, Timestamp)>,
     pub(super) is_woken: bool,
     pub(super) has_ended: bool,
     /// The answer that is being delivered; none where the callout failed.
     pub(super) answer: Option<Answer>,
-    /// Requests of the worker's own that are not answered, oldest first.
+    /// Pending callouts, oldest first.
     pub callouts: Vec<Callout>,
-    /// How many it sent in all.
     pub callouts_sent: u32,
     pub pipes: BTreeMap<PipeId, Pipe>,
     /// The bytes that a pipe delivers.
     pub(super) arrived: Vec<u8>,
     pub(super) delivers: Option<PipeId>,
     pub refused: Vec<Call>,
-    /// How often it was asked about a stream.
+    /// The number of stream reads.
     pub reads: Cell<u32>,
     pub counters: BTreeMap<Counter, u64>,
     pub gauges: BTreeMap<Gauge, i64>,
     pub warnings: Vec<String>,
     /// The worker's line in the access log, for each stream.
     pub logs: BTreeMap<StreamId, String>,
-    /// The parts of the line that are filter states of their own.
+    /// The log fields stored as separate filter states.
     pub log_fields: BTreeMap<(StreamId, String), String>,
     /// Host calls beside those to the shared data, and how many of them returned bytes.
     pub(super) calls: Cell<[usize; 2]>,
@@ -156,7 +154,7 @@ impl FakeHost {
         Self { memory: memory.clone(), shared_data: memory.shared_data.another_worker(), ..Self::default() }
     }
 
-    /// Notes a host call, and whether it returns bytes: Envoy then calls the module for memory.
+    /// Counts a host call. Returning bytes also makes Envoy call the module's allocator.
     fn note(&self, returns: bool) {
         let [calls, returned] = self.calls.get();
         self.calls.set([calls + 1, returned + usize::from(returns)]);
@@ -175,7 +173,7 @@ impl FakeHost {
         self.streams.get_mut(&id).unwrap_or_else(|| panic!("a call for {id:?}, which has closed"))
     }
 
-    /// A stream that something is done to.
+    /// Returns a stream for the worker to modify.
     fn act_on(&mut self, id: StreamId) -> &mut Stream {
         let stream = self.stream_mut(id);
         assert!(!stream.is_closing, "an action on {id:?}, which is closing");
@@ -200,7 +198,7 @@ impl FakeHost {
         Ok(())
     }
 
-    /// A half of a stream that goes on, now that the callback is over.
+    /// Returns the next stream half to resume after a callback.
     pub(super) fn next_resumed(&mut self) -> Option<(StreamId, Direction)> {
         self.streams.iter().find_map(|(id, stream)| {
             let request = stream.request.is_resumed.then_some(Direction::Request);
@@ -249,7 +247,7 @@ impl Host for FakeHost {
         self.permit(Call::Random).is_ok()
     }
 
-    /// Every variable is there, with a key of its own.
+    /// Every variable is set, each to a distinct key.
     fn variable(&self, name: &str) -> Option<String> {
         let digits: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
         Some(format!("{digits:0>64}"))

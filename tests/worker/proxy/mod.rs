@@ -1,4 +1,4 @@
-//! One Envoy worker with the filter in it, on a virtual clock. It fails the test for everything that Envoy punishes.
+//! Simulates one Envoy worker with the filter on a virtual clock. Any misuse of Envoy's API fails the test.
 //!
 //! A test sends requests, whole ([`Proxy::post`]) or in pieces ([`Proxy::begin`]), answers for the upstream
 //! ([`Proxy::respond`]), lets clients leave and time pass, and looks at what reached the upstream ([`Proxy::executions`]) and the
@@ -27,7 +27,7 @@ use testkit::fake_cas::FakeCas;
 pub use self::host::{Call, FakeHost};
 use self::host::{LOSES_DATA, Stream};
 
-/// What Envoy holds of a response at the smallest bound that the filter has to bear, in bytes.
+/// The smallest response buffer that the filter must support, in bytes.
 const SMALLEST_BUFFER: usize = 16 * 1024;
 const TOO_LARGE_TO_HOLD: &str =
     "more of a response is held than fits Envoy's buffer: the client's answer is cut off";
@@ -48,7 +48,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// Of one of several processes, whose workers never draw the same random bytes.
+    /// Creates the memory of process `number`, with distinct random bytes.
     pub fn of_process(number: u64) -> Self {
         let memory = Self::default();
         memory.last_random.set(u128::from(number) << 64);
@@ -59,18 +59,18 @@ impl Memory {
         self.now.get()
     }
 
-    /// Time passes in which no worker runs: each makes up for it with one tick when it goes on.
+    /// Advances time without running workers. Each catches up with one tick.
     pub fn pass(&self, time: Duration) {
         self.now.set(self.now().after(time));
     }
 
-    /// The store elsewhere has answered other workers of the process for as long as they can tell.
+    /// Marks the remote store as continuously available to this process.
     pub fn know_store(&self) {
         let moments = [0, self.now().as_millis()].map(u64::to_le_bytes);
         self.shared_data.overwrite("idem:answers:elsewhere", moments.as_flattened());
     }
 
-    /// No 16 bytes are ever given twice.
+    /// Never repeats a 16-byte block.
     fn fill_with_new(&self, bytes: &mut [u8]) {
         for part in bytes.chunks_mut(16) {
             self.last_random.set(self.last_random.get() + 1);
@@ -79,19 +79,18 @@ impl Memory {
     }
 }
 
-/// A request that a client sends.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     lines: Vec<(String, Vec<u8>)>,
     body: Vec<u8>,
-    /// By their path, with slashes, as Envoy serializes them.
+    /// Serialized values by slash-separated path.
     attributes: BTreeMap<String, Vec<u8>>,
-    /// What an earlier pass of it, before an internal redirect, left for this one.
+    /// The state handed over by the pass before an internal redirect.
     offered: Option<Vec<u8>>,
 }
 
 impl Request {
-    /// `POST /pay` of alice. Without a body its head ends it.
+    /// Builds alice's `POST /pay`. Without a body, it ends at the headers.
     pub fn post(key: &str, body: impl AsRef<[u8]>) -> Self {
         let lines = [
             (":method", "POST"),
@@ -108,12 +107,12 @@ impl Request {
         }
     }
 
-    /// With this line in place of all of its name.
+    /// Sets a header, replacing existing values.
     pub fn with(self, name: &str, value: impl AsRef<[u8]>) -> Self {
         self.without(name).and(name, value)
     }
 
-    /// With one more line.
+    /// Appends a header.
     pub fn and(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
         self.lines.push((name.to_owned(), value.as_ref().to_vec()));
         self
@@ -124,7 +123,7 @@ impl Request {
         self
     }
 
-    /// `path` with slashes, `value` as Envoy serializes it.
+    /// Sets a serialized attribute at a slash-separated path.
     pub fn attribute(mut self, path: &str, value: impl AsRef<[u8]>) -> Self {
         self.attributes.insert(path.to_owned(), value.as_ref().to_vec());
         self
@@ -149,10 +148,10 @@ impl Answer {
     }
 }
 
-/// What arrived of a request at the upstream, or of a response at the client.
+/// A request as the upstream received it, or a response as the client did.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// 0 of a request.
+    /// 0 for a request.
     pub status: u16,
     pub lines: HeaderBlock,
     pub body: Vec<u8>,
@@ -169,7 +168,7 @@ impl Message {
 enum Piece<'a> {
     Head(HeaderBlock),
     Body(&'a [u8]),
-    /// They end it.
+    /// Trailers end the message.
     Trailers(HeaderBlock),
 }
 
@@ -177,7 +176,7 @@ fn block(lines: &[(&str, &str)]) -> HeaderBlock {
     HeaderBlock::from_pairs(lines.iter().copied())
 }
 
-/// One Envoy worker with the filter in it. Dropped without [`Self::end`], it crashed.
+/// One Envoy worker with the filter. Dropping it without [`Self::end`] simulates a crash.
 pub struct Proxy {
     pub worker: Worker<FakeHost>,
     pub memory: Memory,
@@ -185,13 +184,13 @@ pub struct Proxy {
     last_stream: u64,
     /// Streams whose request went on to the upstream, in that order. Detached ones are [`FakeHost::callouts`].
     pub executions: Vec<StreamId>,
-    /// What the upstream has of them.
+    /// The requests that the upstream received.
     pub forwarded: BTreeMap<StreamId, Message>,
-    /// What clients have of their responses.
+    /// The responses that clients received.
     pub received: BTreeMap<StreamId, Message>,
-    /// Operations for the store elsewhere, where the test carries them out.
+    /// Remote store operations for the test to apply.
     requests: Option<VecDeque<worker::Request>>,
-    /// Those that are not answered.
+    /// Unanswered operations.
     out: BTreeMap<Ticket, (StoreKey, Owner)>,
 }
 
@@ -202,7 +201,7 @@ impl Proxy {
         Self::open(memory, &config::load(configuration.to_string().as_bytes()).unwrap(), false)
     }
 
-    /// With a store elsewhere: the test carries its operations out, see [`Self::next_request`].
+    /// Uses a remote store that the test drives through [`Self::next_request`].
     pub fn with_remote_store(memory: &Memory, configuration: &serde_json::Value) -> Self {
         Self::open(memory, &config::load(configuration.to_string().as_bytes()).unwrap(), true)
     }
@@ -226,7 +225,7 @@ impl Proxy {
         }
     }
 
-    /// Another worker of the process, with the same configuration: beside this one, or after it.
+    /// Creates another worker with the same process and configuration.
     pub fn another(&self) -> Self {
         Self::open(&self.memory, &self.config, self.requests.is_some())
     }
@@ -304,12 +303,11 @@ impl Proxy {
         }
     }
 
-    /// The worker's name for what it does for an open stream; `None` where no rule covers it.
+    /// Returns an open stream's exchange id, or `None` if no rule covers it.
     pub fn exchange(&mut self, id: StreamId) -> Option<ExchangeId> {
         self.host().stream_mut(id).exchange
     }
 
-    /// Whether the stream has not closed.
     pub fn is_open(&mut self, id: StreamId) -> bool {
         self.host().streams.contains_key(&id)
     }
@@ -340,14 +338,14 @@ impl Proxy {
         self.settle();
     }
 
-    /// A response without a body, made by the upstream or in its place: `response.code_details` and the number of upstream attempts
-    /// say by whom.
+    /// Sends a response without a body. `made` holds `response.code_details` and the upstream attempt count, which identify its
+    /// source.
     pub fn respond_as(&mut self, id: StreamId, made: (&str, Option<u64>), status: u16) {
         self.begin_response(id, made, status, &[], true);
         self.settle();
     }
 
-    /// A response with a body that something in this Envoy made in the upstream's place.
+    /// Sends an Envoy local reply with a body.
     pub fn respond_locally(
         &mut self,
         id: StreamId,
@@ -397,7 +395,7 @@ impl Proxy {
         self.cut_off(id, code_details, flags);
     }
 
-    /// Gives the request, with what the filter left for a further pass of it.
+    /// Returns the request with the filter's state for its next pass.
     fn cut_off(&mut self, id: StreamId, code_details: &str, flags: u64) -> Request {
         let attributes = &mut self.host().stream_mut(id).attributes;
         attributes.insert("response/code_details".to_owned(), code_details.into());
@@ -407,13 +405,12 @@ impl Proxy {
         request
     }
 
-    /// Envoy follows a redirect that the upstream answered: the stream closes without a response. Gives the request of the next
-    /// pass, for the test to send.
+    /// Simulates an internal redirect, which closes the stream without a response. Returns the request for the next pass.
     pub fn redirect(&mut self, id: StreamId) -> Request {
         self.cut_off(id, "internal_redirect", 0)
     }
 
-    /// Lets time pass, with the ticks and the callouts' timeouts that fall into it.
+    /// Advances time, firing ticks and callout timeouts.
     pub fn pass(&mut self, time: Duration) {
         let end = self.memory.now().after(time);
         loop {
@@ -475,12 +472,12 @@ impl Proxy {
         self.settle();
     }
 
-    /// The next operation for the store elsewhere.
+    /// Takes the next remote store operation.
     pub fn next_request(&mut self) -> Option<worker::Request> {
         self.requests.as_mut().expect("the store is elsewhere").pop_front()
     }
 
-    /// The store elsewhere answers, for the first time or again.
+    /// Delivers a remote store reply, possibly a duplicate.
     pub fn answer(&mut self, ticket: Ticket, answer: redis::Answer) {
         self.out.remove(&ticket);
         self.worker.on_store_answer(ticket, answer);
@@ -506,7 +503,7 @@ impl Proxy {
         assert!(host.pipes.is_empty(), "a pipe that nobody reads stays open");
     }
 
-    /// A piece reaches the filter, which lets it go on or holds it.
+    /// Delivers a piece to the filter, which forwards or holds it.
     fn receive(&mut self, id: StreamId, side: Direction, piece: Piece<'_>, end: bool) {
         self.deliver(id, side, piece, end);
         self.settle();
@@ -527,7 +524,7 @@ impl Proxy {
             Piece::Trailers(lines) => half.trailers = Some(lines.clone()),
         }
         let size = half.body.len();
-        // Envoy adds to what it holds before it asks the filter.
+        // Envoy appends to its buffer before calling the filter.
         assert!(!holds_body || side == Direction::Request || size <= SMALLEST_BUFFER, "{TOO_LARGE_TO_HOLD}");
         host.callback = Some(id);
         let worker = &mut self.worker;
@@ -561,7 +558,7 @@ impl Proxy {
         }
     }
 
-    /// What is there of a request goes on to the upstream, or of a response to the client.
+    /// Forwards the buffered data to the upstream or the client.
     fn let_go(&mut self, id: StreamId, side: Direction) {
         let half = self.worker.host().stream_mut(id).half(side);
         (half.is_held, half.is_resumed) = (false, false);
@@ -614,7 +611,7 @@ impl Proxy {
         self.take_requests();
     }
 
-    /// Envoy makes a response of the filter's own reply, and leads it through the filter as any other.
+    /// Passes the filter's local reply back through the filter, as Envoy does.
     fn send_reply(&mut self, id: StreamId, reply: &LocalReply) {
         let (own, body) = (HeaderBlock::parse(reply.headers.clone()).unwrap(), reply.body());
         let length = body.len().to_string();
@@ -648,7 +645,7 @@ impl Proxy {
     }
 }
 
-/// What `store` answers to an operation.
+/// Applies an operation to `store`.
 pub fn carry_out(store: &mut impl Store, operation: &Operation, now: Timestamp) -> redis::Answer {
     match operation {
         Operation::Claim(claim) => redis::Answer::Claim(store.claim(claim, now)),
