@@ -1,5 +1,4 @@
-//! What a real Envoy with the filter makes of records that `idempotency` changed. What counts is how often the upstream
-//! executed.
+//! Counts upstream executions through a real Envoy after `idempotency` has changed a record.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -44,7 +43,7 @@ impl Operator {
         command::run(&["list", "--json", "--redis", &self.url, "--state", state]).expect(0, "").lines()
     }
 
-    /// It was done after all: this is what the upstream would have answered.
+    /// Resolves the record as completed, with the upstream's presumed response.
     fn resolve(&self, key: &str) -> Ended {
         let body = self.config.put("body", BODY);
         let lines = ["--header", "content-type: application/json", "--header", "location: /payments/pay-7"];

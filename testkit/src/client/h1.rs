@@ -1,4 +1,5 @@
-//! Raw HTTP/1.1, for the client and the raw upstream: exact bytes out, header lines in order and unaltered in.
+//! Raw HTTP/1.1 for the client and the raw upstream. It writes exact bytes and reads headers unaltered and in
+//! order.
 
 use std::net::SocketAddr;
 
@@ -40,7 +41,7 @@ impl H1 {
         H1 { stream, unread: vec![], rest: Rest::Head, head_only: false, partial: Response::default() }
     }
 
-    /// The first line and the header lines of a request. [`Self::read_response`] then reads its body.
+    /// Reads a request line and headers. [`Self::read_response`] then reads the body.
     pub(crate) async fn read_request_head(&mut self) -> Result<(String, Vec<HeaderLine>)> {
         let (start, headers) = self.read_one_head().await?;
         let head = Response { status: 0, headers, ..Response::default() };
@@ -53,7 +54,7 @@ impl H1 {
 
     /// Sends the request and reads its response. A connection that stays open can be used again.
     pub async fn send(&mut self, request: &Request) -> Result<Response> {
-        // A server may answer and close before it has read everything, so the answer counts more than the write.
+        // A server may respond and close early, so a response takes precedence over a write error.
         let written = self.write_request(request).await;
         match self.read_response().await {
             Err(ClientError::Closed(why)) => Err(written.err().unwrap_or(ClientError::Closed(why))),
@@ -70,7 +71,7 @@ impl H1 {
         self.stream.write_all(bytes).await.map_err(|e| ClientError::Closed(format!("writing: {e}")))
     }
 
-    /// The head of the next response that isn't interim (1xx).
+    /// Reads the next response head, skipping 1xx responses.
     pub async fn read_head(&mut self) -> Result<Response> {
         assert_eq!(self.rest, Rest::Head, "the head was already read");
         loop {
@@ -89,7 +90,7 @@ impl H1 {
         }
     }
 
-    /// The next piece of the body; `None` at its end.
+    /// Reads the next body chunk, or `None` at the end.
     pub async fn read_chunk(&mut self) -> Result<Option<Vec<u8>>> {
         loop {
             match self.rest {
@@ -140,7 +141,7 @@ impl H1 {
         }
     }
 
-    /// The rest of the response; afterwards the connection is ready for the next request.
+    /// Reads the rest of the response, leaving the connection reusable.
     pub async fn read_response(&mut self) -> Result<Response> {
         if self.rest == Rest::Head {
             self.read_head().await?;
@@ -184,7 +185,7 @@ impl H1 {
         }
     }
 
-    /// Header or trailer lines, up to the empty one.
+    /// Reads headers or trailers up to the empty line.
     async fn read_lines(&mut self) -> Result<Vec<HeaderLine>> {
         let mut lines = Vec::new();
         loop {
