@@ -213,7 +213,6 @@ story: ## run the demo once and exit
 
 .PHONY: bench
 bench: setup setup-redis setup-webdis build native ## run the benchmarks and write bench/results/; SECTIONS=cpu,body,grid,shards,peers,growth,memory,callgrind FULL=1 ROUNDS=5 SECONDS_EACH=1
-	@for tool in wrk valgrind; do command -v $$tool >/dev/null || { echo "make: no $$tool: apt-get install $$tool" >&2; exit 1; }; done
 	@cargo build --quiet --locked --release --example bench --example core_costs
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds

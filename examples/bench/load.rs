@@ -1,13 +1,11 @@
-//! Generates load with wrk or with built-in clients, and verifies it by the service's execution count.
+//! Generates load, and verifies it by the service's execution count.
 
-use std::fs;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use testkit::process::cpu_time;
-use testkit::{Client, H1, H2, Protocol, Request, Response, all_at_once, wait_until};
+use testkit::{Client, H1, H2, Protocol, Request, Response, all_at_once};
 
 use crate::{Fallible, RUNTIME, upstream, wait};
 
@@ -100,21 +98,6 @@ impl Counter {
             Self::Own(port) => Ok(send(port, &Request::get("/count"))?.text().trim().parse()?),
         }
     }
-
-    /// Returns the count after pending requests have arrived.
-    fn settled(self) -> Fallible<u64> {
-        let mut last = (self.read()?, Instant::now());
-        wait_until(Duration::from_secs(30), "the service's count settles", || {
-            let count = match self.read() {
-                Ok(count) => count,
-                Err(error) => return Some(Err(error)),
-            };
-            if count != last.0 {
-                last = (count, Instant::now());
-            }
-            (last.1.elapsed() > Duration::from_millis(100)).then_some(Ok(count))
-        })
-    }
 }
 
 /// A benchmark target.
@@ -142,7 +125,6 @@ pub struct Subject {
 /// The result of one run.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
-    pub requests: f64,
     /// Requests per second.
     pub rate: f64,
     /// Latency, in microseconds.
@@ -154,16 +136,6 @@ pub struct Sample {
 
 const EXECUTED_KEYS: u32 = 64;
 
-/// Client-side statistics.
-struct Seen {
-    requests: f64,
-    micros: f64,
-    p50: f64,
-    p99: f64,
-    broken: f64,
-    refused: f64,
-}
-
 /// The result of one request.
 #[derive(Debug, Clone, Copy)]
 pub struct Shot {
@@ -172,24 +144,27 @@ pub struct Shot {
     pub status: Option<u16>,
 }
 
-/// Runs `clients` closed-loop clients for `time`. On HTTP/2 they share a connection.
+/// Connects clients. On HTTP/2 they share a connection.
+pub async fn connect(port: u16, protocol: Protocol, count: u32) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for _ in 0..count {
+        clients.push(match clients.first() {
+            Some(Client::Http2(connection)) => Client::Http2(H2::clone(connection)),
+            _ => Client::connect(([127, 0, 0, 1], port).into(), protocol).await,
+        });
+    }
+    clients
+}
+
+/// Runs the clients in a closed loop for `time`, and waits for their last responses.
 pub async fn shoot(
-    port: u16,
-    protocol: Protocol,
-    clients: u32,
+    clients: &mut Vec<Client>,
     time: Duration,
     request: impl Fn() -> Request + Clone + Send + 'static,
 ) -> Fallible<Vec<Shot>> {
-    let addr = ([127, 0, 0, 1], port).into();
-    let shared = if protocol == Protocol::Http2 { Some(H2::connect(addr).await) } else { None };
-    let shared = shared.transpose().map_err(|error| format!("port {port}: {error:?}"))?;
     let mut tasks = Vec::new();
-    for _ in 0..clients {
+    for mut client in clients.drain(..) {
         let request = request.clone();
-        let mut client = match &shared {
-            Some(connection) => Client::Http2(connection.clone()),
-            None => Client::connect(addr, protocol).await,
-        };
         tasks.push(RUNTIME.spawn(async move {
             let (end, mut shots) = (Instant::now() + time, Vec::new());
             while Instant::now() < end {
@@ -200,12 +175,14 @@ pub async fn shoot(
                     break;
                 }
             }
-            shots
+            (client, shots)
         }));
     }
     let mut shots = Vec::new();
     for task in all_at_once(tasks).await {
-        shots.extend(task?);
+        let (client, own) = task?;
+        clients.push(client);
+        shots.extend(own);
     }
     shots.sort_by_key(|shot| shot.took);
     Ok(shots)
@@ -221,27 +198,6 @@ pub fn send(port: u16, request: &Request) -> Fallible<Response> {
     let send = async { H1::connect(([127, 0, 0, 1], port).into()).await?.send(request).await };
     wait(send).map_err(|error| format!("port {port}: {error:?}").into())
 }
-
-/// Builds each request out of parts that are made once.
-const SCRIPT: &str = r#"
-function init(args)
-  head = "POST @PATH HTTP/1.1\r\nhost: api.example.com\r\nx-account-id: alice\r\ncontent-type: @TYPE\r\n@HEADERS" ..
-    "content-length: @BODY\r\n@NAME: @PREFIX"
-  get = "GET @PATH HTTP/1.1\r\nhost: api.example.com\r\nx-account-id: alice\r\n\r\n"
-  tail = "\r\n\r\n" .. io.open("@FILE"):read("*a")
-  count = 0
-end
-function request()
-  if "@METHOD" == "GET" then return get end
-  count = count + 1
-  return head .. @KEY .. tail
-end
-function done(summary, latency, requests)
-  local e = summary.errors
-  io.write(string.format("RESULT %d %d %d %d %d %d\n", summary.requests, summary.duration, latency:percentile(50),
-    latency:percentile(99), e.connect + e.read + e.write + e.timeout, e.status))
-end
-"#;
 
 impl Subject {
     /// A request as the load sends it.
@@ -261,7 +217,7 @@ impl Subject {
         for key in &keys {
             send(self.port, &self.request(key, body))?;
         }
-        let before = self.counter.settled()?;
+        let before = self.counter.read()?;
         for key in &keys {
             let answer = send(self.port, &self.request(key, body))?;
             let is_marked = self.replay_mark.is_none_or(|mark| answer.header(mark) == Some("true"));
@@ -269,7 +225,7 @@ impl Subject {
                 return Err(format!("{}: no replay, but {answer:?}", self.name).into());
             }
         }
-        let ran = self.counter.settled()? - before;
+        let ran = self.counter.read()? - before;
         if ran == 0 {
             Ok(())
         } else {
@@ -277,100 +233,75 @@ impl Subject {
         }
     }
 
-    /// Runs the load for whole seconds and validates the result.
-    pub fn run(&self, setting: Setting, time: Duration) -> Fallible<Sample> {
-        let spent = || -> Duration { self.processes.iter().map(|id| cpu_time(*id)).sum() };
-        let (executed_before, cpu_before) = (self.counter.settled()?, spent());
-        let seen = match setting.protocol {
-            Protocol::Http1 => self.run_wrk(setting, time)?,
-            Protocol::Http2 => self.run_http2(setting, time)?,
-        };
-        let cpu = spent().saturating_sub(cpu_before);
-        let executed = self.counter.settled()? - executed_before;
-        let Seen { requests, micros, p50, p99, broken, refused } = seen;
-        let most = requests + f64::from(setting.connections);
-        #[allow(clippy::cast_precision_loss, reason = "counts of some seconds")]
-        let executed = executed as f64;
-        let as_expected = match self.expected {
-            // Requests in flight when wrk stops are executed, but wrk does not count them.
-            Expected::Executions => refused == 0.0 && executed >= requests && executed <= most,
-            Expected::NoExecutions => refused == 0.0 && executed == 0.0,
-        };
-        if requests == 0.0 || broken > 0.0 || !as_expected {
-            return Err(format!(
-                "{}: {:?} expected of {requests} requests, but the service ran {executed} times, {refused} were refused, {broken} broke",
-                self.name, self.expected
-            )
-            .into());
-        }
-        Ok(Sample {
-            requests,
-            rate: requests * 1e6 / micros,
-            p50,
-            p99,
-            cpu: cpu.as_secs_f64() * 1e6 / requests,
-        })
-    }
-
-    fn run_wrk(&self, setting: Setting, time: Duration) -> Fallible<Seen> {
-        let (prefix, key) = match self.keys {
-            Keys::New | Keys::Absent => (unique_prefix()?, "count"),
-            Keys::Executed => (format!("executed-{}-", setting.body), "(count % 64)"),
-        };
-        let (body, content) = (tempfile::NamedTempFile::new()?, self.content.body(setting.body));
-        fs::write(body.path(), &content)?;
-        let script = SCRIPT
-            .replace("@FILE", &body.path().display().to_string())
-            .replace("@TYPE", self.content.media_type())
-            .replace("@BODY", &content.len().to_string())
-            .replace("@NAME", if self.keys == Keys::Absent { "x-order" } else { "idempotency-key" })
-            .replace("@PREFIX", &prefix)
-            .replace("@KEY", key)
-            .replace("@PATH", &self.path)
-            .replace("@METHOD", self.method)
-            .replace("@HEADERS", &self.headers.replace('\n', "\\n").replace('\r', "\\r"));
-        let file = tempfile::Builder::new().suffix(".lua").tempfile()?;
-        fs::write(file.path(), script)?;
-        let output = Command::new("wrk")
-            .args(["-t", "1", "-c", &setting.connections.to_string()])
-            .args(["-d", &format!("{}s", time.as_secs()), "--timeout", "20s", "-s"])
-            .arg(file.path())
-            .arg(format!("http://127.0.0.1:{}{}", self.port, self.path))
-            .output()
-            .map_err(|error| format!("wrk: {error} (`apt-get install wrk`)"))?;
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let result = text.lines().find_map(|line| line.strip_prefix("RESULT "));
-        let numbers: Vec<f64> =
-            result.unwrap_or_default().split(' ').filter_map(|part| part.parse().ok()).collect();
-        let [requests, micros, p50, p99, broken, refused] = *numbers.as_slice() else {
-            return Err(format!("{}: wrk printed\n{text}", self.name).into());
-        };
-        Ok(Seen { requests, micros, p50, p99, broken, refused })
-    }
-
-    /// Runs an HTTP/2 load with new keys.
-    fn run_http2(&self, setting: Setting, time: Duration) -> Fallible<Seen> {
-        let (prefix, count) = (unique_prefix()?, Arc::new(AtomicU64::new(0)));
-        let request = self.request("", setting.body).without("idempotency-key");
-        let next = move || request.clone().key(format!("{prefix}{}", count.fetch_add(1, Ordering::Relaxed)));
-        let start = Instant::now();
-        let shots = wait(shoot(self.port, setting.protocol, setting.connections, time, next))?;
-        let count = |which: fn(&Shot) -> bool| -> Fallible<f64> {
-            Ok(u32::try_from(shots.iter().filter(|shot| which(shot)).count())?.into())
-        };
-        Ok(Seen {
-            requests: count(|_| true)?,
-            micros: start.elapsed().as_secs_f64() * 1e6,
-            p50: percentile(&shots, 50),
-            p99: percentile(&shots, 99),
-            broken: count(|shot| shot.status.is_none())?,
-            refused: count(|shot| shot.status.is_some_and(|status| status != 200))?,
-        })
+    /// Runs the load without a pause.
+    pub fn run(&self, setting: Setting, time: Duration) -> Fallible<()> {
+        Load::connect(self, setting).run(time)
     }
 }
 
-/// Returns a key prefix unique to this load.
-fn unique_prefix() -> Fallible<String> {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
-    Ok(format!("new-{}-", now.as_nanos()))
+/// The open connections to a subject, and the sums of its turns since the last sample.
+pub struct Load<'a> {
+    subject: &'a Subject,
+    clients: Vec<Client>,
+    /// It has no key.
+    request: Arc<Request>,
+    body: usize,
+    shots: Vec<Shot>,
+    time: Duration,
+    cpu: Duration,
+}
+
+impl<'a> Load<'a> {
+    pub fn connect(subject: &'a Subject, setting: Setting) -> Self {
+        let clients = wait(connect(subject.port, setting.protocol, setting.connections));
+        let request = Arc::new(match subject.method {
+            "GET" => Request::get(&subject.path),
+            _ => subject.request("", setting.body).without("idempotency-key"),
+        });
+        let (shots, time, cpu) = Default::default();
+        Self { subject, clients, request, body: setting.body, shots, time, cpu }
+    }
+
+    /// Runs one turn, and checks how often the service ran.
+    pub fn run(&mut self, time: Duration) -> Fallible<()> {
+        static SENT: AtomicU64 = AtomicU64::new(0);
+        let Subject { name, counter, processes, expected, .. } = self.subject;
+        let (request, keys, body) = (Arc::clone(&self.request), self.subject.keys, self.body);
+        let next = move || {
+            let (request, number) = (Request::clone(&request), SENT.fetch_add(1, Ordering::Relaxed));
+            match keys {
+                _ if request.method == "GET" => request,
+                Keys::New => request.key(format!("new-{number:024}")),
+                Keys::Absent => request.header("x-order", format!("new-{number:024}")),
+                Keys::Executed => {
+                    request.key(format!("executed-{body}-{}", number % u64::from(EXECUTED_KEYS)))
+                }
+            }
+        };
+        let spent = || -> Duration { processes.iter().map(|id| cpu_time(*id)).sum() };
+        let (executed_before, cpu_before, start) = (counter.read()?, spent(), Instant::now());
+        let shots = wait(shoot(&mut self.clients, time, next))?;
+        self.time += start.elapsed();
+        self.cpu += spent().saturating_sub(cpu_before);
+        let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
+        let failed = shots.iter().filter(|shot| shot.status != Some(200)).count();
+        if failed > 0 || executed != if *expected == Expected::Executions { sent } else { 0 } {
+            return Err(format!("{name}: of {sent} requests, {executed} ran and {failed} failed").into());
+        }
+        self.shots.extend(shots);
+        Ok(())
+    }
+
+    /// Sums up the turns since the last call.
+    pub fn take_sample(&mut self) -> Sample {
+        let mut shots = std::mem::take(&mut self.shots);
+        shots.sort_by_key(|shot| shot.took);
+        let requests = shots.len() as f64;
+        Sample {
+            rate: requests / std::mem::take(&mut self.time).as_secs_f64(),
+            p50: percentile(&shots, 50),
+            p99: percentile(&shots, 99),
+            cpu: std::mem::take(&mut self.cpu).as_secs_f64() * 1e6 / requests,
+        }
+    }
 }

@@ -36,9 +36,10 @@ use turns::Effort;
 type Error = Box<dyn StdError + Send + Sync>;
 type Fallible<T> = Result<T, Error>;
 
-/// Clients and servers of the benchmark run here; the measured load does not.
-static RUNTIME: LazyLock<tokio::runtime::Runtime> =
-    LazyLock::new(|| tokio::runtime::Runtime::new().expect("a runtime"));
+/// The clients share one thread, so that they leave a core to Envoy.
+static RUNTIME: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+});
 
 /// Blocks on a future.
 pub fn wait<T>(future: impl Future<Output = T>) -> T {

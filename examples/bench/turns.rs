@@ -1,11 +1,11 @@
 //! Alternates subjects over several rounds, and reports medians and their ratios.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::Fallible;
-use crate::load::{Sample, Setting, Subject};
+use crate::load::{Load, Sample, Setting, Subject};
 
 /// The number and length of rounds.
 #[derive(Debug, Clone, Copy)]
@@ -29,14 +29,20 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
         setting.protocol, setting.workers, setting.connections, setting.body
     );
     let mut samples: Vec<Vec<Sample>> = subjects.iter().map(|_| Vec::new()).collect();
-    for subject in subjects {
-        subject.prepare(setting.body)?;
-        // Warms up.
-        subject.run(setting, Duration::from_secs(1))?;
-    }
-    for _ in 0..effort.rounds {
-        for (subject, samples) in subjects.iter().zip(&mut samples) {
-            samples.push(subject.run(setting, effort.time)?);
+    subjects.iter().try_for_each(|subject| subject.prepare(setting.body))?;
+    let mut loads: Vec<Load> = subjects.iter().map(|subject| Load::connect(subject, setting)).collect();
+    let mut order: Vec<usize> = (0..loads.len()).collect();
+    // The speed of a shared machine changes within a second, so the turns are short. Each connection still sends several requests.
+    let turn = Duration::from_millis(setting.connections.max(32).into());
+    for round in 0..=effort.rounds {
+        let end = Instant::now() + effort.time * u32::try_from(loads.len())?;
+        while Instant::now() < end {
+            fastrand::shuffle(&mut order);
+            order.iter().try_for_each(|at| loads[*at].run(turn))?;
+        }
+        for (load, samples) in loads.iter_mut().zip(&mut samples) {
+            // The first round is the warm-up.
+            samples.extend(Some(load.take_sample()).filter(|_| round > 0));
         }
     }
     let rows = subjects.iter().cloned().zip(samples.iter().map(|samples| medians(samples))).collect();
@@ -48,7 +54,6 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
 fn medians(samples: &[Sample]) -> Sample {
     let middle = |part: fn(&Sample) -> f64| median(samples.iter().map(part).collect());
     Sample {
-        requests: middle(|sample| sample.requests),
         rate: middle(|sample| sample.rate),
         p50: middle(|sample| sample.p50),
         p99: middle(|sample| sample.p99),

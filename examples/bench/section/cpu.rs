@@ -24,38 +24,30 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
     let lua = Variant { name: "lua_webdis", filter: Filter::Lua(WEBDIS.to_owned()), ..Variant::plain() };
-    // Each variant runs next to its baseline, because a shared machine's speed varies within seconds.
-    let mut variants = Vec::from_iter(get.old("old_get"));
-    variants.extend([
-        get.clone(),
+    let mut variants = vec![
         Variant { name: "plain_get", against: "plain_get", ..Variant::plain().get() },
-        get.matched("matched_get"),
-        get.native("native_get"),
-        Variant::floor("filter_that_holds"),
-        Variant::floor("filter_that_does_nothing"),
-    ]);
-    variants.extend(uncovered.old("old_uncovered"));
-    variants.extend([
-        uncovered.clone(),
-        uncovered.matched("matched_uncovered"),
-        uncovered.native("native_uncovered"),
         Variant::plain(),
-        first.native("native_first"),
-    ]);
-    variants.extend(first.old("old_first"));
-    variants.extend([
-        first,
-        Variant::first("sealed_first", sealed).against("first"),
-        Variant::first("detached_first", detached).against("first"),
+        Variant::direct(),
+        Variant::floor("filter_that_does_nothing"),
+        Variant::floor("filter_that_holds"),
+        get.matched("matched_get"),
+        uncovered.matched("matched_uncovered"),
         redis_first.native("native_redis_first"),
         redis_first,
         lua.against("redis_first"),
         Variant::replay("redis_replay", plugin(on_redis("bench-replay:"), json!({}))),
-        replay.native("native_replay"),
-        Variant::direct(),
-        replay.clone(),
-    ]);
-    variants.extend(replay.old("old_replay"));
+        Variant::first("sealed_first", sealed).against("first"),
+        Variant::first("detached_first", detached).against("first"),
+    ];
+    for (variant, old, native) in [
+        (get, "old_get", "native_get"),
+        (uncovered, "old_uncovered", "native_uncovered"),
+        (first, "old_first", "native_first"),
+        (replay, "old_replay", "native_replay"),
+    ] {
+        variants.extend(variant.old(old));
+        variants.extend([variant.native(native), variant]);
+    }
     let redis = RedisServer::start();
     let webdis = wait(Webdis::start(redis.addr()));
     let around = Around { upstream: bench.upstream, redis: &redis };

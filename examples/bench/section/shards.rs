@@ -9,7 +9,7 @@ use testkit::redis_cluster::{SHARDS, SLOTS, Slots};
 use testkit::{Envoy, PATIENCE, Pace, Protocol, RedisCluster, Request, linked_to_cluster, poll_until};
 
 use crate::envoy::{Variant, listener, plugin};
-use crate::load::{Shot, percentile, shoot};
+use crate::load::{Shot, connect, percentile, shoot};
 use crate::turns::{median, round};
 use crate::{Bench, Fallible, wait};
 
@@ -72,7 +72,7 @@ async fn load(port: u16, slots: &Slots, time: Duration) -> Fallible<Turn> {
     let clients = |count, range: std::ops::Range<usize>| {
         let slots = slots.clone();
         let request = move || Request::payment(slots.key_in(&range));
-        shoot(port, Protocol::Http1, count, time, request)
+        async move { shoot(&mut connect(port, Protocol::Http1, count).await, time, request).await }
     };
     let healthy = u32::try_from(SHARDS - 1)? * CLIENTS;
     let (shots, others) = tokio::join!(clients(healthy, 0..border), clients(CLIENTS, border..SLOTS));
