@@ -16,13 +16,13 @@ use crate::{Bench, Fallible, RUNTIME, upstream, wait};
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let variants = [
         Variant::plain(),
-        Variant::first("first", plugin(embedded(), json!({}))),
+        Variant::first("first", plugin(embedded(), json!({}))).against("first"),
         Variant::first(
             "head_only",
             plugin(embedded(), json!({"fingerprint": {"body": false}, "record_ttl": "20s"})),
         ),
         Variant::replay("replay", plugin(embedded(), json!({}))).against("first"),
-        Variant::first("redis_first", plugin(on_redis("bench:"), json!({}))),
+        Variant::first("redis_first", plugin(on_redis("bench:"), json!({}))).against("redis_first"),
         Variant::replay("redis_replay", plugin(on_redis("bench:"), json!({}))).against("redis_first"),
     ];
     let redis = RedisServer::start();
