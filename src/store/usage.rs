@@ -1,7 +1,7 @@
 //! How many bytes of responses each caller of this Envoy has in Redis: a summary of bounded size in shared data.
 //!
 //! The summary groups responses by the period in which they expire. A period has an exact total, and a Misra-Gries summary of its
-//! [`CALLERS`] heaviest callers (Misra and Gries, 1982). A caller's count is never too high, and is too low by at most 1/65 of the total.
+//! 64 heaviest callers (Misra and Gries, 1982). A caller's count is never too high, and is too low by at most 1/65 of the total.
 //! A worker adds its responses in batches, so most requests make no host call.
 //!
 //! ```text
