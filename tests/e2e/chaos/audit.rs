@@ -291,9 +291,13 @@ impl KeyAudit<'_> {
         let broken = || self.key.executions.iter().any(|run| run.broken);
         let just = match (status, kind.as_str()) {
             (409, "in-flight") => self.key.tries.iter().any(|it| it.id != one.id && it.sent <= one.ended),
-            (409, "response-not-kept") => {
-                self.key.executions.iter().any(|run| run.length > self.history.largest_kept)
-            }
+            (409, "response-not-kept") => self.key.executions.iter().any(|run| {
+                // If the client disconnects after the response's headers, only the status is stored.
+                let has_left =
+                    self.key.tries.iter().any(|it| it.id == run.by && matches!(it.got, Got::HungUp));
+                run.length > self.history.largest_kept
+                    || has_left && run.answered.is_some() && self.key.rule != Rule::Detached
+            }),
             (422, "mismatch") => others(),
             (424, "abandoned") => self.key.rule.retains() && self.was_disturbed(begin, one.ended),
             (424, "failed") => match reason.as_deref() {
