@@ -23,7 +23,7 @@ use idempotency::config::{self, Config, OnAbandoned, Rule};
 use idempotency::fingerprint::{Fingerprint, FingerprintHasher, Taken};
 use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::key::{StoreKey, parse_key};
-use idempotency::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency::policy::{Coverage, RouteOverride, RuleIndex, decide_coverage};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
 use idempotency::reply::replay::replay;
@@ -184,10 +184,12 @@ fn main() {
                 .collect();
             let text = format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{}]}}"#, rules.join(","));
             let rules = config::load(text.as_bytes()).unwrap().rules;
+            let index = RuleIndex::of(&rules);
             let authority = Authority::parse(b"api.example.com", b"https");
             for _ in 0..times {
                 let path = black_box(&b"/v100/payments/17?currency=EUR"[..]);
-                let covered = decide_coverage(&rules, b"POST", &authority, path, &RouteOverride::None);
+                let rules = index.candidates(&rules, b"POST", path, &RouteOverride::None).unwrap();
+                let covered = decide_coverage(rules, b"POST", &authority, path, &RouteOverride::None);
                 assert!(matches!(covered, Coverage::Covered(_)));
             }
         }

@@ -3,6 +3,7 @@
 //! Services read paths in different ways: many ignore case, decode escapes or drop parameters. So a rule covers every spelling of its paths.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::authority::{Authority, split_port};
@@ -132,17 +133,54 @@ pub fn decide_coverage<'c>(
     }
 }
 
-/// Skips the leading rules that can't match this path in any reading. Most uncovered requests need no other check.
-#[must_use]
-#[inline]
-pub fn candidates<'c>(mut rules: &'c [Rc<Rule>], path_and_query: &[u8]) -> &'c [Rc<Rule>] {
-    let Some(path) = plain_path(path_and_query) else { return rules };
-    while let [rule, rest @ ..] = rules
-        && !path_matches(&rule.matcher.path, path, rule.mode != Mode::Off)
-    {
-        rules = rest;
+/// Finds rules by the [beginnings](PathMatcher::beginning) of their paths, so that a request doesn't read every rule.
+#[derive(Debug, Default)]
+pub struct RuleIndex {
+    /// The distinct lengths of the beginnings, in ascending order.
+    lengths: Vec<usize>,
+    /// Maps the hash of a beginning to the position of its first rule. A collision only adds candidates.
+    first: BTreeMap<u64, u64>,
+}
+
+impl RuleIndex {
+    #[must_use]
+    pub fn of(rules: &[Rc<Rule>]) -> Self {
+        let mut index = Self::default();
+        for (position, rule) in rules.iter().enumerate().rev() {
+            let beginning = rule.matcher.path.beginning().as_bytes();
+            if let Err(at) = index.lengths.binary_search(&beginning.len()) {
+                index.lengths.insert(at, beginning.len());
+            }
+            index.first.insert(extend_hash(0, beginning), position as u64);
+        }
+        index
     }
-    rules
+
+    /// Skips the leading `rules` that can't affect [`decide_coverage`]. Returns `None` if its result is certainly
+    /// [`Bypass::NotCovered`]. `rules` must be those of [`Self::of`], and `method` must not be safe.
+    #[must_use]
+    #[inline]
+    pub fn candidates<'c>(
+        &self,
+        rules: &'c [Rc<Rule>],
+        method: &[u8],
+        path_and_query: &[u8],
+        route_override: &RouteOverride,
+    ) -> Option<&'c [Rc<Rule>]> {
+        let is_by_path = matches!(route_override, RouteOverride::None) && method != b"CONNECT";
+        let Some(path) = plain_path(path_and_query).filter(|_| is_by_path) else { return Some(rules) };
+        let (mut hash, mut hashed) = (0, 0);
+        let found = self.lengths.iter().map_while(|length| {
+            (hash, hashed) = (extend_hash(hash, path.get(hashed..*length)?), *length);
+            Some(self.first.get(&hash))
+        });
+        rules.get(*found.flatten().min()? as usize..)
+    }
+}
+
+/// Applies the steps of FNV-1a, ignoring case.
+fn extend_hash(hash: u64, bytes: &[u8]) -> u64 {
+    bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(byte | 0x20)).wrapping_mul(0x100_0000_01b3))
 }
 
 /// Whether `..` in the path leads from one enforced rule to another. Either rule is then the wrong one for some services.
@@ -729,7 +767,48 @@ mod tests {
         assert_eq!(bypass(Request::new()), None);
     }
 
+    #[test]
+    fn the_index_skips_the_rules_of_other_paths() {
+        let rules =
+            ["/v1/pay", "/v10/pay", "/v2/pay"].map(|path| on_path(path, PathMatcher::Prefix(path.into())));
+        let index = RuleIndex::of(&rules);
+        for (path, left) in [("/v1/pay", Some(3)), ("/V2/pay/7", Some(1)), ("/v3/pay", None)] {
+            let found = index.candidates(&rules, b"POST", path.as_bytes(), &RouteOverride::None);
+            assert_eq!(found.map(<[_]>::len), left, "{path}");
+        }
+    }
+
     proptest! {
+        #[test]
+        fn the_index_changes_no_decision(
+            paths in proptest::collection::vec(("(/[abA]){1,2}/?", 0..10, any::<bool>()), 1..6),
+            targets in proptest::collection::vec("(/(a|b|A|B|%61|[.][.])?){1,3}([?]a)?", 8),
+        ) {
+            let rule = |(at, (path, kind, is_off)): (usize, (String, i32, bool))| named(&at.to_string(), |rule| {
+                rule.mode = if is_off { Mode::Off } else { Mode::Enforce };
+                rule.matcher.path = match kind {
+                    0 => PathMatcher::Any,
+                    1..4 => PathMatcher::Exact(path),
+                    4..7 => PathMatcher::Prefix(path),
+                    _ => regex(&format!("{path}b?")),
+                };
+            });
+            let rules: Vec<_> = paths.into_iter().enumerate().map(rule).collect();
+            let index = RuleIndex::of(&rules);
+            for target in targets.iter().map(String::as_bytes) {
+                for (method, route) in [
+                    ("POST", RouteOverride::None),
+                    ("CONNECT", RouteOverride::None),
+                    ("POST", RouteOverride::Off),
+                    ("POST", RouteOverride::Rule(b"0".to_vec())),
+                ] {
+                    let decide = |rules| decide(rules, method, target, &route);
+                    let candidates = index.candidates(&rules, method.as_bytes(), target, &route);
+                    prop_assert_eq!(candidates.map_or("not_covered".to_owned(), decide), decide(&rules));
+                }
+            }
+        }
+
         #[test]
         fn any_request_is_decided(
             method in "[A-Z]{0,4}",

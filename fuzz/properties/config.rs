@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency::authority::Authority;
 use idempotency::config::{Config, ConfigErrors, load};
-use idempotency::policy::{Bypass, Coverage, RouteOverride, decide_coverage};
+use idempotency::policy::{Bypass, Coverage, RouteOverride, RuleIndex, decide_coverage};
 use prost::Message as _;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
@@ -172,7 +172,8 @@ fn covers(matcher: &serde_json::Value, authority: &[u8], path: &[u8]) -> Option<
         "rules": [{"name": "r", "scope": "shared", "match": matcher}]});
     let config = load(json.to_string().as_bytes()).ok()?;
     let authority = Authority::parse(authority, b"");
-    Some(match decide_coverage(&config.rules, b"POST", &authority, path, &RouteOverride::None) {
+    let rules = RuleIndex::of(&config.rules).candidates(&config.rules, b"POST", path, &RouteOverride::None);
+    Some(match decide_coverage(rules.unwrap_or_default(), b"POST", &authority, path, &RouteOverride::None) {
         Coverage::Covered(rule) => {
             assert_eq!(rule.name, "r");
             true

@@ -15,7 +15,7 @@ use crate::header_names::REMOVED;
 use crate::headers::{Attributes, HeaderBlock, RequestHead};
 use crate::metrics::Counter;
 use crate::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
-use crate::policy::{Bypass, Coverage, RouteOverride, candidates, decide_coverage, is_safe, why_not_covered};
+use crate::policy::{Bypass, Coverage, RouteOverride, decide_coverage, is_safe, why_not_covered};
 use crate::reply::replay::are_remarks;
 
 /// The largest part of a response's body that is held back, in bytes. Envoy resets a response of which it holds more than its buffer bound,
@@ -159,15 +159,13 @@ impl<H: Host> Worker<H> {
             RouteOverride::None
         };
         let (path, rules) = (line(":path"), &self.common.config.rules);
-        let is_by_path = matches!(route, RouteOverride::None) && *method != *b"CONNECT";
-        let rules = if is_by_path { candidates(rules, &path) } else { rules };
         let has_key = || {
             let keys = &self.common.config.key_headers;
             headers.as_ref().is_some_and(|lines| keys.iter().any(|key| lines.first(key).is_some()))
         };
-        if is_by_path && rules.is_empty() {
+        let Some(rules) = self.index.candidates(rules, &method, &path, &route) else {
             return self.bypass(stream, Bypass::NotCovered, has_key(), headers.as_ref());
-        }
+        };
         let (authority, scheme) = (line(":authority"), line(":scheme"));
         let authority = Authority::parse(&authority, &scheme);
         let rule = match decide_coverage(rules, &method, &authority, &path, &route) {

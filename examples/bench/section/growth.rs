@@ -1,4 +1,4 @@
-//! How the cost grows: with stored records, with keys in flight, with the size of the body.
+//! How the cost grows: with rules, with stored records, with keys in flight, with the size of the body.
 
 use std::fs;
 use std::time::Duration;
@@ -26,7 +26,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::replay("redis_replay", plugin(on_redis("bench:"), json!({}))).against("redis_first"),
     ];
     let redis = RedisServer::start();
-    let envoy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
+    let around = Around { upstream: bench.upstream, redis: &redis };
+    let rules = with_rules(bench, around)?;
+    let envoy = Proxy::start(1, around, &variants);
     let subject = |name: &str| {
         let variant = variants.iter().find(|variant| variant.name == name).ok_or("no such variant")?;
         Ok::<_, crate::Error>(envoy.subject(variant))
@@ -42,6 +44,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     embedded["resident_bytes_each"] = json!(grown / (upstream::executed() - begun));
     Ok(json!({
         "records_embedded": embedded, "records_redis": on_redis, "keys_in_flight": in_flight, "body": body,
+        "rules": rules,
     }))
 }
 
@@ -58,6 +61,27 @@ fn point(bench: &Bench, subjects: &[Subject], size: u64, setting: Setting, round
     let samples =
         subjects.iter().filter_map(|subject| Some((subject.name.clone(), *measured.of(&subject.name)?)));
     Ok(Point { size, samples: samples.collect() })
+}
+
+/// Measures first executions that the last of 1 to 100 rules covers.
+fn with_rules(bench: &Bench, around: Around) -> Fallible<Value> {
+    const SIZES: [(&str, u64); 3] = [("1_rule", 1), ("10_rules", 10), ("100_rules", 100)];
+    let variants = SIZES.map(|(name, size)| {
+        let rule = |number| {
+            let path = json!({"prefix": format!("/v{number}/pay")});
+            plugin(embedded(), json!({"name": format!("r{number}"), "match": {"path": path}}))["rules"][0]
+                .take()
+        };
+        let rules: Vec<Value> = (1..=size).rev().map(rule).collect();
+        Variant::first(name, json!({"store": embedded(), "rules": rules})).against("1_rule")
+    });
+    let envoy = Proxy::start(1, around, &variants);
+    let subjects = variants.map(|variant| Subject { path: "/v1/pay".to_owned(), ..envoy.subject(&variant) });
+    let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
+    let point = |(name, size)| Some(Point { size, samples: vec![("first".to_owned(), *measured.of(name)?)] });
+    let points: Vec<Point> = SIZES.into_iter().filter_map(point).collect();
+    draw("rules", "Throughput of first executions against rules", "rules", &points, false)?;
+    Ok(describe(&points))
 }
 
 /// Fills the table with real executions.
