@@ -11,8 +11,6 @@
     reason = "a program that ends at the first mistake, and knows its own data"
 )]
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,33 +27,8 @@ use idempotency::record::{ClaimTerms, Owner};
 use idempotency::reply::replay::replay;
 use idempotency::scope::resolve_scope;
 use idempotency::store::shared_data::SharedDataStore;
-use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
+use idempotency::store::shared_data::cas::MemoryCas;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, Write, WriteReply};
-
-/// A minimal in-memory version of shared data.
-#[derive(Default)]
-struct MapCas(RefCell<BTreeMap<String, (Vec<u8>, u32)>>);
-
-impl Cas for MapCas {
-    fn load(&self, name: &str) -> Result<Slot, CasError> {
-        Ok(match self.0.borrow().get(name) {
-            Some((bytes, cas)) if bytes.is_empty() => Slot::Emptied { cas: *cas },
-            Some((bytes, cas)) => Slot::Present { bytes: bytes.clone(), cas: *cas },
-            None => Slot::Absent,
-        })
-    }
-
-    fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError> {
-        let mut map = self.0.borrow_mut();
-        let next = match (map.get(name), seen) {
-            (None, Seen::Absent) => 1,
-            (Some((_, cas)), Seen::Version(seen)) if *cas == seen => cas + 1,
-            (None | Some(_), Seen::Absent | Seen::Version(_)) => return Err(CasError::Lost),
-        };
-        map.insert(name.to_owned(), (value.to_vec(), next));
-        Ok(())
-    }
-}
 
 struct NoAttributes;
 
@@ -67,7 +40,7 @@ impl Attributes for NoAttributes {
 
 struct Core {
     config: Config,
-    store: SharedDataStore<MapCas>,
+    store: SharedDataStore<MemoryCas>,
     headers: HeaderBlock,
     now: Timestamp,
 }
@@ -79,7 +52,7 @@ impl Core {
         )
         .unwrap();
         let config::StoreConfig::SharedData(settings) = &config.store else { return Self::new() };
-        let store = SharedDataStore::open(MapCas::default(), "bench", settings, [0; 16]).unwrap();
+        let store = SharedDataStore::open(MemoryCas::default(), "bench", settings, [0; 16]).unwrap();
         let headers = HeaderBlock::from_pairs([
             (":method", "POST"),
             (":authority", "api.example.com"),

@@ -5,13 +5,31 @@
 
 use serde_json::{Map, Value};
 
-use crate::config::{KeyPart, Rule, Scope};
+use crate::config::{Config, KeyPart, Rule, Scope};
 use crate::scope::{JWT_AUTHN, attribute_path};
 
 /// The filter state that has the claims.
 pub const CLAIMS_STATE: &str = "idempotency.jwt_authn";
 /// What Envoy's filter `set_filter_state` has to write there.
 pub const CLAIMS_FORMAT: &str = "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn)%";
+
+/// Rejects attributes that only the Wasm module can read, and explains how to supply claims.
+///
+/// # Errors
+/// Returns a message for the operator.
+pub fn check_attributes(config: &Config) -> Result<(), String> {
+    const HOW: &str = "have Envoy's filter set_filter_state write it, as docs/native.md shows";
+    for rule in &config.rules {
+        let name = &rule.name;
+        if let Some((setting, path)) = unreadable(rule) {
+            return Err(format!("rule {name}, {setting}: the native module can't read {path}: {HOW}"));
+        }
+        if needs_claims(rule) {
+            log::info!("rule {name} refuses requests without the filter state {CLAIMS_STATE}: {HOW}");
+        }
+    }
+    Ok(())
+}
 
 /// Finds an attribute that the native module can't read; returns its setting and path.
 #[must_use]

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ptr;
-use std::sync::{Arc, LazyLock, Mutex, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use idempotency::clock::Timestamp;
@@ -14,7 +14,7 @@ use idempotency::native::{CLAIMS_STATE, metadata_attribute};
 use idempotency::record::Owner;
 use idempotency::reply::LocalReply;
 use idempotency::reply::replay::{EXECUTED, REPLAYED};
-use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
+use idempotency::store::shared_data::cas::MemoryCas;
 use idempotency::worker::host::{
     Action, CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId,
 };
@@ -25,7 +25,7 @@ use crate::metrics::Metrics;
 use crate::panics::guard;
 use crate::redis::Redis;
 use crate::seat::{Pace, Seat};
-use crate::table::{TableStore, lock};
+use crate::table::TableStore;
 
 const ROUTE_METADATA: &[u8] = b"idempotency";
 /// A call to Envoy failed. The ABI reports no reason.
@@ -357,11 +357,12 @@ fn attribute_id(path: &[&str]) -> Option<u32> {
 }
 
 impl Host for Envoy {
-    type SharedData = Values;
+    type SharedData = MemoryCas;
     type Table = TableStore;
 
-    fn shared_data(&self) -> Values {
-        Values
+    fn shared_data(&self) -> MemoryCas {
+        static VALUES: LazyLock<MemoryCas> = LazyLock::new(MemoryCas::default);
+        VALUES.clone()
     }
 
     fn open_table(&self, namespace: &str, settings: &SharedDataConfig) -> Result<TableStore, String> {
@@ -605,31 +606,4 @@ impl Host for Envoy {
 pub fn now() -> Timestamp {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Timestamp::from_millis(u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX))
-}
-
-/// Versioned values shared between workers.
-#[derive(Debug, Clone, Copy)]
-pub struct Values;
-
-static VALUES: Mutex<BTreeMap<String, (Vec<u8>, u32)>> = Mutex::new(BTreeMap::new());
-
-impl Cas for Values {
-    fn load(&self, name: &str) -> Result<Slot, CasError> {
-        Ok(match lock(&VALUES).get(name) {
-            None => Slot::Absent,
-            Some((bytes, cas)) if bytes.is_empty() => Slot::Emptied { cas: *cas },
-            Some((bytes, cas)) => Slot::Present { bytes: bytes.clone(), cas: *cas },
-        })
-    }
-
-    fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError> {
-        let mut values = lock(&VALUES);
-        let version = match (values.get(name), seen) {
-            (None, Seen::Absent) => 0,
-            (Some((_, cas)), Seen::Version(version)) if *cas == version => *cas,
-            _ => return Err(CasError::Lost),
-        };
-        values.insert(name.to_owned(), (value.to_vec(), version.wrapping_add(1)));
-        Ok(())
-    }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use idempotency::config::{self, Config, StoreConfig};
 use idempotency::headers::HeaderBlock;
-use idempotency::native::{CLAIMS_STATE, needs_claims, unreadable};
+use idempotency::native::check_attributes;
 use idempotency::worker::Worker;
 use idempotency::worker::host::{AnswerSize, CalloutId};
 
@@ -182,21 +182,6 @@ impl Drop for Plugin {
     fn drop(&mut self) {
         self.seats.iter().for_each(|seat| seat.end());
     }
-}
-
-/// Rejects attributes that only the Wasm module can read, and explains how to supply claims.
-fn check_attributes(config: &Config) -> Result<(), String> {
-    const HOW: &str = "have Envoy's filter set_filter_state write it, as docs/native.md shows";
-    for rule in &config.rules {
-        let name = &rule.name;
-        if let Some((setting, path)) = unreadable(rule) {
-            return Err(format!("rule {name}, {setting}: the native module can't read {path}: {HOW}"));
-        }
-        if needs_claims(rule) {
-            log::info!("rule {name} refuses requests without the filter state {CLAIMS_STATE}: {HOW}");
-        }
-    }
-    Ok(())
 }
 
 /// A worker's tick period and next tick, in milliseconds.

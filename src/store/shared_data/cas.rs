@@ -1,5 +1,8 @@
 //! An interface to a versioned map, such as Envoy's shared data.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
 /// The state of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Slot {
@@ -66,4 +69,27 @@ pub trait Cas {
     /// # Errors
     /// [`CasError::Lost`] if the value has changed; [`CasError::Host`].
     fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError>;
+}
+
+/// A map for hosts without shared data. Its clones share their values.
+#[derive(Debug, Clone, Default)]
+pub struct MemoryCas(Arc<Mutex<BTreeMap<String, Slot>>>);
+
+impl Cas for MemoryCas {
+    fn load(&self, name: &str) -> Result<Slot, CasError> {
+        let slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(slots.get(name).cloned().unwrap_or(Slot::Absent))
+    }
+
+    fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if slots.get(name).map_or(Seen::Absent, Slot::seen) != seen {
+            return Err(CasError::Lost);
+        }
+        let cas = if let Seen::Version(version) = seen { version.wrapping_add(1) } else { 1 };
+        let bytes = value.to_vec();
+        let slot = if bytes.is_empty() { Slot::Emptied { cas } } else { Slot::Present { bytes, cas } };
+        slots.insert(name.to_owned(), slot);
+        Ok(())
+    }
 }
