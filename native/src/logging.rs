@@ -7,19 +7,21 @@ use crate::abi::{self, Buffer};
 struct EnvoyLog;
 
 /// `envoy_dynamic_module_type_log_level` counts up from trace, and the `log` crate counts down.
-const fn level(level: Level) -> u32 {
+/// The Redis client warns of every failed attempt, so the lines of other crates count as debug output.
+fn level(of: &Metadata<'_>) -> u32 {
+    let level = if of.target().starts_with("idempotency") { of.level() } else { Level::Debug };
     Level::Trace as u32 - level as u32
 }
 
 impl Log for EnvoyLog {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        abi::log_enabled(level(metadata.level()))
+        abi::log_enabled(level(metadata))
     }
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
             let text = record.args().to_string();
-            abi::log(level(record.level()), Buffer::of(text.as_bytes()));
+            abi::log(level(record.metadata()), Buffer::of(text.as_bytes()));
         }
     }
 

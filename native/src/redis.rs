@@ -3,12 +3,15 @@
 //! The library encodes commands, retries them and interprets replies. This module only transports them. A separate task
 //! connects at startup and then at most every [`PAUSE`], so a waiting command can time out.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::resp::{push_bulk, push_length};
 use idempotency::store::redis::slot::slot_of;
@@ -35,7 +38,9 @@ const CLUSTER_LINES: usize = 16;
 
 /// Receives the RESP reply, or `None` if none arrived in time.
 pub type OnReply = Box<dyn FnOnce(Option<Vec<u8>>) + Send>;
-type Addresses = BTreeSet<std::net::SocketAddr>;
+type Addresses = BTreeSet<SocketAddr>;
+type Endpoint = (String, u16);
+type Lookup = watch::Receiver<Option<Result<Addresses, String>>>;
 
 /// A pending command. Its callback always runs.
 struct Order {
@@ -111,12 +116,20 @@ impl Place {
     }
 
     /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
-    async fn find(&mut self) -> RedisResult<(ConnectionInfo, Addresses)> {
+    /// Once most Sentinels have given a current answer, each of the others gets only `grace`.
+    async fn find(&mut self, grace: Duration) -> RedisResult<(ConnectionInfo, Addresses)> {
         let server = match self {
             Self::Server(info) => info.clone(),
             Self::Primary(name, sentinels, known) => {
-                let said = join_all(sentinels.iter_mut().map(|sentinel| sentinel.primary(name))).await;
-                let have_all_answered = said.iter().all(Result::is_ok);
+                let mut asked: FuturesUnordered<_> =
+                    sentinels.iter_mut().map(|one| one.primary(name)).collect();
+                let (half, mut current, mut said) = (asked.len() / 2, 0, Vec::new());
+                let wait = |current| if current > half { grace } else { PATIENCE };
+                while let Ok(Some(answer)) = timeout(wait(current), asked.next()).await {
+                    current += usize::from(answer.as_ref().is_ok_and(|(epoch, _)| epoch >= known));
+                    said.push(answer);
+                }
+                let have_all_answered = asked.is_empty() && said.iter().all(Result::is_ok);
                 let newest = said.into_iter().max_by_key(|said| said.as_ref().ok().map(|(epoch, _)| *epoch));
                 let (epoch, primary) = newest.ok_or_else(|| io::Error::other("no Sentinel"))??;
                 // Recreated Sentinels restart at epoch zero, so accept a lower epoch if all of them answer.
@@ -130,7 +143,7 @@ impl Place {
         };
         let mut addresses = BTreeSet::new();
         if let Tcp(host, port) | TcpTls { host, port, .. } = server.addr() {
-            addresses.extend(tokio::net::lookup_host((host.as_str(), *port)).await?);
+            addresses = look_up((host.clone(), *port)).await?;
         }
         Ok((server, addresses))
     }
@@ -140,10 +153,11 @@ impl Place {
         if let Self::Cluster(nodes) = self {
             let builder = ClusterClientBuilder::new(nodes.iter().cloned().chain(primaries));
             let builder = builder.tcp_settings(no_delay()).connection_timeout(PATIENCE / 2);
-            let cluster = builder.response_timeout(PATIENCE / 2).build()?.get_async_connection().await?;
+            let builder = builder.async_dns_resolver(Resolver::default()).response_timeout(PATIENCE / 2);
+            let cluster = builder.build()?.get_async_connection().await?;
             return Ok((Connection::Cluster(cluster), BTreeSet::new()));
         }
-        let (server, addresses) = self.find().await?;
+        let (server, addresses) = self.find(PAUSE / 2).await?;
         Ok((Connection::Server(connect_to(server).await?), addresses))
     }
 
@@ -151,10 +165,46 @@ impl Place {
     async fn moved_from(&mut self, addresses: &Addresses) {
         loop {
             sleep(LOOK_AGAIN).await;
-            if self.find().await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
+            if self.find(PATIENCE).await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
                 return;
             }
         }
+    }
+}
+
+/// Resolves a name. With a dead name server that takes longer than a connection attempt, so the lookup goes on for the next one.
+async fn look_up(endpoint: Endpoint) -> io::Result<Addresses> {
+    thread_local!(static LOOKUPS: RefCell<HashMap<Endpoint, Lookup>> = RefCell::default());
+    let start = |endpoint: &Endpoint| {
+        let (endpoint, began, (result, lookup)) = (endpoint.clone(), Instant::now(), watch::channel(None));
+        tokio::spawn(async move {
+            let found = tokio::net::lookup_host(&endpoint).await.map(Iterator::collect);
+            let life = if found.is_ok() { began.elapsed().min(PATIENCE) } else { Duration::ZERO };
+            result.send_replace(Some(found.map_err(|error| error.to_string())));
+            sleep(life).await;
+            LOOKUPS.with_borrow_mut(|all| all.remove(&endpoint));
+        });
+        lookup
+    };
+    let mut lookup = LOOKUPS.with_borrow_mut(|all| all.entry(endpoint).or_insert_with_key(start).clone());
+    let found = lookup.wait_for(Option::is_some).await.map_err(io::Error::other)?;
+    found.clone().transpose().map(Option::unwrap_or_default).map_err(io::Error::other)
+}
+
+/// Resolves names for one client, and delays its repeated attempts. The cluster client makes no pause while all nodes refuse.
+#[derive(Default)]
+struct Resolver(Mutex<HashMap<Endpoint, Instant>>);
+type Resolved<'a> = redis::RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>>;
+
+impl redis::io::AsyncDNSResolver for Resolver {
+    fn resolve<'a, 'b: 'a>(&'a self, host: &'b str, port: u16) -> Resolved<'a> {
+        let last = self.0.lock().ok().and_then(|mut all| all.insert((host.to_owned(), port), Instant::now()));
+        Box::pin(async move {
+            if last.is_some_and(|last| last.elapsed() < PAUSE) {
+                sleep(PAUSE / 2).await;
+            }
+            Ok(Box::new(look_up((host.to_owned(), port)).await?.into_iter()) as Box<_>)
+        })
     }
 }
 
@@ -162,7 +212,7 @@ impl Place {
 async fn connect_to(server: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let client = Client::open(server.set_tcp_settings(no_delay()))?;
-    client.get_multiplexed_async_connection_with_config(&config).await
+    client.get_multiplexed_async_connection_with_config(&config.set_dns_resolver(Resolver::default())).await
 }
 
 /// With Nagle's algorithm, a command would wait for the reply to the one before it.
@@ -171,7 +221,7 @@ fn no_delay() -> TcpSettings {
 }
 
 /// Returns the same settings for another host and port.
-fn moved_to(info: &ConnectionInfo, place: (String, u16)) -> ConnectionInfo {
+fn moved_to(info: &ConnectionInfo, place: Endpoint) -> ConnectionInfo {
     let mut address = info.addr().clone();
     if let Tcp(host, port) | TcpTls { host, port, .. } = &mut address {
         (*host, *port) = place;
@@ -230,7 +280,7 @@ impl Sentinel {
             let mut connection = self.take_connection().await?;
             questions.query_async(&mut connection).await.inspect(|_| self.connection = Some(connection))
         };
-        let (state, primary): (HashMap<String, String>, (String, u16)) =
+        let (state, primary): (HashMap<String, String>, Endpoint) =
             timeout(PATIENCE / 2, ask).await.map_err(io::Error::from)??;
         let epoch = state.get("config-epoch").and_then(|epoch| epoch.parse().ok());
         Ok((epoch, moved_to(&self.info, primary)))

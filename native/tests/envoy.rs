@@ -490,3 +490,19 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
     envoy.settled().await;
     assert_eq!(envoy.metric("panics").await + envoy.metric("unexpected_events").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_is_down_is_logged_without_each_failed_attempt() {
+    let (origin, nodes) = (Origin::start().await, [Port::new(), Port::new()]);
+    let urls = nodes.each_ref().map(|node| format!("redis://{}", node.addr()));
+    let mut plugin = plugin_with(json!({}));
+    plugin["store"] = json!({"redis": {"urls": urls}});
+    let envoy = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr()).start().await;
+    let key = unique_key();
+    let answer = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
+    assert_eq!((answer.kind(), origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+    envoy.wait_log("Redis: no connection", PATIENCE).await;
+    let log = envoy.log_text();
+    let mut refusals = log.lines().filter(|line| line.contains("Connection refused"));
+    assert!(refusals.all(|line| line.contains("Redis: no connection")), "{log}");
+}

@@ -242,6 +242,11 @@ unsafe extern "C" fn getaddrinfo(
     // SAFETY: the signature matches, and Rust always passes a non-null name.
     unsafe {
         let real: Resolve = std::mem::transmute(libc::dlsym(libc::RTLD_NEXT, c"getaddrinfo".as_ptr()));
+        // With a dead first name server, each lookup takes longer than a connection attempt may.
+        if CStr::from_ptr(name) == c"slow.test" {
+            std::thread::sleep(Duration::from_millis(2_200));
+            return real(c"127.0.0.1".as_ptr(), port, hints, found);
+        }
         let is_ours = CStr::from_ptr(name) == c"redis.test";
         real(if is_ours { ADDRESS.lock().unwrap().as_ptr() } else { name }, port, hints, found)
     }
@@ -344,4 +349,67 @@ async fn a_failover_is_followed_if_the_only_seed_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_is_followed_with_a_long_timeout() {
     follows_a_failover(1, Duration::from_secs(5)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_name_lookups_only_delay_the_connection() {
+    let (server, cluster) = tokio::join!(testkit::Redis::start(), testkit::RedisCluster::start(&[]));
+    let sentinel = Sentinel::of(&server).await;
+    let url = |addr: SocketAddr| format!("redis://slow.test:{}", addr.port());
+    let clients = [
+        open(&[url(server.addr())], None),
+        open(&[url(sentinel.addr())], Some(PRIMARY)),
+        open(&cluster.addrs().into_iter().map(url).collect::<Vec<_>>(), None),
+    ];
+    all_at_once(clients.iter().map(|client| until_done(client, &["SET", "a", "1"]))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reconnect_does_not_wait_for_one_hung_sentinel_of_three() {
+    let server = testkit::Redis::start().await;
+    let (one, other) = tokio::join!(Sentinel::of(&server), Sentinel::of(&server));
+    let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let urls = [hung.local_addr().unwrap(), one.addr(), other.addr()].map(|addr| format!("redis://{addr}"));
+    let client = open(&urls, Some(PRIMARY));
+    until_done(&client, &["SET", "a", "1"]).await;
+    hung.accept().await.unwrap();
+    poll_until(PATIENCE, "a reconnect takes less than the time-out of a Sentinel", async || {
+        assert_ne!(server.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await, "0");
+        (until_done(&client, &["SET", "a", "2"]).await < Duration::from_millis(900)).then_some(())
+    })
+    .await;
+}
+
+/// Sends a command that must fail, and returns how long the client's thread has run.
+async fn cpu_time_after_a_failure(client: &Redis, key: u32) -> Duration {
+    let (answer, answered) = channel();
+    let report = |reply| drop(answer.send((reply, std::fs::read_to_string("/proc/thread-self/schedstat"))));
+    client.send(&["EVAL", "return 1", "1", &key.to_string()], TRY, Box::new(report));
+    let (reply, times): (Option<Vec<u8>>, _) = answered.await.unwrap();
+    assert!(reply.is_none_or(|reply| reply.starts_with(b"-")));
+    Duration::from_nanos(times.unwrap().split(' ').next().unwrap().parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
+    let mut cluster = testkit::RedisCluster::start(&[]).await;
+    let urls: Vec<_> = cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect();
+    let client = open(&urls, None);
+    for key in 0..100 {
+        until_done(&client, &["EVAL", "return 1", "1", &key.to_string()]).await;
+    }
+    cluster.nodes.iter_mut().for_each(testkit::Redis::kill);
+    let (began, before) = (Instant::now(), cpu_time_after_a_failure(&client, 0).await);
+    let (mut pace, mut used) = (tokio::time::interval(TRY), Duration::ZERO);
+    for key in 0..30 {
+        pace.tick().await;
+        let times = all_at_once((0..16).map(|more| cpu_time_after_a_failure(&client, key + more))).await;
+        used = times[0] - before;
+    }
+    println!("the client ran for {used:?} of {:?}", began.elapsed());
+    assert!(used < began.elapsed() / 4);
+    for node in &mut cluster.nodes {
+        node.restart().await;
+    }
+    until_done(&client, &["SET", "a", "1"]).await;
 }
