@@ -216,6 +216,7 @@ bench: setup setup-redis setup-webdis build native ## run the benchmarks and wri
 	@cargo build --quiet --locked --release --example bench --example core_costs
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds
+	@rustc --edition 2024 --crate-type cdylib -O bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
 	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/release/examples/core_costs" "$(TARGET_DIR)/release/examples/bench"
 
 .PHONY: callgrind

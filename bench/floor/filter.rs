@@ -54,8 +54,4 @@ extern "C" fn proxy_on_response_body(_id: u32, _size: usize, end: bool) -> u32 {
 #[unsafe(no_mangle)]
 extern "C" fn proxy_on_log(_id: u32) {}
 #[unsafe(no_mangle)]
-extern "C" fn proxy_on_done(_id: u32) -> bool {
-    true
-}
-#[unsafe(no_mangle)]
 extern "C" fn proxy_on_delete(_id: u32) {}

@@ -289,6 +289,12 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 listener.filter = Some(filter);
             }
         }
+        Filter::Floor(name) if variant.is_native => {
+            let module = repository().join("target/bench").join(name).with_extension("so");
+            listener.filters_before = vec![json!({"name": name, "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
+                "dynamic_module_config": {"module": {"local": {"filename": module}}}}})];
+        }
         Filter::Floor(name) => {
             let module = repository().join("target/bench").join(name).with_extension("wasm");
             let filter = FilterSpec::new(variant.name, json!({}));

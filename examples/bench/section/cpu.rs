@@ -29,6 +29,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::plain(),
         Variant::direct(),
         Variant::floor("filter_that_does_nothing"),
+        Variant::floor("filter_that_does_nothing").native("native_that_does_nothing"),
         Variant::floor("filter_that_holds"),
         get.matched("matched_get"),
         uncovered.matched("matched_uncovered"),
