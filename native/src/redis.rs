@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::future::{join_all, select_ok};
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::resp::{push_bulk, push_length};
 use idempotency::store::redis::slot::slot_of;
@@ -116,20 +116,13 @@ impl Place {
     }
 
     /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
-    /// Once most Sentinels have given a current answer, each of the others gets only `grace`.
-    async fn find(&mut self, grace: Duration) -> RedisResult<(ConnectionInfo, Addresses)> {
+    async fn find(&mut self) -> RedisResult<(ConnectionInfo, Addresses)> {
         let server = match self {
             Self::Server(info) => info.clone(),
             Self::Primary(name, sentinels, known) => {
-                let mut asked: FuturesUnordered<_> =
-                    sentinels.iter_mut().map(|one| one.primary(name)).collect();
-                let (half, mut current, mut said) = (asked.len() / 2, 0, Vec::new());
-                let wait = |current| if current > half { grace } else { PATIENCE };
-                while let Ok(Some(answer)) = timeout(wait(current), asked.next()).await {
-                    current += usize::from(answer.as_ref().is_ok_and(|(epoch, _)| epoch >= known));
-                    said.push(answer);
-                }
-                let have_all_answered = asked.is_empty() && said.iter().all(Result::is_ok);
+                // Wait for all of them: only the slowest may know of a failover.
+                let said = join_all(sentinels.iter_mut().map(|sentinel| sentinel.primary(name))).await;
+                let have_all_answered = said.iter().all(Result::is_ok);
                 let newest = said.into_iter().max_by_key(|said| said.as_ref().ok().map(|(epoch, _)| *epoch));
                 let (epoch, primary) = newest.ok_or_else(|| io::Error::other("no Sentinel"))??;
                 // Recreated Sentinels restart at epoch zero, so accept a lower epoch if all of them answer.
@@ -157,7 +150,7 @@ impl Place {
             let cluster = builder.build()?.get_async_connection().await?;
             return Ok((Connection::Cluster(cluster), BTreeSet::new()));
         }
-        let (server, addresses) = self.find(PAUSE / 2).await?;
+        let (server, addresses) = self.find().await?;
         Ok((Connection::Server(connect_to(server).await?), addresses))
     }
 
@@ -165,14 +158,15 @@ impl Place {
     async fn moved_from(&mut self, addresses: &Addresses) {
         loop {
             sleep(LOOK_AGAIN).await;
-            if self.find(PATIENCE).await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
+            if self.find().await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
                 return;
             }
         }
     }
 }
 
-/// Resolves a name. With a dead name server that takes longer than a connection attempt, so the lookup goes on for the next one.
+/// Resolves a name. A lookup may take longer than a connection attempt, so later attempts share it. Its result is kept for as long as
+/// it took, at most [`PATIENCE`].
 async fn look_up(endpoint: Endpoint) -> io::Result<Addresses> {
     thread_local!(static LOOKUPS: RefCell<HashMap<Endpoint, Lookup>> = RefCell::default());
     let start = |endpoint: &Endpoint| {
@@ -201,7 +195,8 @@ impl redis::io::AsyncDNSResolver for Resolver {
         let last = self.0.lock().ok().and_then(|mut all| all.insert((host.to_owned(), port), Instant::now()));
         Box::pin(async move {
             if last.is_some_and(|last| last.elapsed() < PAUSE) {
-                sleep(PAUSE / 2).await;
+                // The client sends no commands meanwhile, so the delay is short.
+                sleep(PAUSE / 5).await;
             }
             Ok(Box::new(look_up((host.to_owned(), port)).await?.into_iter()) as Box<_>)
         })
@@ -302,6 +297,12 @@ impl Connection {
         };
         reply.and_then(Value::extract_error)
     }
+
+    /// Whether any node runs a script. One without keys goes to a random node.
+    async fn is_alive(&self) -> bool {
+        let probe = async || self.clone().ask(redis::cmd("EVAL").arg("return 1").arg(0)).await;
+        matches!(timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await, Ok(Ok(_)))
+    }
 }
 
 /// The attempt number and the current connection.
@@ -392,6 +393,13 @@ async fn connect(
                 if next_log <= Instant::now() {
                     next_log = Instant::now() + Duration::from_secs(10);
                     log::warn!("Redis: no connection: {error}");
+                }
+                // A cluster client that can't read the slots keeps every command in memory. One that still works must stay.
+                let old = line.borrow().clone();
+                if let Some((_, old)) = old
+                    && !old.is_alive().await
+                {
+                    line.send_replace(None);
                 }
                 continue;
             }

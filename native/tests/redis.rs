@@ -365,17 +365,33 @@ async fn slow_name_lookups_only_delay_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reconnect_does_not_wait_for_one_hung_sentinel_of_three() {
-    let server = testkit::Redis::start().await;
-    let (one, other) = tokio::join!(Sentinel::of(&server), Sentinel::of(&server));
-    let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let urls = [hung.local_addr().unwrap(), one.addr(), other.addr()].map(|addr| format!("redis://{addr}"));
-    let client = open(&urls, Some(PRIMARY));
-    until_done(&client, &["SET", "a", "1"]).await;
-    hung.accept().await.unwrap();
-    poll_until(PATIENCE, "a reconnect takes less than the time-out of a Sentinel", async || {
-        assert_ne!(server.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await, "0");
-        (until_done(&client, &["SET", "a", "2"]).await < Duration::from_millis(900)).then_some(())
+async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
+    let mut cluster = testkit::RedisCluster::start(&[]).await;
+    let urls: Vec<_> = cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect();
+    let (lost, kept) = (cluster.owner_of(slot_of(b"a")).await, cluster.owner_of(slot_of(b"b")).await);
+    // Commands other than scripts all use the first connection.
+    let client = open(&urls, None);
+    until_done(&client, &["SET", "b", "1"]).await;
+    let list = cluster.nodes[kept].ask(&["CLIENT", "LIST"]).await;
+    let line = list.lines().find(|line| line.contains("cmd=set")).unwrap();
+    let id = line.trim_start_matches("id=").split(' ').next().unwrap();
+    let is_open = async |node: &testkit::Redis| node.ask(&["CLIENT", "LIST", "ID", id]).await.contains("id=");
+    for node in &cluster.nodes {
+        assert_eq!(node.ask(&["ACL", "SETUSER", "default", "-cluster"]).await, "OK");
+    }
+    // A time-out starts reconnects, which fail because no node tells the slots.
+    assert_eq!(reply(&client, &["BLPOP", "a", "0.5"], TRY).await, None);
+    poll_until(PATIENCE, "several reconnects have failed", async || {
+        let log = cluster.nodes[kept].ask(&["ACL", "LOG", "1"]).await;
+        (log.split_whitespace().nth(1)?.parse::<u32>().unwrap() > 20).then_some(())
+    })
+    .await;
+    assert!(is_open(&cluster.nodes[kept]).await);
+    // Now the old connection needs the slots too. It would keep every command until it has them.
+    cluster.nodes[lost].kill();
+    poll_until(PATIENCE, "the connection is closed", async || {
+        reply(&client, &["SET", "a", "1"], TRY).await;
+        (!is_open(&cluster.nodes[kept]).await).then_some(())
     })
     .await;
 }
