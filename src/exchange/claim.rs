@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::budget::{NoRoom, Reservation};
 use super::{Cx, Effect, State, StoreOp, Warning, lease};
+use crate::budget::{NoRoom, Reservation};
 use crate::clock::Timestamp;
 use crate::config::{InFlight, OnAbandoned, OnStoreError, Rule};
 use crate::digits::parse_decimal;

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Effect;
-use super::budget::Budget;
 use super::records::Records;
+use crate::budget::Budget;
 use crate::config::{Config, Rule, StoreConfig};
 use crate::headers::HeaderBlock;
 use crate::protect::Protection;

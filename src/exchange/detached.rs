@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
-use super::budget::{NoRoom, Reservation};
 use super::claim::Request;
 use super::lease::{self, Lease};
 use super::response::{Delivery, keep_whole};
 use super::{ATTEMPT_HEADER, Cx, Effect, State, Warning};
+use crate::budget::{NoRoom, Reservation};
 use crate::clock::Timestamp;
 use crate::config::{Commit, Execution, LEAST_EXECUTION_BYTES};
 pub use crate::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::NoRoom;
+use crate::budget::NoRoom;
 use crate::clock::Timestamp;
 use crate::config::{OnAbandoned, Rule};
 use crate::record::ClaimTerms;

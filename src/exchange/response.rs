@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::budget::Reservation;
 use super::claim::Request;
 use super::lease::{Handover, Lease};
 use super::request::hold;
 use super::{ATTEMPT_HEADER, Body, Common, Cx, Effect, Gate, Head, State, StoreOp};
+use crate::budget::Reservation;
 use crate::clock::Timestamp;
 use crate::config::{Commit, Rule, StatusMeaning};
 use crate::headers::HeaderBlock;

@@ -14,10 +14,10 @@ use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
-use super::budget::Reservation;
 use super::identify::{Identity, Unclaimed, Unread, identify};
 use super::lease::Lease;
 use super::{Body, Cx, Effect, Event, Gate, Head, Needs, State, StoreAnswer, StoreOp};
+use crate::budget::Reservation;
 use crate::config::Rule;
 use crate::fingerprint::{FingerprintHasher, Plain, Taken};
 use crate::headers::{HeaderBlock, RequestHead};

@@ -1,7 +1,7 @@
 //! Retries failed store writes until they are applied or stale.
 //!
 //! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is bounded, and what does not fit degrades: over
-//! the byte limit a response becomes a tombstone, then a failure. Outcomes are never dropped for lack of space. Releases over their limit
+//! the byte limit or its caller's share, a response becomes a tombstone, then a failure. Outcomes are never dropped for lack of space. Releases over their limit
 //! are: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
 
 mod spill;
@@ -14,15 +14,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{ClaimRef, Store, StoreError, Write, WriteReply, count_stale};
+use crate::budget::{Budget, Reservation};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
 use crate::record::Reason;
 use crate::reply::replay::tombstone_of;
+use crate::share::Caller;
 use crate::sorted::IdMap;
 
 /// The limit on queued releases. In an outage each refused request adds one.
-const MAX_RELEASES: usize = 65_536;
+const MAX_RELEASES: u64 = 65_536;
 /// Renewals of a very short lease must not starve its write.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -41,10 +43,12 @@ impl From<EntryId> for u64 {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 struct Entry {
     claim: ClaimRef,
     write: Write,
+    /// The response's bytes, or the release's place.
+    room: Reservation,
     lock_ttl: Duration,
     record_ttl: Duration,
     next_try: Timestamp,
@@ -84,9 +88,8 @@ pub struct Outbox {
     /// Due times of releases, which have lower priority than other writes.
     releases_due: BinaryHeap<Due>,
     next_id: u64,
-    releases: usize,
-    bytes: u64,
-    max_bytes: u64,
+    releases: Rc<Budget>,
+    bytes: Rc<Budget>,
 }
 
 impl Outbox {
@@ -99,9 +102,8 @@ impl Outbox {
             writes_due,
             releases_due,
             next_id: 0,
-            releases: 0,
-            bytes: 0,
-            max_bytes,
+            releases: Budget::new(MAX_RELEASES),
+            bytes: Budget::new(max_bytes),
         }
     }
 
@@ -116,7 +118,7 @@ impl Outbox {
     }
 
     pub fn clear(&mut self) {
-        *self = Self::new(self.max_bytes);
+        (self.entries, self.writes_due, self.releases_due) = Default::default();
     }
 
     /// Queues a write and reports metrics to `count`.
@@ -141,19 +143,20 @@ impl Outbox {
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) {
-        if write == Write::Release {
-            if self.releases >= MAX_RELEASES {
-                count(Counter::OutboxDropped);
-                return;
-            }
-            self.releases = self.releases.saturating_add(1);
-        }
-        let write = self.fit(write, count);
-        self.bytes = self.bytes.saturating_add(held_bytes(&write));
+        let (smaller, room) = if write == Write::Release {
+            let Ok(place) = self.releases.reserve(claim.key.caller(), 1) else {
+                return count(Counter::OutboxDropped);
+            };
+            (None, place)
+        } else {
+            fit(&write, claim.key.caller(), &self.bytes)
+        };
+        let write = smaller.inspect(|_| count(Counter::Tombstones)).unwrap_or(write);
         count(Counter::OutboxQueued);
         let entry = Entry {
             claim,
             write,
+            room,
             lock_ttl: terms.lock_ttl,
             record_ttl: terms.record_ttl,
             next_try: terms.first_try,
@@ -236,7 +239,7 @@ impl Outbox {
                     && let Some(smaller) = degraded(&entry.write, length.saturating_sub(1))
                 {
                     count(Counter::Tombstones);
-                    self.bytes = self.bytes.saturating_sub(length).saturating_add(held_bytes(&smaller));
+                    entry.room.shrink_to(held_bytes(&smaller));
                     (entry.write, entry.rounds) = (smaller, 0);
                 }
             }
@@ -289,24 +292,24 @@ impl Outbox {
     }
 
     fn forget(&mut self, id: EntryId) {
-        if let Some(entry) = self.entries.remove(id) {
-            self.bytes = self.bytes.saturating_sub(held_bytes(&entry.write));
-            self.releases = self.releases.saturating_sub(usize::from(entry.write == Write::Release));
-        }
-    }
-
-    fn fit(&self, write: Write, count: &mut dyn FnMut(Counter)) -> Write {
-        let room = self.max_bytes.saturating_sub(self.bytes);
-        degraded(&write, room).inspect(|_| count(Counter::Tombstones)).unwrap_or(write)
+        self.entries.remove(id);
     }
 }
 
-/// Shrinks an oversized response to a tombstone, or to a failure if that is too large too. Returns `None` if it fits.
+/// Reserves room for a write. Also returns a smaller write if the response exceeds the budget or the caller's share.
+fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>) -> (Option<Write>, Reservation) {
+    if let Ok(room) = budget.reserve(caller, held_bytes(write)) {
+        return (None, room);
+    }
+    // A tombstone may exceed the share, so that the client still learns the status.
+    let smaller = degraded(write, budget.free());
+    let room = budget.reserve(Caller::UNKNOWN, smaller.as_ref().map_or(0, held_bytes));
+    (smaller, room.unwrap_or_else(|_| budget.begin(caller)))
+}
+
+/// Reduces a response to a tombstone, or to a failure if that exceeds `room` bytes. Returns `None` for other writes.
 fn degraded(write: &Write, room: u64) -> Option<Write> {
     let Write::Complete { response, record_ttl } = write else { return None };
-    if held_bytes(write) <= room {
-        return None;
-    }
     let tombstone = tombstone_of(response).unwrap_or_default();
     Some(if tombstone.len() as u64 <= room {
         Write::Complete { response: Rc::from(tombstone), record_ttl: *record_ttl }

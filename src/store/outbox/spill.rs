@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Outbox, Terms};
+use crate::budget::Budget;
 use crate::clock::Timestamp;
 use crate::fingerprint::Fingerprint;
 use crate::framing::Reader;
@@ -37,16 +38,16 @@ pub struct Spill {
 }
 
 impl Outbox {
-    /// Serializes all pending writes. Responses beyond `room` bytes are degraded.
+    /// Serializes all pending writes. Responses beyond `room` bytes, or their caller's share of them, are degraded.
     #[must_use]
     pub fn spill(&self, room: u64, now: Timestamp) -> Spill {
         let mut spill = Spill { bytes: vec![VERSION], writes: 0, tombstones: 0 };
-        let mut room = room;
+        let (budget, mut reserved) = (Budget::new(room), Vec::new());
         for (_, entry) in self.entries.iter() {
-            let degraded = super::degraded(&entry.write, room);
+            let (degraded, room) = super::fit(&entry.write, entry.claim.key.caller(), &budget);
+            reserved.push(room);
             spill.tombstones = spill.tombstones.saturating_add(u64::from(degraded.is_some()));
             let write = degraded.as_ref().unwrap_or(&entry.write);
-            room = room.saturating_sub(super::held_bytes(write));
             let remaining = entry.give_up.since(now);
             let wait = entry.next_try.since(now);
             let encoded = encode(&entry.claim, write, entry.lock_ttl, entry.record_ttl, remaining, wait);
@@ -176,6 +177,7 @@ mod tests {
     use super::*;
     use crate::policy::fixture;
     use crate::record::codec::ResponseEncoder;
+    use crate::share::Caller;
 
     fn claim_ref(byte: u8) -> ClaimRef {
         ClaimRef {
@@ -235,6 +237,36 @@ mod tests {
         );
         taken.settle(EntryId(0), Err(crate::store::StoreError::Unavailable), due, &mut |_| {});
         assert!(taken.is_empty(), "its time is over as it was before");
+    }
+
+    #[test]
+    fn a_caller_that_fills_the_outbox_or_the_spill_loses_only_its_own_writes() {
+        let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
+        let of = |caller: u8| {
+            let claim = claim_ref(caller);
+            ClaimRef { key: claim.key.of_caller(Caller::from_number(caller.into())), ..claim }
+        };
+        let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
+        encoder.push(&[7; 1000]);
+        let complete = Write::Complete { response: Rc::from(encoder.finish()), record_ttl: rule.record_ttl };
+        for (write, flood, in_outbox, in_spill) in [
+            (&complete, 40, 20_000, 1 << 20),
+            (&complete, 40, 1 << 20, 20_000),
+            (&Write::Release, 66_000, 0, 0),
+        ] {
+            let mut left = Outbox::new(in_outbox);
+            for claim in std::iter::repeat_n(of(1), flood).chain([of(2)]) {
+                left.push(claim, write.clone(), &rule, now, &mut |_| {});
+            }
+            let spill = left.spill(in_spill, now);
+            let whole = |caller| {
+                entries(&spill.bytes)
+                    .filter(|kept| kept.claim.owner == of(caller).owner && kept.write == *write)
+                    .count()
+            };
+            assert!((flood / 4..flood).contains(&whole(1)));
+            assert_eq!(whole(2), 1, "outbox {in_outbox}, spill {in_spill}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use crate::share::{Caller, is_heavy};
 
-/// A number of bytes from which exchanges reserve memory.
+/// A number of bytes or places, of which callers reserve parts.
 pub struct Budget {
     limit: u64,
     taken: Cell<u64>,
@@ -33,6 +33,11 @@ impl Budget {
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken.get()
+    }
+
+    #[must_use]
+    pub fn free(&self) -> u64 {
+        self.limit.saturating_sub(self.taken())
     }
 
     /// Returns an empty reservation, which may grow.
@@ -78,7 +83,7 @@ impl Reservation {
     /// Fails if the limit or the caller's share is exceeded.
     pub fn grow(&mut self, bytes: u64) -> Result<(), NoRoom> {
         let Budget { limit, taken, held } = &*self.budget;
-        let free = limit.saturating_sub(taken.get());
+        let free = self.budget.free();
         if bytes > free {
             return Err(NoRoom::Full);
         }
@@ -100,23 +105,30 @@ impl Reservation {
         held.set(callers);
         result
     }
-}
 
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        if self.bytes == 0 {
+    /// Releases all but `bytes`.
+    pub fn shrink_to(&mut self, bytes: u64) {
+        let less = self.bytes.saturating_sub(bytes);
+        if less == 0 {
             return;
         }
+        self.bytes = bytes;
         let Budget { taken, held, .. } = &*self.budget;
-        taken.set(taken.get().saturating_sub(self.bytes));
+        taken.set(taken.get().saturating_sub(less));
         let mut callers = held.take();
         if let Some(of_caller) = callers.get_mut(&self.caller.number()) {
-            *of_caller = of_caller.saturating_sub(self.bytes);
+            *of_caller = of_caller.saturating_sub(less);
             if *of_caller == 0 {
                 callers.remove(&self.caller.number());
             }
         }
         held.set(callers);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.shrink_to(0);
     }
 }
 
