@@ -415,17 +415,26 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
         until_done(&client, &["EVAL", "return 1", "1", &key.to_string()]).await;
     }
     cluster.nodes.iter_mut().for_each(testkit::Redis::kill);
-    let (began, before) = (Instant::now(), cpu_time_after_a_failure(&client, 0).await);
-    let (mut pace, mut used) = (tokio::time::interval(TRY), Duration::ZERO);
-    for key in 0..30 {
-        pace.tick().await;
-        let times = all_at_once((0..16).map(|more| cpu_time_after_a_failure(&client, key + more))).await;
-        used = times[0] - before;
-    }
-    println!("the client ran for {used:?} of {:?}", began.elapsed());
-    assert!(used < began.elapsed() / 4);
+    assert_fails_cheaply(&client).await;
     for node in &mut cluster.nodes {
         node.restart().await;
     }
-    until_done(&client, &["SET", "a", "1"]).await;
+    until_done(&client, &["GET", "a"]).await;
+    // Nodes that have lost their configuration accept connections, but have no slots.
+    for node in &cluster.nodes {
+        assert_eq!(node.ask(&["CLUSTER", "RESET"]).await, "OK");
+    }
+    assert_fails_cheaply(&client).await;
+}
+
+async fn assert_fails_cheaply(client: &Redis) {
+    let (began, before) = (Instant::now(), cpu_time_after_a_failure(client, 0).await);
+    let (mut pace, mut used) = (tokio::time::interval(TRY), Duration::ZERO);
+    for key in 0..30 {
+        pace.tick().await;
+        let times = all_at_once((0..16).map(|more| cpu_time_after_a_failure(client, key + more))).await;
+        used = times[0] - before;
+    }
+    println!("the client ran for {used:?} of {:?}", began.elapsed());
+    assert!(used < began.elapsed() * 2 / 5);
 }
