@@ -216,8 +216,13 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
                 assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
                 continue;
             }
-            late_claims += runs % 2;
             let answer = send(&envoy, &request).await;
+            if runs == 1 && answer.status == 424 && answer.json()["reason"] == "client_gone" {
+                // Its client left after the filter had forwarded it, and before the service got it.
+                assert_eq!(origin.executions_of(&key), 0, "{delay:?}");
+                continue;
+            }
+            late_claims += runs % 2;
             assert_eq!(answer.status, 200, "{delay:?}: {answer:?}");
             assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
             assert!(send(&envoy, &request).await.is_replay());
