@@ -7,21 +7,21 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::{FutureExt as _, TryFutureExt as _, join_all, select_ok};
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::resp::{push_bulk, push_length};
 use idempotency::store::redis::slot::slot_of;
 use redis::ConnectionAddr::{Tcp, TcpTls};
-use redis::aio::{ConnectionLike as _, MultiplexedConnection};
+use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::cluster::ClusterClientBuilder;
-use redis::cluster_async::ClusterConnection;
+use redis::cluster_async::{ClusterConnection, Connect};
 use redis::io::tcp::TcpSettings;
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionInfo, IntoConnectionInfo as _, RedisResult, Value,
+    Arg, AsyncConnectionConfig, Client, Cmd, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisFuture,
+    RedisResult, Value,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -146,8 +146,8 @@ impl Place {
         if let Self::Cluster(nodes) = self {
             let builder = ClusterClientBuilder::new(nodes.iter().cloned().chain(primaries));
             let builder = builder.tcp_settings(no_delay()).connection_timeout(PATIENCE / 2);
-            let builder = builder.async_dns_resolver(Resolver::default()).response_timeout(PATIENCE / 2);
-            let cluster = builder.build()?.get_async_connection().await?;
+            let builder = builder.async_dns_resolver(Resolver).response_timeout(PATIENCE / 2);
+            let cluster = builder.build()?.get_async_generic_connection().await?;
             return Ok((Connection::Cluster(cluster), BTreeSet::new()));
         }
         let (server, addresses) = self.find().await?;
@@ -185,21 +185,63 @@ async fn look_up(endpoint: Endpoint) -> io::Result<Addresses> {
     found.clone().transpose().map(Option::unwrap_or_default).map_err(io::Error::other)
 }
 
-/// Resolves names for one client, and delays its repeated attempts. The cluster client makes no pause while all nodes refuse.
-#[derive(Default)]
-struct Resolver(Mutex<HashMap<Endpoint, Instant>>);
-type Resolved<'a> = redis::RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>>;
+struct Resolver;
+type Resolved<'a> = RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>>;
 
 impl redis::io::AsyncDNSResolver for Resolver {
     fn resolve<'a, 'b: 'a>(&'a self, host: &'b str, port: u16) -> Resolved<'a> {
-        let last = self.0.lock().ok().and_then(|mut all| all.insert((host.to_owned(), port), Instant::now()));
-        Box::pin(async move {
-            if last.is_some_and(|last| last.elapsed() < PAUSE) {
-                // The client sends no commands meanwhile, so the delay is short.
-                sleep(PAUSE / 5).await;
+        Box::pin(async move { Ok(Box::new(look_up((host.to_owned(), port)).await?.into_iter()) as Box<_>) })
+    }
+}
+
+/// A connection to a cluster node that delays its failures, because the cluster client retries without a pause.
+#[derive(Clone)]
+struct Node(MultiplexedConnection);
+
+/// The cluster client sends no commands meanwhile, so the delay is short.
+async fn fail_slowly<T>(result: RedisResult<T>) -> RedisResult<T> {
+    if result.is_err() {
+        sleep(PAUSE / 5).await;
+    }
+    result
+}
+
+impl Connect for Node {
+    fn connect_with_config<'a, T>(info: T, config: AsyncConnectionConfig) -> RedisFuture<'a, Self>
+    where
+        T: IntoConnectionInfo + Send + 'a,
+    {
+        Box::pin(MultiplexedConnection::connect_with_config(info, config).map_ok(Self).then(fail_slowly))
+    }
+}
+
+impl ConnectionLike for Node {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        let reply = self.0.req_packed_command(command);
+        // The client itself sends only these two, and `CLUSTER SLOTS` must name at least one range.
+        if !matches!(command.args_iter().next(), Some(Arg::Simple(b"CLUSTER" | b"PING"))) {
+            return reply;
+        }
+        let check = |reply: RedisResult<Value>| match reply?.extract_error()? {
+            Value::Array(ranges) if ranges.is_empty() => {
+                Err(io::Error::other("the cluster has no slots").into())
             }
-            Ok(Box::new(look_up((host.to_owned(), port)).await?.into_iter()) as Box<_>)
-        })
+            value => Ok(value),
+        };
+        Box::pin(reply.map(check).then(fail_slowly))
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        all: &'a Pipeline,
+        skip: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        self.0.req_packed_commands(all, skip, count)
+    }
+
+    fn get_db(&self) -> i64 {
+        0
     }
 }
 
@@ -207,7 +249,7 @@ impl redis::io::AsyncDNSResolver for Resolver {
 async fn connect_to(server: ConnectionInfo) -> RedisResult<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let client = Client::open(server.set_tcp_settings(no_delay()))?;
-    client.get_multiplexed_async_connection_with_config(&config.set_dns_resolver(Resolver::default())).await
+    client.get_multiplexed_async_connection_with_config(&config.set_dns_resolver(Resolver)).await
 }
 
 /// With Nagle's algorithm, a command would wait for the reply to the one before it.
@@ -286,7 +328,7 @@ impl Sentinel {
 #[derive(Clone)]
 enum Connection {
     Server(MultiplexedConnection),
-    Cluster(ClusterConnection),
+    Cluster(ClusterConnection<Node>),
 }
 
 impl Connection {

@@ -22,7 +22,7 @@ mod redis;
 #[path = "../../tests/store_contract/suite.rs"]
 mod suite;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::net::SocketAddr;
@@ -396,16 +396,6 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
     .await;
 }
 
-/// Sends a command that must fail, and returns how long the client's thread has run.
-async fn cpu_time_after_a_failure(client: &Redis, key: u32) -> Duration {
-    let (answer, answered) = channel();
-    let report = |reply| drop(answer.send((reply, std::fs::read_to_string("/proc/thread-self/schedstat"))));
-    client.send(&["EVAL", "return 1", "1", &key.to_string()], TRY, Box::new(report));
-    let (reply, times): (Option<Vec<u8>>, _) = answered.await.unwrap();
-    assert!(reply.is_none_or(|reply| reply.starts_with(b"-")));
-    Duration::from_nanos(times.unwrap().split(' ').next().unwrap().parse().unwrap())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
@@ -415,26 +405,45 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
         until_done(&client, &["EVAL", "return 1", "1", &key.to_string()]).await;
     }
     cluster.nodes.iter_mut().for_each(testkit::Redis::kill);
-    assert_fails_cheaply(&client).await;
+    // Nobody can count refused connections, so one address accepts and closes them.
+    let (closer, closed) = (TcpListener::bind(cluster.nodes[0].addr()).await.unwrap(), Cell::new(0));
+    tokio::select! {
+        () = async { loop { closed.update(|count| count + 1); drop(closer.accept().await) } } => {}
+        () = assert_pauses(&client, async || closed.get()) => {}
+    }
+    drop(closer);
     for node in &mut cluster.nodes {
         node.restart().await;
     }
     until_done(&client, &["GET", "a"]).await;
     // Nodes that have lost their configuration accept connections, but have no slots.
-    for node in &cluster.nodes {
-        assert_eq!(node.ask(&["CLUSTER", "RESET"]).await, "OK");
-    }
-    assert_fails_cheaply(&client).await;
+    all_at_once(
+        cluster.nodes.iter().map(async |node| assert_eq!(node.ask(&["CLUSTER", "RESET"]).await, "OK")),
+    )
+    .await;
+    let attempts = async |node: &testkit::Redis| {
+        let info = node.ask(&["INFO", "stats", "commandstats"]).await;
+        let count = |name| info.split(name).nth(1)?.split([',', '\r']).next()?.parse::<u32>().ok();
+        count("total_connections_received:").unwrap() + count("cmdstat_cluster|slots:calls=").unwrap_or(0)
+    };
+    let all = async || all_at_once(cluster.nodes.iter().map(attempts)).await.into_iter().sum();
+    assert_pauses(&client, all).await;
 }
 
-async fn assert_fails_cheaply(client: &Redis) {
-    let (began, before) = (Instant::now(), cpu_time_after_a_failure(client, 0).await);
-    let (mut pace, mut used) = (tokio::time::interval(TRY), Duration::ZERO);
-    for key in 0..30 {
+/// Sends commands that must fail, and counts the client's attempts meanwhile. A slow machine only lowers their rate.
+async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
+    // Each shard has an old and a new client. Both pause for 20 ms after a failure, and the new one connects once for two questions.
+    const MOST_PER_SECOND: usize = SHARDS * (50 + 50 + 25) + 25;
+    let (began, before) = (Instant::now(), attempts().await);
+    let mut pace = tokio::time::interval(TRY);
+    for key in 0..16 {
         pace.tick().await;
-        let times = all_at_once((0..16).map(|more| cpu_time_after_a_failure(client, key + more))).await;
-        used = times[0] - before;
+        let fail =
+            async |more: u32| reply(client, &["EVAL", "return 1", "1", &(key + more).to_string()], TRY).await;
+        let replies = all_at_once((0..16).map(fail)).await;
+        assert!(replies.iter().flatten().all(|reply| reply.starts_with('-')), "{replies:?}");
     }
-    println!("the client ran for {used:?} of {:?}", began.elapsed());
-    assert!(used < began.elapsed() * 2 / 5);
+    let rate = f64::from(attempts().await - before) / began.elapsed().as_secs_f64();
+    println!("{rate:.0} attempts per second");
+    assert!(rate > 0.0 && rate <= MOST_PER_SECOND as f64, "{rate:.0} attempts per second");
 }
