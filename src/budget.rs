@@ -31,6 +31,11 @@ impl Budget {
     }
 
     #[must_use]
+    pub const fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken.get()
     }

@@ -317,7 +317,7 @@ fn outboxes() {
         for at in 0..size {
             outbox.push(claim_ref(at as u64, 1), Write::Release, &config.rules[0], now, &mut |_| {});
         }
-        outbox.spill(u64::MAX, now).bytes
+        outbox.spill(&[], u64::MAX, now).bytes
     };
     assert_linear("what an outbox left", 3_000, spilled, |bytes| {
         let mut outbox = Outbox::new(1 << 20);

@@ -91,10 +91,9 @@ pub fn outbox_spill(data: &[u8]) {
     assert!(outbox.len() <= data.len() / 100, "{} entries of {} bytes", outbox.len(), data.len());
     let count = outbox.len();
     // Spilling and adopting must round-trip.
-    let spilled = adopt(data).spill(u64::MAX, now);
-    assert_eq!(adopt(&spilled.bytes).spill(u64::MAX, now), spilled);
-    // Two spills under one name share a single version byte.
-    assert_eq!(adopt(&[&spilled.bytes[..], &spilled.bytes[1..]].concat()).len(), 2 * count);
+    let spilled = adopt(data).spill(&[], u64::MAX, now);
+    assert_eq!(adopt(&spilled.bytes).spill(&[], u64::MAX, now), spilled);
+    assert_eq!(adopt(&outbox.spill(&spilled.bytes, u64::MAX, now).bytes).len(), 2 * count);
     // Each write is tried when due, and kept until the store accepts it.
     let mut store = Taking { refuses: true, keys: Vec::new() };
     let mut later = now.after(Duration::from_secs(30));

@@ -225,12 +225,8 @@ impl Owed {
         let shared = host.shared_data();
         for _ in 0..SPILL_TRIES {
             let Ok(slot) = shared.load(&self.spill_name) else { return false };
-            let mut all = slot.bytes().to_vec();
-            let spill = self.outbox.spill(MAX_SPILL.saturating_sub(all.len() as u64), now);
-            // The format version appears once, at the beginning.
-            let fresh = if all.is_empty() { Some(spill.bytes.as_slice()) } else { spill.bytes.get(1..) };
-            all.extend_from_slice(fresh.unwrap_or_default());
-            if shared.swap(&self.spill_name, slot.seen(), &all).is_ok() {
+            let spill = self.outbox.spill(slot.bytes(), MAX_SPILL, now);
+            if shared.swap(&self.spill_name, slot.seen(), &spill.bytes).is_ok() {
                 self.announce(&shared, &self.spill_name, now);
                 host.count(Counter::OutboxSpilled, spill.writes);
                 report(host, &mut self.warnings, Counter::Tombstones, spill.tombstones);

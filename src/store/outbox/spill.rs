@@ -4,6 +4,7 @@
 //! version u8 = 1 | per entry: length u32, then key 32, owner 16, fingerprint 32, attempt u32,
 //! lock_ttl ms u64, record_ttl ms u64, remaining ms u64, kind u8, reason u8, ttl ms u64, response or status u16
 //! ```
+//! An entry of 8 bytes names the caller of the next one. Version 0.1.0 skips it as unreadable.
 //! Times are durations, since the clocks of two roots may not be the same. The `ttl` of a release is how long it waits.
 
 use std::rc::Rc;
@@ -17,12 +18,15 @@ use crate::framing::Reader;
 use crate::key::StoreKey;
 use crate::metrics::Counter;
 use crate::record::{Owner, Reason};
+use crate::share::Caller;
 use crate::store::{ClaimRef, Write};
 
 const VERSION: u8 = 1;
 const COMPLETE: u8 = 1;
 const FAIL: u8 = 2;
 const RELEASE: u8 = 3;
+/// The bytes of an entry before its response.
+const FIXED: usize = 118;
 /// The longest timeout of any store operation.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
@@ -38,23 +42,30 @@ pub struct Spill {
 }
 
 impl Outbox {
-    /// Serializes all pending writes. Responses beyond `room` bytes, or their caller's share of them, are degraded.
+    /// Appends all pending writes to the `earlier` spill. Responses beyond `room` bytes in all, or their caller's share of them, are
+    /// degraded.
     #[must_use]
-    pub fn spill(&self, room: u64, now: Timestamp) -> Spill {
-        let mut spill = Spill { bytes: vec![VERSION], writes: 0, tombstones: 0 };
+    pub fn spill(&self, earlier: &[u8], room: u64, now: Timestamp) -> Spill {
+        let bytes = if earlier.is_empty() { vec![VERSION] } else { earlier.to_vec() };
+        let mut spill = Spill { bytes, writes: 0, tombstones: 0 };
         let (budget, mut reserved) = (Budget::new(room), Vec::new());
+        for (caller, entry) in encoded_entries(earlier) {
+            reserved.push(super::reserve_anyway(&budget, caller, entry.len().saturating_sub(FIXED) as u64));
+        }
         for (_, entry) in self.entries.iter() {
-            let (degraded, room) = super::fit(&entry.write, entry.claim.key.caller(), &budget);
+            let caller = entry.claim.key.caller();
+            let (degraded, room) = super::fit(&entry.write, caller, &budget);
             reserved.push(room);
             spill.tombstones = spill.tombstones.saturating_add(u64::from(degraded.is_some()));
             let write = degraded.as_ref().unwrap_or(&entry.write);
             let remaining = entry.give_up.since(now);
             let wait = entry.next_try.since(now);
             let encoded = encode(&entry.claim, write, entry.lock_ttl, entry.record_ttl, remaining, wait);
-            // A response is far shorter than 4 GiB.
-            let length = u32::try_from(encoded.len()).unwrap_or(0);
-            spill.bytes.extend_from_slice(&length.to_le_bytes());
-            spill.bytes.extend_from_slice(&encoded);
+            for part in [&caller.number().to_le_bytes(), encoded.as_slice()] {
+                // A response is far shorter than 4 GiB.
+                spill.bytes.extend_from_slice(&u32::try_from(part.len()).unwrap_or(0).to_le_bytes());
+                spill.bytes.extend_from_slice(part);
+            }
             spill.writes = spill.writes.saturating_add(1);
         }
         spill
@@ -87,12 +98,20 @@ pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
 }
 
 fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
+    encoded_entries(bytes).filter_map(|(caller, entry)| decode(caller, entry))
+}
+
+fn encoded_entries(bytes: &[u8]) -> impl Iterator<Item = (Caller, &[u8])> {
     let mut reader = Reader(bytes.strip_prefix(&[VERSION]).unwrap_or_default());
-    let next = move || {
-        let length = u32::from_le_bytes(*reader.array()?);
-        reader.take(length as usize)
-    };
-    std::iter::from_fn(next).filter_map(decode)
+    std::iter::from_fn(move || {
+        let mut caller = Caller::UNKNOWN;
+        loop {
+            let length = u32::from_le_bytes(*reader.array()?);
+            let entry = reader.take(length as usize)?;
+            let Ok(number) = entry.try_into() else { return Some((caller, entry)) };
+            caller = Caller::from_number(u64::from_le_bytes(number));
+        }
+    })
 }
 
 struct Spilled {
@@ -122,7 +141,7 @@ fn encode(
         }
         Write::Release | Write::Renew { .. } => (RELEASE, 0, wait, nothing),
     };
-    let mut bytes = Vec::with_capacity(128 + response.len());
+    let mut bytes = Vec::with_capacity(FIXED + response.len());
     bytes.extend_from_slice(claim.key.bytes());
     bytes.extend_from_slice(claim.owner.bytes());
     bytes.extend_from_slice(claim.fingerprint.bytes());
@@ -136,9 +155,9 @@ fn encode(
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<Spilled> {
+fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     let mut reader = Reader(bytes);
-    let key = StoreKey::from_bytes(*reader.array()?);
+    let key = StoreKey::from_bytes(*reader.array()?).of_caller(caller);
     let owner = Owner::from_bytes(*reader.array()?);
     let fingerprint = Fingerprint::from_bytes(*reader.array()?);
     let attempt = u32::from_le_bytes(*reader.array()?);
@@ -177,7 +196,6 @@ mod tests {
     use super::*;
     use crate::policy::fixture;
     use crate::record::codec::ResponseEncoder;
-    use crate::share::Caller;
 
     fn claim_ref(byte: u8) -> ClaimRef {
         ClaimRef {
@@ -209,7 +227,7 @@ mod tests {
         for (index, write) in (1..).zip(&writes) {
             left.push(claim_ref(index), write.clone(), &rule, now, &mut |_| {});
         }
-        let spill = left.spill(1 << 20, now);
+        let spill = left.spill(&[], 1 << 20, now);
         assert_eq!((spill.writes, spill.tombstones), (3, 0));
         assert_eq!(adopted(&spill.bytes, now), (1..).map(claim_ref).zip(writes).collect::<Vec<_>>());
     }
@@ -225,7 +243,7 @@ mod tests {
         let fail = Write::Fail { reason: Reason::Timeout, failed_ttl: record_ttl };
         left.push(claim_ref(1), fail.clone(), &rule, now, &mut |_| {});
         let late = now.after(record_ttl).as_millis() - 10_000;
-        let bytes = left.spill(1 << 20, Timestamp::from_millis(late)).bytes;
+        let bytes = left.spill(&[], 1 << 20, Timestamp::from_millis(late)).bytes;
 
         let mut taken = Outbox::new(1 << 20);
         let now = Timestamp::from_millis(77);
@@ -249,23 +267,31 @@ mod tests {
         let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
         encoder.push(&[7; 1000]);
         let complete = Write::Complete { response: Rc::from(encoder.finish()), record_ttl: rule.record_ttl };
-        for (write, flood, in_outbox, in_spill) in [
-            (&complete, 40, 20_000, 1 << 20),
-            (&complete, 40, 1 << 20, 20_000),
-            (&Write::Release, 66_000, 0, 0),
+        let release = &Write::Release;
+        // The flood is pushed to each of `workers`, which spill in turn. The other caller comes last.
+        for (write, flood, workers, in_outbox, in_spill, own) in [
+            (&complete, 2_000, 1, 20_000, 1 << 20, &complete),
+            (&complete, 2_000, 1, 4 << 20, 20_000, &complete),
+            (&complete, 40, 9, 1 << 20, 20_000, &complete),
+            (release, 66_000, 2, 0, 0, release),
+            (release, 200, 2, 1 << 20, 20_000, &complete),
         ] {
-            let mut left = Outbox::new(in_outbox);
-            for claim in std::iter::repeat_n(of(1), flood).chain([of(2)]) {
-                left.push(claim, write.clone(), &rule, now, &mut |_| {});
+            let mut bytes = Vec::new();
+            for worker in 1..=workers {
+                let mut left = Outbox::new(in_outbox);
+                (0..flood).for_each(|_| left.push(of(1), write.clone(), &rule, now, &mut |_| {}));
+                if worker == workers {
+                    left.push(of(2), own.clone(), &rule, now, &mut |_| {});
+                }
+                bytes = left.spill(&bytes, in_spill, now).bytes;
             }
-            let spill = left.spill(in_spill, now);
-            let whole = |caller| {
-                entries(&spill.bytes)
-                    .filter(|kept| kept.claim.owner == of(caller).owner && kept.write == *write)
-                    .count()
+            let (taken, case) = (adopted(&bytes, now), format!("{workers} floods of {flood}"));
+            let whole = |caller, write: &Write| {
+                taken.iter().filter(|kept| kept.0 == of(caller) && kept.1 == *write).count()
             };
-            assert!((flood / 4..flood).contains(&whole(1)));
-            assert_eq!(whole(2), 1, "outbox {in_outbox}, spill {in_spill}");
+            assert!(whole(1, write) >= 10, "{case}");
+            assert!(whole(1, write) < flood * workers || own != write, "{case}");
+            assert_eq!(whole(2, own), 1, "{case}");
         }
     }
 
@@ -283,7 +309,7 @@ mod tests {
             left.push(claim_ref(index), response(), &rule, now, &mut |_| {});
         }
         // Room for one response and one tombstone.
-        let spill = left.spill(1_100, now);
+        let spill = left.spill(&[], 1_100, now);
         assert_eq!((spill.writes, spill.tombstones), (4, 3));
         let taken = adopted(&spill.bytes, now);
         assert_eq!((taken.len(), &taken[0].1), (4, &response()));

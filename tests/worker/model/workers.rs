@@ -187,6 +187,8 @@ impl World {
     fn fill_spill(&mut self, worker: usize) {
         let ((name, room), shared_data) = (SPILL, self.proxy(worker).shared_data());
         if shared_data.get(name).is_none_or(|spill| spill.is_empty()) {
+            // The fields before a response take no room.
+            let room = room + 128;
             let mut spill = vec![0; 5 + room];
             spill[0] = 1;
             spill[1..5].copy_from_slice(&u32::try_from(room).unwrap().to_le_bytes());
