@@ -218,8 +218,8 @@ impl Connect for Node {
 impl ConnectionLike for Node {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
         let reply = self.0.req_packed_command(command);
-        // The client itself sends only these two, and `CLUSTER SLOTS` must name at least one range.
-        if !matches!(command.args_iter().next(), Some(Arg::Simple(b"CLUSTER" | b"PING"))) {
+        // The client itself asks for the slots, and a reply without any is a failure too.
+        if !matches!(command.args_iter().next(), Some(Arg::Simple(b"CLUSTER"))) {
             return reply;
         }
         let check = |reply: RedisResult<Value>| match reply?.extract_error()? {

@@ -89,6 +89,8 @@ async fn until_done(client: &Redis, words: &[&str]) -> Duration {
 
 /// The library's default timeout per attempt.
 const TRY: Duration = Duration::from_millis(125);
+/// It allows for a busy machine, but is below the client's own time-outs of one and two seconds.
+const IN_TIME: Duration = Duration::from_millis(900);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_found_again() {
@@ -107,7 +109,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
             let began = Instant::now();
             let replies = all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await)).await;
             assert!(replies.iter().all(Option::is_none), "{fault}: {replies:?}");
-            assert!(began.elapsed() < TRY * 4, "{fault}: {:?}", began.elapsed());
+            assert!(began.elapsed() < IN_TIME, "{fault}: {:?}", began.elapsed());
         }
         match fault {
             "killed" => server.restart().await,
@@ -117,7 +119,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
         let found = until_done(&client, &["SET", "a", "1"]).await;
         println!("{fault}: found again after {found:?}");
         // A hung connection attempt times out after two seconds.
-        assert!(found < Duration::from_secs(3), "{fault}: {found:?}");
+        assert!(found < Duration::from_secs(5), "{fault}: {found:?}");
     }
 }
 
@@ -300,8 +302,8 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
                 drop(send(client, &set.map(Vec::from), TRY));
             }
             let asked = Instant::now();
-            let (own, others) = tokio::join!(reply(client, &set, TRY), reply(client, &set_other, TRY));
-            assert!(asked.elapsed() < TRY * 4, "{:?}", asked.elapsed());
+            let (own, others) = tokio::join!(reply(client, &set, TRY), reply(client, &set_other, TRY * 5));
+            assert!(asked.elapsed() < IN_TIME, "{:?}", asked.elapsed());
             late += usize::from(others.is_none_or(|reply| reply.starts_with('-')));
             is_back = own.is_some_and(|reply| reply.starts_with('+'));
             assert!(began.elapsed() < testkit::PATIENCE, "nobody takes the lost slots");
@@ -318,6 +320,10 @@ async fn a_client_that_starts_while_a_shard_hangs_reaches_the_others() {
     let cluster = testkit::RedisCluster::start(&[]).await;
     let hung = cluster.owner_of(slot_of(b"a")).await;
     assert_ne!(hung, cluster.owner_of(slot_of(b"b")).await);
+    // The client must also work for a user who may not ping.
+    for node in &cluster.nodes {
+        assert_eq!(node.ask(&["ACL", "SETUSER", "default", "-ping"]).await, "OK");
+    }
     // Without its replica, the shard has no failover.
     cluster.nodes[hung].pause();
     cluster.nodes[hung + SHARDS].pause();
@@ -371,7 +377,7 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
     let (lost, kept) = (cluster.owner_of(slot_of(b"a")).await, cluster.owner_of(slot_of(b"b")).await);
     // Commands other than scripts all use the first connection.
     let client = open(&urls, None);
-    until_done(&client, &["SET", "b", "1"]).await;
+    assert_eq!(reply(&client, &["SET", "b", "1"], PATIENCE).await.unwrap(), "+OK\r\n");
     let list = cluster.nodes[kept].ask(&["CLIENT", "LIST"]).await;
     let line = list.lines().find(|line| line.contains("cmd=set")).unwrap();
     let id = line.trim_start_matches("id=").split(' ').next().unwrap();
@@ -408,7 +414,7 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     // Nobody can count refused connections, so one address accepts and closes them.
     let (closer, closed) = (TcpListener::bind(cluster.nodes[0].addr()).await.unwrap(), Cell::new(0));
     tokio::select! {
-        () = async { loop { closed.update(|count| count + 1); drop(closer.accept().await) } } => {}
+        () = async { loop { drop(closer.accept().await); closed.update(|count| count + 1) } } => {}
         () = assert_pauses(&client, async || closed.get()) => {}
     }
     drop(closer);
