@@ -24,7 +24,9 @@ impl Timestamp {
     /// Adds `duration`, saturating at the largest timestamp.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
+        // `Duration::as_millis` needs 128 bits, which WebAssembly emulates.
+        let whole = duration.as_secs().saturating_mul(1_000);
+        Self(self.0.saturating_add(whole).saturating_add(duration.subsec_millis().into()))
     }
 
     /// How long ago `earlier` was; zero if it is in the future.

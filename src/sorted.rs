@@ -2,37 +2,54 @@
 //! and with sets and maps of the standard library in place of this it would be 50 KB larger (6 %).
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::marker::PhantomData;
 
-/// A map keyed by numeric ids.
+/// A map keyed by numeric ids that no client can choose.
 #[derive(Debug)]
 pub struct IdMap<K, V> {
-    /// Maps ids to indexes in `values`. A generic tree would cost 6 KB per type.
-    places: BTreeMap<u64, u64>,
+    /// Maps ids to indexes in `values`. A generic table would add its code for each type.
+    places: HashMap<u64, u64, BuildHasherDefault<IdHasher>>,
     values: Vec<Option<V>>,
     free: Vec<u64>,
     ids: PhantomData<K>,
 }
 
+/// Spreads consecutive ids by Fibonacci hashing.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 impl<K, V> Default for IdMap<K, V> {
     fn default() -> Self {
-        Self { places: BTreeMap::new(), values: Vec::new(), free: Vec::new(), ids: PhantomData }
+        Self { places: HashMap::default(), values: Vec::new(), free: Vec::new(), ids: PhantomData }
     }
 }
 
 impl<K: Into<u64>, V> IdMap<K, V> {
     /// Inserts or replaces a value.
     pub fn insert(&mut self, id: K, value: V) {
-        let id = id.into();
-        let place = self.places.get(&id).copied().or_else(|| self.free.pop());
-        let place = place.unwrap_or(self.values.len() as u64);
+        let end = self.values.len() as u64;
+        let place = *self.places.entry(id.into()).or_insert_with(|| self.free.pop().unwrap_or(end));
         if let Some(old) = self.values.get_mut(place as usize) {
             *old = Some(value);
         } else {
             self.values.push(Some(value));
         }
-        self.places.insert(id, place);
     }
 
     pub fn remove(&mut self, id: K) -> Option<V> {
@@ -41,13 +58,22 @@ impl<K: Into<u64>, V> IdMap<K, V> {
         self.values.get_mut(place as usize)?.take()
     }
 
+    pub fn get(&self, id: K) -> Option<&V> {
+        self.values.get(*self.places.get(&id.into())? as usize)?.as_ref()
+    }
+
     pub fn get_mut(&mut self, id: K) -> Option<&mut V> {
         self.values.get_mut(*self.places.get(&id.into())? as usize)?.as_mut()
     }
 
     /// Iterates in id order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &V)> {
-        self.places.iter().filter_map(|(id, place)| Some((*id, self.values.get(*place as usize)?.as_ref()?)))
+        let places: Vec<(&u64, &u64)> = self.places.iter().collect();
+        let sorted = sorted_positions(places.len(), &mut |a, b| places.get(a).cmp(&places.get(b)));
+        sorted.into_iter().filter_map(move |at| {
+            let (id, place) = *places.get(at)?;
+            Some((*id, self.values.get(*place as usize)?.as_ref()?))
+        })
     }
 
     /// Iterates in arbitrary order.
@@ -149,6 +175,8 @@ fn compare_names(a: &[u8], b: &[u8]) -> Ordering {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use proptest::prelude::*;
 
@@ -163,6 +191,7 @@ mod tests {
                 } else {
                     prop_assert_eq!(map.remove(id), tree.remove(&id));
                 }
+                prop_assert_eq!(map.get(id), tree.get(&id));
                 prop_assert_eq!(map.get_mut(id), tree.get_mut(&id));
                 prop_assert_eq!((map.len(), map.is_empty()), (tree.len(), tree.is_empty()));
                 prop_assert!(map.iter().map(|(id, value)| (id, *value)).eq(tree.iter().map(|(id, value)| (*id, *value))));

@@ -1,7 +1,6 @@
 //! Envoy as the worker's [`Host`].
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ptr;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use idempotency::native::{CLAIMS_STATE, metadata_attribute};
 use idempotency::record::Owner;
 use idempotency::reply::LocalReply;
 use idempotency::reply::replay::{EXECUTED, REPLAYED};
+use idempotency::sorted::IdMap;
 use idempotency::store::shared_data::cas::MemoryCas;
 use idempotency::worker::host::{
     Action, CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId,
@@ -222,7 +222,7 @@ pub struct Envoy {
     pub metrics: Metrics,
     pace: Arc<Pace>,
     /// The open streams that have or may get an exchange. Ids are never reused.
-    streams: BTreeMap<StreamId, Arc<Stream>>,
+    streams: IdMap<u64, Arc<Stream>>,
     last_stream: u64,
     /// Wakes this worker's thread. It belongs to one of the streams, and ends with that stream.
     way: Option<(StreamId, Scheduler)>,
@@ -262,7 +262,7 @@ impl Envoy {
             set_state: unsafe { abi::look_up("http_set_filter_state_value") },
             metrics,
             pace,
-            streams: BTreeMap::new(),
+            streams: IdMap::default(),
             last_stream: 0,
             way: None,
             is_called: false,
@@ -275,25 +275,27 @@ impl Envoy {
     fn open(&mut self, opened: &Arc<Stream>) {
         self.last_stream = self.last_stream.wrapping_add(1);
         opened.id.set(StreamId(self.last_stream));
-        self.streams.insert(opened.id.get(), Arc::clone(opened));
+        self.streams.insert(self.last_stream, Arc::clone(opened));
     }
 
     /// Removes a stream that has closed or lost its exchange.
     pub fn close(&mut self, closed: &Stream) {
         closed.exchange.set(None);
-        self.streams.remove(&closed.id.get());
+        self.streams.remove(closed.id.get().0);
         self.way.take_if(|(through, _)| *through == closed.id.get());
     }
 
     /// Looks up an open stream. After a panic, the worker may pass stale ids.
     fn stream(&self, id: StreamId) -> Result<&Arc<Stream>, HostError> {
-        self.streams.get(&id).ok_or(REFUSED)
+        self.streams.get(id.0).ok_or(REFUSED)
     }
 
     /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
     pub fn keep_way(&mut self) {
-        if let (None, Some((id, newest))) = (&self.way, self.streams.last_key_value()) {
-            self.way = Some((*id, Scheduler::of(newest.filter)));
+        if self.way.is_none() && !self.streams.is_empty() {
+            let way = |stream: &Stream| (stream.id.get(), Scheduler::of(stream.filter));
+            let newest = self.streams.get(self.last_stream).map(|stream| way(stream));
+            self.way = newest.or_else(|| self.streams.values_mut().next().map(|stream| way(stream)));
             self.is_called = false;
         }
     }
