@@ -24,12 +24,8 @@ const ABI_VERSION: &CStr = c"v0.2.0";
 pub extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     logging::start();
     panics::log_first();
-    #[cfg(feature = "test-hooks")]
-    if std::env::var_os("IDEMPOTENCY_USE_AFTER_FREE").is_some() {
-        let freed = std::hint::black_box(ptr::from_ref(&*Box::new(0_u8)));
-        // SAFETY: none. It shows that AddressSanitizer sees this module's memory.
-        log::info!("read after it was freed: {}", unsafe { freed.read_volatile() });
-    }
+    #[cfg(asan)]
+    crate::asan::use_after_free_if_asked();
     ABI_VERSION.as_ptr()
 }
 
@@ -188,11 +184,8 @@ fn decide(
     stream.enter(hook, |worker| act(worker, exchange)).map(status)
 }
 
-const fn status(action: Action) -> u32 {
-    match action {
-        Action::Continue => CONTINUE,
-        Action::Pause => STOP,
-    }
+fn status(action: Action) -> u32 {
+    if action == Action::Pause { STOP } else { CONTINUE }
 }
 
 /// Envoy passes each local reply to every filter. This hook and those below ignore their arguments.

@@ -193,9 +193,6 @@ pub struct Callout {
 
 impl Callout {
     /// Sends the callout and returns its Envoy id. Must run on the main thread.
-    ///
-    /// # Errors
-    /// [`CalloutError`]: it was not sent.
     pub fn send(&self, config: Config) -> Result<u64, CalloutError> {
         let lines: Vec<_> = self.lines.iter().map(Line::of).collect();
         let millis = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
@@ -208,12 +205,6 @@ impl Callout {
             abi::CLUSTER_IS_UNKNOWN => Err(CalloutError::UnknownCluster),
             _ => Err(CalloutError::Unreachable),
         }
-    }
-}
-
-impl Errands {
-    pub fn are_there(&self) -> bool {
-        self.is_woken || self.is_tick_due || !self.answers.is_empty()
     }
 }
 
@@ -408,10 +399,6 @@ impl Host for Envoy {
 
     fn answer_body(&self, _size: usize) -> Option<Vec<u8>> {
         Some(self.answer.1.take())
-    }
-
-    fn answer_trailers(&self) -> Option<HeaderBlock> {
-        None
     }
 
     const HAS_REDIS_CLIENT: bool = true;

@@ -20,8 +20,7 @@ impl Log for EnvoyLog {
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
-            let text = record.args().to_string();
-            abi::log(level(record.metadata()), Buffer::of(text.as_bytes()));
+            abi::log(level(record.metadata()), Buffer::of(&record.args().to_string()));
         }
     }
 
@@ -31,7 +30,6 @@ impl Log for EnvoyLog {
 /// Sends what this module logs to Envoy.
 pub fn start() {
     // A second call fails harmlessly.
-    if log::set_logger(&EnvoyLog).is_ok() {
-        log::set_max_level(LevelFilter::Info);
-    }
+    let _ = log::set_logger(&EnvoyLog);
+    log::set_max_level(LevelFilter::Info);
 }

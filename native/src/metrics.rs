@@ -11,7 +11,7 @@ use crate::abi::{self, Buffer, Change, Config, Define};
 pub struct Metrics {
     config: Config,
     pub ids: Ids<Metric>,
-    panics: Option<Metric>,
+    pub panics: Option<Metric>,
     decrement: Change,
 }
 
@@ -45,10 +45,6 @@ impl Metrics {
             // SAFETY: the configuration outlives its workers, and there are no labels.
             unsafe { change(self.config, id, ptr::null(), 0, by) };
         }
-    }
-
-    pub fn count_panics(&self, many: u64) {
-        self.change(self.panics, many);
     }
 
     pub fn shift(&self, gauge: Gauge, by: i64) {

@@ -64,19 +64,15 @@ impl Drop for Order {
 pub struct Redis(UnboundedSender<Order>);
 
 impl Redis {
-    /// Starts the thread, which connects.
-    ///
-    /// # Errors
-    /// Returns a message for the operator.
+    /// Starts the thread, which connects. An error is a message for the operator.
     pub fn open(server: &ServerConfig) -> Result<Self, String> {
         // This fails harmlessly for a second configuration.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let place = Place::of(server)?;
         let (orders, inbox) = unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| format!("no thread for Redis: {error}"))?;
-        let serve = move || runtime.block_on(serve(place, inbox));
-        let thread = thread::Builder::new().name("idempotency-redis".to_owned()).spawn(serve);
+        let thread = thread::Builder::new().name("idempotency-redis".to_owned());
+        let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve(place, inbox))));
         thread.map_err(|error| format!("no thread for Redis: {error}"))?;
         Ok(Self(orders))
     }
@@ -185,6 +181,7 @@ async fn look_up(endpoint: Endpoint) -> io::Result<Addresses> {
     found.clone().transpose().map(Option::unwrap_or_default).map_err(io::Error::other)
 }
 
+/// Lets the client use [`look_up`].
 struct Resolver;
 type Resolved<'a> = RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>>;
 
@@ -222,11 +219,9 @@ impl ConnectionLike for Node {
         if !matches!(command.args_iter().next(), Some(Arg::Simple(b"CLUSTER"))) {
             return reply;
         }
-        let check = |reply: RedisResult<Value>| match reply?.extract_error()? {
-            Value::Array(ranges) if ranges.is_empty() => {
-                Err(io::Error::other("the cluster has no slots").into())
-            }
-            value => Ok(value),
+        let check = |reply: RedisResult<Value>| {
+            let ranges = Some(reply?.extract_error()?).filter(|ranges| *ranges != Value::Array(Vec::new()));
+            ranges.ok_or_else(|| io::Error::other("the cluster has no slots").into())
         };
         Box::pin(reply.map(check).then(fail_slowly))
     }
@@ -277,14 +272,10 @@ fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, 
     let info = url.into_connection_info().map_err(|error| format!("store.redis.url: {error}"))?;
     let settings = info.redis_settings().clone();
     if settings.password().is_some() {
-        return Err(
-            "store.redis.url: the password belongs in the variable that password_env names".to_owned()
-        );
+        return Err("store.redis.url: the password belongs in the variable that password_env names".into());
     }
-    Ok(match password {
-        Some(password) => info.set_redis_settings(settings.set_password(password)),
-        None => info,
-    })
+    let Some(password) = password else { return Ok(info) };
+    Ok(info.set_redis_settings(settings.set_password(password)))
 }
 
 struct Sentinel {

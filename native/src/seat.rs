@@ -50,7 +50,8 @@ impl Seat {
             worker.host().is_elsewhere = false;
             let result = hook(worker);
             worker.host().keep_way();
-            if worker.host().errands.are_there() && !worker.host().call() {
+            let Errands { is_woken, is_tick_due, answers } = &worker.host().errands;
+            if (*is_woken || *is_tick_due || !answers.is_empty()) && !worker.host().call() {
                 run_errands(worker);
             }
             (result, std::mem::take(&mut worker.host().acts))
@@ -99,7 +100,8 @@ pub fn run_errands(worker: &mut Worker<Envoy>) {
     }
     if is_tick_due {
         guard("tick", || worker.on_tick());
-        worker.host().metrics.count_panics(UNCOUNTED.swap(0, Ordering::Relaxed));
+        let metrics = &worker.host().metrics;
+        metrics.change(metrics.panics, UNCOUNTED.swap(0, Ordering::Relaxed));
     }
 }
 
@@ -123,10 +125,7 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    /// Creates a worker per Envoy thread. Runs on the main thread.
-    ///
-    /// # Errors
-    /// Returns a message for the operator.
+    /// Creates a worker per Envoy thread. Runs on the main thread. An error is a message for the operator.
     pub fn open(envoy: abi::Config, name: &str, json: &[u8]) -> Result<Self, String> {
         // Each worker loads its own configuration, because sharing would need locks.
         let load = || config::load(json).map_err(|errors| format!("configuration refused:\n{errors}"));
@@ -209,12 +208,11 @@ static SEATS: Mutex<Vec<Weak<Seat>>> = Mutex::new(Vec::new());
 fn start_clock(seats: &[Arc<Seat>]) -> Result<(), String> {
     lock(&SEATS).extend(seats.iter().map(Arc::downgrade));
     let mut clock = lock(&CLOCK);
-    if let Some(clock) = &*clock {
-        clock.unpark();
-        return Ok(());
+    if clock.is_none() {
+        let thread = thread::Builder::new().name("idempotency".to_owned()).spawn(run_clock);
+        *clock = Some(thread.map_err(|error| format!("no thread can be started: {error}"))?.thread().clone());
     }
-    let thread = thread::Builder::new().name("idempotency".to_owned()).spawn(run_clock);
-    *clock = Some(thread.map_err(|error| format!("no thread can be started: {error}"))?.thread().clone());
+    clock.iter().for_each(Thread::unpark);
     Ok(())
 }
 

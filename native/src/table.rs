@@ -6,6 +6,10 @@
 //! The table always fits `max_records` records, and their responses share the rest of `max_bytes`. [`idempotency::share`] limits each
 //! caller's use of both.
 
+#[cfg(test)]
+#[path = "../tests/support/table.rs"]
+mod support;
+
 use std::cmp::Reverse;
 use std::collections::hash_map::{Entry as Account, RandomState};
 use std::collections::{BTreeMap, HashMap};
@@ -200,21 +204,6 @@ impl TableStore {
     }
 }
 
-#[cfg(test)]
-#[allow(dead_code, reason = "not each test needs both")]
-impl TableStore {
-    /// Returns another handle to the table.
-    pub fn another_worker(&self) -> Self {
-        Self { table: Arc::clone(&self.table), events: StoreEvents::default(), ..*self }
-    }
-
-    /// Returns the record count and the total response bytes.
-    pub fn taken(&self) -> (u64, u64) {
-        let Table { records, bytes, .. } = &*self.table;
-        (records.whole.load(Ordering::Relaxed), bytes.whole.load(Ordering::Relaxed))
-    }
-}
-
 impl Store for TableStore {
     fn claim(&mut self, claim: &Claim, now: Timestamp) -> Result<ClaimReply, StoreError> {
         let table = Arc::clone(&self.table);
@@ -304,10 +293,7 @@ impl Table {
         self.hasher.hash_one(key.bytes())
     }
 
-    #[allow(
-        clippy::indexing_slicing,
-        reason = "a table has at least one shard, and the remainder is below their number"
-    )]
+    #[allow(clippy::indexing_slicing, reason = "the remainder is below the number of shards")]
     fn shard_at(&self, number: usize) -> &Mutex<Shard> {
         &self.shards[number % self.shards.len()]
     }

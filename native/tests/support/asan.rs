@@ -22,3 +22,12 @@ unsafe impl GlobalAlloc for Sanitizer {
         unsafe { __interceptor_free(block) }
     }
 }
+
+/// Shows that the sanitizer sees this module's memory.
+pub fn use_after_free_if_asked() {
+    if std::env::var_os("IDEMPOTENCY_USE_AFTER_FREE").is_some() {
+        let freed = std::hint::black_box(std::ptr::from_ref(&*Box::new(0_u8)));
+        // SAFETY: none, on purpose.
+        log::info!("read after it was freed: {}", unsafe { freed.read_volatile() });
+    }
+}
