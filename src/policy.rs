@@ -3,7 +3,6 @@
 //! Services read paths in different ways: many ignore case, decode escapes or drop parameters. So a rule covers every spelling of its paths.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::authority::{Authority, split_port};
@@ -11,7 +10,7 @@ use crate::config::{
     HostPattern, MissingKey, Mode, PathMatcher, Rule, SAFE_METHODS, Unprotectable, unescape,
 };
 use crate::headers::{HeaderBlock, RequestHead, trim_ows};
-use crate::sorted::is_same_name;
+use crate::sorted::{NumberMap, is_same_name};
 
 /// Whether a request is covered.
 #[derive(Debug, Clone)]
@@ -139,7 +138,7 @@ pub struct RuleIndex {
     /// The distinct lengths of the beginnings, in ascending order.
     lengths: Vec<usize>,
     /// Maps the hash of a beginning to the position of its first rule. A collision only adds candidates.
-    first: BTreeMap<u64, u64>,
+    first: NumberMap,
 }
 
 impl RuleIndex {
