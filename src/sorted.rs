@@ -1,4 +1,4 @@
-//! Sorting and searching with one copy of the machine code for all types: the module is loaded into every worker's VM,
+//! Maps, sorting and searching with one copy of the machine code for all types: the module is loaded into every worker's VM,
 //! and with sets and maps of the standard library in place of this it would be 50 KB larger (6 %).
 
 use std::cmp::Ordering;
