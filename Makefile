@@ -92,8 +92,16 @@ build-test-hooks: ## build target/test-hooks/idempotency.wasm: the filter with f
 
 .PHONY: native
 native: ## build dist/libidempotency.so: the filter as a native Envoy module (experimental, docs/native.md)
-	cargo build --profile native --locked --package idempotency-native --target-dir "$(TARGET_DIR)"
-	@mkdir -p dist && install -m 0644 "$(TARGET_DIR)/native/libidempotency_native.so" dist/libidempotency.so
+	scripts/build-native.sh dist/libidempotency.so
+
+.PHONY: native-profile
+native-profile: setup setup-redis build ## record native/profile.profdata, which guides the compiler in `make native`; installs rustup's llvm-tools
+	rustup component add llvm-tools
+	CARGO_TARGET_DIR=target/profile scripts/build-native.sh target/profile/libidempotency.so --instrumented
+	@rm -f target/profile/*.profraw
+	ENVOY_PATH=$$(scripts/install-envoy.sh) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/profile" \
+	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 cargo run --quiet --locked --release --example bench
+	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output native/profile.profdata target/profile/*.profraw
 
 .PHONY: build-tests
 build-tests: ## build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection

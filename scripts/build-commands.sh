@@ -34,7 +34,7 @@ for machine in x86_64 aarch64; do
     [ -d "$(rustc --print target-libdir --target "$target")" ] || rustup target add "$target" >&2 ||
         fail "Rust has no standard library for $target here"
     if [ "${1:-}" = --native ]; then
-        (cd "$root" && cargo zigbuild --profile native --locked --package idempotency-native --target "$target.2.28" --target-dir "$target_dir" >&2)
+        (cd "$root" && RUSTFLAGS+=" -Cprofile-use=$root/native/profile.profdata" cargo zigbuild --profile native --locked --package idempotency-native --target "$target.2.28" --target-dir "$target_dir" >&2)
         install -D -m 0755 "$target_dir/$target/native/libidempotency_native.so" "$out/linux-$machine/libidempotency.so"
         continue
     fi

@@ -78,7 +78,7 @@ fn run() -> Fallible<()> {
     };
     let bench = Bench { upstream: upstream::start()?, effort, full };
     for name in names {
-        let known = section::ALL.iter().find(|(candidate, _)| *candidate == name);
+        let known = section::ALL.iter().chain([&section::TRAINING]).find(|(candidate, _)| *candidate == name);
         let (_, measure) = known.ok_or_else(|| format!("SECTIONS: no section {name}"))?;
         println!("\n=== {name}");
         let start = Instant::now();

@@ -11,14 +11,25 @@ use crate::load::{Keys, Setting};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, wait};
 
-pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let short = || json!({"record_ttl": "20s"});
+fn short() -> Value {
+    json!({"record_ttl": "20s"})
+}
+
+/// The kinds of request that both builds serve.
+pub fn requests() -> [Variant; 6] {
     let other = plugin(embedded(), json!({"match": {"path": {"prefix": "/other"}}}));
-    let get = Variant::first("get", other.clone()).get().against("plain_get");
-    let uncovered = Variant { keys: Keys::Absent, ..Variant::first("uncovered", other) };
-    let first = Variant::first("first", plugin(embedded(), short()));
-    let redis_first = Variant::first("redis_first", plugin(on_redis("bench:"), short()));
-    let replay = Variant::replay("replay", plugin(embedded(), json!({})));
+    [
+        Variant::first("get", other.clone()).get().against("plain_get"),
+        Variant { keys: Keys::Absent, ..Variant::first("uncovered", other) },
+        Variant::first("first", plugin(embedded(), short())),
+        Variant::replay("replay", plugin(embedded(), json!({}))),
+        Variant::first("redis_first", plugin(on_redis("bench:"), short())),
+        Variant::replay("redis_replay", plugin(on_redis("bench-replay:"), json!({}))),
+    ]
+}
+
+pub fn measure(bench: &Bench) -> Fallible<Value> {
+    let [get, uncovered, first, replay, redis_first, redis_replay] = requests();
     let detached = plugin(embedded(), json!({"execution": "detached", "record_ttl": "40s"}));
     let mut sealed = plugin(embedded(), short());
     sealed["protect"] =
@@ -36,7 +47,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         redis_first.native("native_redis_first"),
         redis_first,
         lua.against("redis_first"),
-        Variant::replay("redis_replay", plugin(on_redis("bench-replay:"), json!({}))),
+        redis_replay,
         Variant::first("sealed_first", sealed).against("first"),
         Variant::first("detached_first", detached).against("first"),
     ];

@@ -8,12 +8,16 @@ mod growth;
 mod memory;
 mod peers;
 mod shards;
+mod training;
 
 use serde_json::Value;
 
 use crate::{Bench, Fallible};
 
 type Measure = fn(&Bench) -> Fallible<Value>;
+
+/// It runs only if `SECTIONS` names it.
+pub const TRAINING: (&str, Measure) = ("training", training::measure);
 
 /// The sections in execution order.
 pub const ALL: &[(&str, Measure)] = &[
