@@ -1,18 +1,18 @@
 //! Per-worker memory budgets, shared fairly among callers.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
 use crate::share::{Caller, is_heavy};
-use crate::sorted::NumberMap;
 
 /// A number of bytes or places, of which callers reserve parts.
 pub struct Budget {
     limit: u64,
     taken: Cell<u64>,
     /// Bytes reserved per caller. Zero entries are removed, which bounds the map.
-    held: Cell<NumberMap>,
+    held: Cell<BTreeMap<u64, u64>>,
 }
 
 /// Why a reservation failed.

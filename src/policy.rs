@@ -3,6 +3,7 @@
 //! Services read paths in different ways: many ignore case, decode escapes or drop parameters. So a rule covers every spelling of its paths.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::authority::{Authority, split_port};
@@ -10,7 +11,7 @@ use crate::config::{
     HostPattern, MissingKey, Mode, PathMatcher, Rule, SAFE_METHODS, Unprotectable, unescape,
 };
 use crate::headers::{HeaderBlock, RequestHead, trim_ows};
-use crate::sorted::{NumberMap, is_same_name};
+use crate::sorted::is_same_name;
 
 /// Whether a request is covered.
 #[derive(Debug, Clone)]
@@ -138,7 +139,7 @@ pub struct RuleIndex {
     /// The distinct lengths of the beginnings, in ascending order.
     lengths: Vec<usize>,
     /// Maps the hash of a beginning to the position of its first rule. A collision only adds candidates.
-    first: NumberMap,
+    first: BTreeMap<u64, u64>,
 }
 
 impl RuleIndex {

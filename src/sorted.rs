@@ -6,30 +6,27 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::marker::PhantomData;
 
-/// A map whose keys are consecutive numbers, random numbers or hashes.
-pub(crate) type NumberMap = HashMap<u64, u64, BuildHasherDefault<NumberHasher>>;
-
-/// A map keyed by numeric ids.
+/// A map keyed by numeric ids that no client can choose.
 #[derive(Debug)]
 pub struct IdMap<K, V> {
     /// Maps ids to indexes in `values`. A generic table would add its code for each type.
-    places: NumberMap,
+    places: HashMap<u64, u64, BuildHasherDefault<IdHasher>>,
     values: Vec<Option<V>>,
     free: Vec<u64>,
     ids: PhantomData<K>,
 }
 
-/// Spreads consecutive numbers by Fibonacci hashing.
+/// Spreads consecutive ids by Fibonacci hashing.
 #[derive(Default)]
-pub(crate) struct NumberHasher(u64);
+struct IdHasher(u64);
 
-impl Hasher for NumberHasher {
+impl Hasher for IdHasher {
     fn write(&mut self, bytes: &[u8]) {
         bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
     }
 
-    fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    fn write_u64(&mut self, id: u64) {
+        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
     fn finish(&self) -> u64 {

@@ -6,12 +6,13 @@
 //! Numbers are little-endian. The version counts the bucket's writes: it is the generation of a body that the
 //! write publishes, and it orders the ledger updates. `granted` is how much its slots may hold together.
 
+use std::collections::BTreeMap;
+
 pub(super) use super::entry::ENTRY;
 use super::entry::{self, Entry};
 use super::ledger::Account;
 use crate::clock::Timestamp;
 use crate::share::Caller;
-use crate::sorted::NumberMap;
 use crate::store::StoreError;
 
 /// The format this build writes.
@@ -128,7 +129,7 @@ impl Bucket {
     pub(super) fn account(&self) -> Account {
         let held = self.raw_entries().iter().map(|bytes| (entry::caller_of(bytes), entry::held_bytes(bytes)));
         let (holder, held) =
-            sum_by_caller(held).into_iter().max_by_key(|(caller, held)| (*held, *caller)).unwrap_or_default();
+            sum_by_caller(held).into_iter().max_by_key(|(_, held)| *held).unwrap_or_default();
         Account {
             granted: self.granted,
             // The low half is enough to tell which of two versions is newer: they lie close together.
@@ -139,7 +140,7 @@ impl Bucket {
     }
 
     /// Counts entries per caller.
-    pub(super) fn holders(&self) -> NumberMap {
+    pub(super) fn holders(&self) -> BTreeMap<u64, u64> {
         sum_by_caller(self.raw_entries().iter().map(|bytes| (entry::caller_of(bytes), 1)))
     }
 
@@ -212,8 +213,8 @@ impl Bucket {
     }
 }
 
-fn sum_by_caller(parts: impl Iterator<Item = (Caller, u64)>) -> NumberMap {
-    let mut sums = NumberMap::default();
+fn sum_by_caller(parts: impl Iterator<Item = (Caller, u64)>) -> BTreeMap<u64, u64> {
+    let mut sums = BTreeMap::new();
     for (caller, part) in parts {
         *sums.entry(caller.number()).or_default() += part;
     }
