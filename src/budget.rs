@@ -31,11 +31,6 @@ impl Budget {
     }
 
     #[must_use]
-    pub const fn limit(&self) -> u64 {
-        self.limit
-    }
-
-    #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken.get()
     }
@@ -58,6 +53,16 @@ impl Budget {
     pub fn reserve(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
         let mut reservation = self.begin(caller);
         reservation.grow(bytes)?;
+        Ok(reservation)
+    }
+
+    /// Like [`Self::reserve`], but the caller may hold twice as much as usual for each free byte. Alone it gets six sevenths.
+    ///
+    /// # Errors
+    /// Fails if the limit or this larger share is exceeded.
+    pub fn reserve_beyond_share(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
+        let mut reservation = self.begin(caller);
+        reservation.grow_within(bytes, 2)?;
         Ok(reservation)
     }
 }
@@ -87,6 +92,10 @@ impl Reservation {
     /// # Errors
     /// Fails if the limit or the caller's share is exceeded.
     pub fn grow(&mut self, bytes: u64) -> Result<(), NoRoom> {
+        self.grow_within(bytes, 1)
+    }
+
+    fn grow_within(&mut self, bytes: u64, shares: u64) -> Result<(), NoRoom> {
         let Budget { limit, taken, held } = &*self.budget;
         let free = self.budget.free();
         if bytes > free {
@@ -97,7 +106,7 @@ impl Reservation {
         }
         let mut callers = held.take();
         let of_caller = callers.entry(self.caller.number()).or_default();
-        let result = if self.caller.excess(*of_caller, free) == 0 {
+        let result = if self.caller.excess(*of_caller, free.saturating_mul(shares)) == 0 {
             *of_caller = of_caller.saturating_add(bytes);
             taken.set(taken.get().saturating_add(bytes));
             self.bytes = self.bytes.saturating_add(bytes);

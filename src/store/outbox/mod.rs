@@ -301,17 +301,12 @@ fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>) -> (Option<Write>, Re
     if let Ok(room) = budget.reserve(caller, held_bytes(write)) {
         return (None, room);
     }
-    // A tombstone may exceed the share, so that the client still learns the status. An eighth of the budget stays free for other callers.
-    let kept = if budget.reserve(caller, 1).is_ok() { 0 } else { budget.limit() / 8 };
-    let smaller = degraded(write, budget.free().saturating_sub(kept));
-    let room = reserve_anyway(budget, caller, smaller.as_ref().map_or(0, held_bytes));
-    (smaller, room)
-}
-
-/// Reserves what is free of `bytes`. What exceeds the caller's share counts for no caller.
-fn reserve_anyway(budget: &Rc<Budget>, caller: Caller, bytes: u64) -> Reservation {
-    let reserve = |caller| budget.reserve(caller, bytes.min(budget.free()));
-    reserve(caller).or_else(|_| reserve(Caller::UNKNOWN)).unwrap_or_else(|_| budget.begin(caller))
+    // A tombstone may exceed the share, so that the client still learns the status.
+    let smaller = degraded(write, budget.free());
+    match budget.reserve_beyond_share(caller, smaller.as_ref().map_or(0, held_bytes)) {
+        Ok(room) => (smaller, room),
+        Err(_) => (degraded(write, 0), budget.begin(caller)),
+    }
 }
 
 /// Reduces a response to a tombstone, or to a failure if that exceeds `room` bytes. Returns `None` for other writes.

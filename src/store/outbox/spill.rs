@@ -50,7 +50,8 @@ impl Outbox {
         let mut spill = Spill { bytes, writes: 0, tombstones: 0 };
         let (budget, mut reserved) = (Budget::new(room), Vec::new());
         for (caller, entry) in encoded_entries(earlier) {
-            reserved.push(super::reserve_anyway(&budget, caller, entry.len().saturating_sub(FIXED) as u64));
+            let size = budget.free().min(entry.len().saturating_sub(FIXED) as u64);
+            reserved.extend(budget.reserve_beyond_share(caller, size));
         }
         for (_, entry) in self.entries.iter() {
             let caller = entry.claim.key.caller();
@@ -206,6 +207,18 @@ mod tests {
         }
     }
 
+    fn of(caller: u8) -> ClaimRef {
+        let claim = claim_ref(caller);
+        ClaimRef { key: claim.key.of_caller(Caller::from_number(caller.into())), ..claim }
+    }
+
+    /// A response of about 1 KB.
+    fn completion() -> Write {
+        let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
+        encoder.push(&[7; 1000]);
+        Write::Complete { response: Rc::from(encoder.finish()), record_ttl: Duration::from_secs(60) }
+    }
+
     fn adopted(bytes: &[u8], now: Timestamp) -> Vec<(ClaimRef, Write)> {
         let mut taken = Outbox::new(1 << 20);
         taken.adopt(bytes, now, &mut |_| {});
@@ -260,13 +273,7 @@ mod tests {
     #[test]
     fn a_caller_that_fills_the_outbox_or_the_spill_loses_only_its_own_writes() {
         let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
-        let of = |caller: u8| {
-            let claim = claim_ref(caller);
-            ClaimRef { key: claim.key.of_caller(Caller::from_number(caller.into())), ..claim }
-        };
-        let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
-        encoder.push(&[7; 1000]);
-        let complete = Write::Complete { response: Rc::from(encoder.finish()), record_ttl: rule.record_ttl };
+        let complete = completion();
         let release = &Write::Release;
         // The flood is pushed to each of `workers`, which spill in turn. The other caller comes last.
         for (write, flood, workers, in_outbox, in_spill, own) in [
@@ -293,6 +300,19 @@ mod tests {
             assert!(whole(1, write) < flood * workers || own != write, "{case}");
             assert_eq!(whole(2, own), 1, "{case}");
         }
+    }
+
+    #[test]
+    fn several_callers_over_their_shares_keep_their_statuses() {
+        let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
+        let mut outbox = Outbox::new(1_000_000);
+        for caller in (1..=4).cycle().take(1_200) {
+            outbox.push(of(caller), completion(), &rule, now, &mut |_| {});
+        }
+        let spill = outbox.spill(&[], 500_000, now);
+        assert!(spill.tombstones > 0);
+        let taken = adopted(&spill.bytes, now);
+        assert_eq!(taken.iter().filter(|(_, write)| matches!(write, Write::Complete { .. })).count(), 1_200);
     }
 
     #[test]
