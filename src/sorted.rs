@@ -66,6 +66,12 @@ impl<K: Into<u64>, V> IdMap<K, V> {
         self.values.get_mut(*self.places.get(&id.into())? as usize)?.as_mut()
     }
 
+    /// Returns some value. Its choice is unrelated to the order of insertion.
+    #[must_use]
+    pub fn any(&self) -> Option<&V> {
+        self.values.get(*self.places.values().next()? as usize)?.as_ref()
+    }
+
     /// Iterates in id order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &V)> {
         let places: Vec<(&u64, &u64)> = self.places.iter().collect();
@@ -195,6 +201,7 @@ mod tests {
                 prop_assert_eq!(map.get_mut(id), tree.get_mut(&id));
                 prop_assert_eq!((map.len(), map.is_empty()), (tree.len(), tree.is_empty()));
                 prop_assert!(map.iter().map(|(id, value)| (id, *value)).eq(tree.iter().map(|(id, value)| (*id, *value))));
+                prop_assert_eq!(map.any().is_some(), !tree.is_empty());
                 prop_assert_eq!(map.values_mut().count(), tree.len());
             }
         }

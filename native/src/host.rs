@@ -283,10 +283,10 @@ impl Envoy {
 
     /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
     pub fn keep_way(&mut self) {
-        if self.way.is_none() && !self.streams.is_empty() {
-            let way = |stream: &Stream| (stream.id.get(), Scheduler::of(stream.filter));
-            let newest = self.streams.get(self.last_stream).map(|stream| way(stream));
-            self.way = newest.or_else(|| self.streams.values_mut().next().map(|stream| way(stream)));
+        if self.way.is_none()
+            && let Some(stream) = self.streams.get(self.last_stream).or_else(|| self.streams.any())
+        {
+            self.way = Some((stream.id.get(), Scheduler::of(stream.filter)));
             self.is_called = false;
         }
     }

@@ -195,7 +195,7 @@ impl redis::io::AsyncDNSResolver for Resolver {
 #[derive(Clone)]
 struct Node(MultiplexedConnection);
 
-/// The cluster client sends no commands meanwhile, so the delay is short.
+/// Delays an error. The delay is short, because the cluster client sends no commands during it.
 async fn fail_slowly<T>(result: RedisResult<T>) -> RedisResult<T> {
     if result.is_err() {
         sleep(PAUSE / 5).await;
