@@ -36,6 +36,7 @@ for machine in x86_64 aarch64; do
     if [ "${1:-}" = --native ]; then
         (cd "$root" && RUSTFLAGS+=" -Cprofile-use=$root/native/profile.profdata" cargo zigbuild --profile native --locked --package idempotency-native --target "$target.2.28" --target-dir "$target_dir" >&2)
         install -D -m 0755 "$target_dir/$target/native/libidempotency_native.so" "$out/linux-$machine/libidempotency.so"
+        [ "$machine" != x86_64 ] || "$root/scripts/check-profile.sh" "$out/linux-$machine/libidempotency.so"
         continue
     fi
     (cd "$root" && cargo zigbuild --release --locked --package idempotency-cli --target "$target" --target-dir "$target_dir" >&2)
