@@ -34,9 +34,12 @@ for machine in x86_64 aarch64; do
     [ -d "$(rustc --print target-libdir --target "$target")" ] || rustup target add "$target" >&2 ||
         fail "Rust has no standard library for $target here"
     if [ "${1:-}" = --native ]; then
-        (cd "$root" && RUSTFLAGS+=" -Cprofile-use=$root/native/profile.profdata" cargo zigbuild --profile native --locked --package idempotency-native --target "$target.2.28" --target-dir "$target_dir" >&2)
+        profile=$([ "$machine" != x86_64 ] || echo " -Cprofile-use=$root/native/profile.profdata")
+        # zigbuild turns this option off, which gives all functions other names than those in the profile.
+        (cd "$root" && RUSTFLAGS+=$profile cargo zigbuild --config target-applies-to-host=true --profile native --locked \
+            --package idempotency-native --target "$target.2.28" --target-dir "$target_dir" >&2)
         install -D -m 0755 "$target_dir/$target/native/libidempotency_native.so" "$out/linux-$machine/libidempotency.so"
-        [ "$machine" != x86_64 ] || "$root/scripts/check-profile.sh" "$out/linux-$machine/libidempotency.so"
+        [ -z "$profile" ] || "$root/scripts/check-profile.sh" "$target_dir/$target/native"
         continue
     fi
     (cd "$root" && cargo zigbuild --release --locked --package idempotency-cli --target "$target" --target-dir "$target_dir" >&2)

@@ -18,4 +18,4 @@ target=$(rustc --print host-tuple)
 target_dir=${CARGO_TARGET_DIR:-$root/target}
 cargo build --profile native --locked --package idempotency-native --target "$target" --target-dir "$target_dir"
 install -D -m 0644 "$target_dir/$target/native/libidempotency_native.so" "$1"
-[ "${2:-}" = --instrumented ] || "$root/scripts/check-profile.sh" "$1"
+[ "${2:-}" = --instrumented ] || "$root/scripts/check-profile.sh" "$target_dir/$target/native"
