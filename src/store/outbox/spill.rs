@@ -275,13 +275,13 @@ mod tests {
         let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
         let complete = completion();
         let release = &Write::Release;
-        // The flood is pushed to each of `workers`, which spill in turn. The other caller comes last.
-        for (write, flood, workers, in_outbox, in_spill, own) in [
-            (&complete, 2_000, 1, 20_000, 1 << 20, &complete),
-            (&complete, 2_000, 1, 4 << 20, 20_000, &complete),
-            (&complete, 40, 9, 1 << 20, 20_000, &complete),
-            (release, 66_000, 2, 0, 0, release),
-            (release, 200, 2, 1 << 20, 20_000, &complete),
+        // The flood is pushed to each of `workers`, which spill in turn. `kept` of its writes stay whole. The other caller comes last.
+        for (write, flood, workers, in_outbox, in_spill, kept, own) in [
+            (&complete, 2_000, 1, 20_000, 1 << 20, 10..20, &complete),
+            (&complete, 2_000, 1, 4 << 20, 20_000, 10..20, &complete),
+            (&complete, 40, 9, 1 << 20, 20_000, 10..20, &complete),
+            (release, 66_000, 2, 0, 0, 16_500..66_000, release),
+            (release, 200, 2, 1 << 20, 20_000, 400..401, &complete),
         ] {
             let mut bytes = Vec::new();
             for worker in 1..=workers {
@@ -296,8 +296,7 @@ mod tests {
             let whole = |caller, write: &Write| {
                 taken.iter().filter(|kept| kept.0 == of(caller) && kept.1 == *write).count()
             };
-            assert!(whole(1, write) >= 10, "{case}");
-            assert!(whole(1, write) < flood * workers || own != write, "{case}");
+            assert!(kept.contains(&whole(1, write)), "{case}");
             assert_eq!(whole(2, own), 1, "{case}");
         }
     }
