@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use testkit::{PATIENCE, RedisServer, poll_until};
+use testkit::{RedisServer, eventually};
 
 use super::cpu::requests;
 use crate::envoy::{Around, Proxy, Variant};
@@ -22,7 +22,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     proxy.envoy.expect_death();
     wait(async {
         proxy.envoy.admin_post("/quitquitquit").await;
-        poll_until(PATIENCE, "Envoy exits", async || (!proxy.envoy.is_running()).then_some(())).await;
+        eventually("Envoy exits", async || !proxy.envoy.is_running()).await;
     });
     Ok(json!({}))
 }
