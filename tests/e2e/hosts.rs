@@ -1,0 +1,1 @@
+//! How each build starts, ends, and answers other protocols.

@@ -1,0 +1,1 @@
+//! What is known of a request that was lost on its way to the service.

@@ -1,0 +1,1 @@
+//! A limit admits what it says.
