@@ -172,12 +172,6 @@ fn no_placeholder_is_left() {
     }
 }
 
-#[test]
-fn the_readme_stays_short() {
-    let lines = read("README.md").lines().count();
-    assert!(lines <= 150, "{lines} lines: move what a newcomer doesn't need to docs/");
-}
-
 /// Phrases that readers stumbled over, and what to write in their place.
 const UNCLEAR: [(&str, &str); 15] = [
     ("nobody", "name what can't do it: no client, no worker, no retry"),

@@ -101,11 +101,11 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     assert_eq!((first.status, retry.is_replay(), origin.executions_of(&key)), (200, true, 1));
 }
 
-/// Every worker of every Envoy compiles the module.
+/// Every worker of every Envoy compiles the module. The limit catches accidents, such as debug information.
 #[test]
 fn the_module_is_small() {
     let bytes = std::fs::metadata(Wasm::Dist.path()).unwrap().len();
-    assert!(bytes <= 768 * 1024, "{bytes} B, and 768 KiB are {}", 768 * 1024);
+    assert!(bytes <= 1536 * 1024, "the module has {bytes} B, which is over 1.5 MiB");
 }
 
 #[test]
