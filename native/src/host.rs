@@ -415,6 +415,10 @@ impl Host for Envoy {
         Ok(id)
     }
 
+    fn shard_of(&self, slot: u16) -> usize {
+        self.redis.as_ref().map_or(0, |redis| redis.shard_of(slot))
+    }
+
     fn header(&self, id: StreamId, map: HeaderMap, name: &str) -> Option<Vec<u8>> {
         self.stream(id).ok()?.header(kind_of(map), name)
     }

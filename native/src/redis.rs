@@ -7,6 +7,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -35,6 +37,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
 const CLUSTER_LINES: usize = 16;
+const SLOTS: usize = 16_384;
 
 /// Receives the RESP reply, or `None` if none arrived in time.
 pub type OnReply = Box<dyn FnOnce(Option<Vec<u8>>) + Send>;
@@ -61,7 +64,10 @@ impl Drop for Order {
 
 /// A handle to the Redis thread, which exits when the last handle is dropped.
 #[derive(Clone)]
-pub struct Redis(UnboundedSender<Order>);
+pub struct Redis {
+    orders: UnboundedSender<Order>,
+    shards: Shards,
+}
 
 impl Redis {
     /// Starts the thread, which connects. An error is a message for the operator.
@@ -70,11 +76,18 @@ impl Redis {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let place = Place::of(server)?;
         let (orders, inbox) = unbounded_channel();
+        let shards = Shards::default();
+        let serve = serve(place, inbox, shards.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let thread = thread::Builder::new().name("idempotency-redis".to_owned());
-        let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve(place, inbox))));
+        let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
         thread.map_err(|error| format!("no thread for Redis: {error}"))?;
-        Ok(Self(orders))
+        Ok(Self { orders, shards })
+    }
+
+    /// Returns 0 for a single server, and until the cluster's slots are known.
+    pub fn shard_of(&self, slot: u16) -> usize {
+        self.shards.of(slot)
     }
 
     pub fn send(&self, words: &[impl AsRef<[u8]>], timeout: Duration, on_reply: OnReply) {
@@ -85,7 +98,7 @@ impl Redis {
         // A script's key is its fourth word.
         let slot = words.get(3).map_or(0, |key| slot_of(key.as_ref()));
         // If the thread has exited, dropping the order runs its callback.
-        let _ = self.0.send(Order { command, slot, timeout, reply: None, on_reply: Some(on_reply) });
+        let _ = self.orders.send(Order { command, slot, timeout, reply: None, on_reply: Some(on_reply) });
     }
 }
 
@@ -355,13 +368,35 @@ enum Why {
 }
 
 /// What the connections have learnt about a cluster.
-#[derive(Default)]
 struct Cluster {
     seeds: Vec<ConnectionInfo>,
     /// In the order of their first slots, which a failover doesn't change.
     primaries: Vec<ConnectionInfo>,
-    /// Maps the first slot of each range to an index of `primaries`. It selects connections, not nodes.
-    shards: BTreeMap<u16, usize>,
+    shards: Shards,
+}
+
+/// Each slot's index in [`Cluster::primaries`]. It selects connections, not nodes. Workers read it for every operation, without a lock.
+#[derive(Clone)]
+struct Shards(Arc<[AtomicU16]>);
+
+impl Default for Shards {
+    fn default() -> Self {
+        Self((0..SLOTS).map(|_| AtomicU16::new(0)).collect())
+    }
+}
+
+impl Shards {
+    fn of(&self, slot: u16) -> usize {
+        self.0.get(usize::from(slot)).map_or(0, |shard| shard.load(Ordering::Relaxed).into())
+    }
+
+    /// `ranges` maps the first slot of each range to its shard.
+    fn set(&self, ranges: &BTreeMap<u16, usize>) {
+        for (slot, shard) in (0..).zip(self.0.iter()) {
+            let index = ranges.range(..=slot).next_back().map_or(0, |(_, index)| *index);
+            shard.store(u16::try_from(index).unwrap_or(u16::MAX), Ordering::Relaxed);
+        }
+    }
 }
 
 /// After a failure, the next connection asks again.
@@ -379,11 +414,15 @@ async fn learn(seeds: Vec<ConnectionInfo>, mut from: Connection, to: watch::Send
         shards.insert(first, known.unwrap_or(primaries.len()));
         primaries.extend(known.is_none().then_some(primary));
     }
-    to.send(Cluster { seeds, primaries, shards }).ok()
+    to.send_modify(|cluster| {
+        cluster.shards.set(&shards);
+        (cluster.seeds, cluster.primaries) = (seeds, primaries);
+    });
+    Some(())
 }
 
-async fn serve(place: Place, mut orders: UnboundedReceiver<Order>) {
-    let (cluster, known) = watch::channel(Cluster::default());
+async fn serve(place: Place, mut orders: UnboundedReceiver<Order>, shards: Shards) {
+    let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
     let open = |place| {
         let (state, line) = watch::channel(None);
         let (losses, lost) = unbounded_channel();
@@ -395,7 +434,7 @@ async fn serve(place: Place, mut orders: UnboundedReceiver<Order>) {
         let Cluster { seeds, primaries, shards } = &*known.borrow();
         let missing = lines.len()..CLUSTER_LINES.min(primaries.len());
         lines.extend(missing.map(|_| open(Place::Cluster(seeds.clone()))));
-        let shard = shards.range(..=order.slot).next_back().map_or(0, |(_, shard)| *shard);
+        let shard = shards.of(order.slot);
         // The first connection stands in for one that is still opening.
         let own = lines.get(shard % CLUSTER_LINES).filter(|(line, _)| line.borrow().is_some());
         if let Some((line, losses)) = own.or(lines.first()) {

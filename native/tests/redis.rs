@@ -289,6 +289,9 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
         until_done(client, &set).await;
         until_done(client, &set_other).await;
     }
+    let shards =
+        |client: &Redis| [0, slots[1], slots[0]].map(|slot| client.shard_of(slot.try_into().unwrap()));
+    assert_eq!(clients.each_ref().map(shards), [[0, 1, 2]; 2]);
     let lost = cluster.owner_of(slots[0]).await;
     assert_ne!(lost, cluster.owner_of(slots[1]).await);
     // A paused node keeps its connections open.
@@ -312,6 +315,7 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
         assert_eq!(late, 0);
     }))
     .await;
+    assert_eq!(clients.each_ref().map(shards), [[0, 1, 2]; 2], "a failover keeps the numbers");
     cluster.nodes[lost].kill();
 }
 
