@@ -4,6 +4,8 @@
 //! Envoy. Details are those of `source/common/stream_info/` and `source/common/router/router.cc`; an unknown one
 //! is a failure, since it proves nothing.
 
+use miniz_oxide::inflate::decompress_to_vec_with_limit;
+
 use crate::config::{OnFailure, Rule, StatusMeaning};
 use crate::headers::HeaderBlock;
 use crate::record::Reason;
@@ -268,10 +270,10 @@ pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: 
     if is_sent_elsewhere(rule, status) {
         return Outcome::SentElsewhere;
     }
-    let may_be_lost = refusal == Some(UNREADABLE) || is_intermediary_failure(body);
+    let may_be_lost = || refusal == Some(UNREADABLE) || is_intermediary_failure(body);
     match rule.statuses.meaning(status) {
         StatusMeaning::Replay => Outcome::Completed,
-        StatusMeaning::Release | StatusMeaning::Failure if may_be_lost => {
+        StatusMeaning::Release | StatusMeaning::Failure if may_be_lost() => {
             Outcome::Failed(Reason::Intermediary)
         }
         StatusMeaning::Release => Outcome::NotProcessed,
@@ -305,10 +307,17 @@ pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
     }
 }
 
-/// The number of body bytes that identify an intermediary's reply.
-pub const TELLTALE_BYTES: usize = 256;
+/// The number of body bytes that identify an intermediary's reply. An error page may have its styles before Envoy's text.
+pub const TELLTALE_BYTES: usize = 16 * 1024;
 
 const ENVOY_RESET_TEXT: &[u8] = b"upstream connect error or disconnect/reset before headers";
+/// [`ENVOY_RESET_TEXT`] before and after its slash, which JSON and HTML may escape.
+const ENVOY_RESET_HALVES: (&[u8], &[u8]) = (b"upstream connect error or disconnect", b"reset before headers");
+/// The slash and its escapes.
+const SLASHES: [&[u8]; 7] = [b"/", b"\\/", b"\\u002f", b"\\u002F", b"&#47;", b"&#x2f;", b"&#x2F;"];
+/// The first bytes of gzip without optional fields, as Envoy writes it, and the length of that header (RFC 1952 section 2.3).
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08\x00";
+const GZIP_HEADER_BYTES: usize = 10;
 const ENVOY_RESET_REASON: &[u8] = b". reset reason: ";
 const ENVOY_TIMEOUT_TEXTS: [&[u8]; 4] = [
     b"upstream request timeout",
@@ -325,15 +334,56 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
     b"remote refused stream reset",
 ];
 
-/// Whether a body is an upstream Envoy's error for a request which may have run
-/// (`source/common/router/router.cc`): a reset for a reason that proves nothing, a retried one, or a timeout.
+/// Whether a body holds an upstream Envoy's error for a request which may have run.
 fn is_intermediary_failure(body: &[u8]) -> bool {
-    if ENVOY_TIMEOUT_TEXTS.iter().any(|text| body.starts_with(text)) {
-        return true;
+    let body = body.get(..TELLTALE_BYTES).unwrap_or(body);
+    if body.starts_with(GZIP_MAGIC) {
+        let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
+        // A stream that is cut off or too long still yields its beginning.
+        let text =
+            decompress_to_vec_with_limit(deflated, TELLTALE_BYTES).unwrap_or_else(|error| error.output);
+        return reports_loss(&text);
     }
-    let Some(rest) = body.strip_prefix(ENVOY_RESET_TEXT) else { return false };
-    // "retried and the latest reset reason: …" says nothing about the attempts before.
-    !proves_no_processing(rest)
+    reports_loss(body)
+}
+
+/// Whether a text reports a timeout, a retried reset, or a reset for a reason that proves nothing
+/// (`source/common/router/router.cc`).
+///
+/// `local_reply_config` can put Envoy's message or its response code details anywhere in a text of any format.
+fn reports_loss(text: &[u8]) -> bool {
+    (0..text.len()).filter_map(|at| text.split_at_checked(at)).any(|(before, rest)| {
+        if let Some(rest) = rest.strip_prefix(ENVOY_RESET_HALVES.0) {
+            let rest = SLASHES
+                .iter()
+                .find_map(|slash| rest.strip_prefix(*slash)?.strip_prefix(ENVOY_RESET_HALVES.1));
+            // "retried and the latest reset reason: …" says nothing about the attempts before.
+            return !rest.is_some_and(proves_no_processing);
+        }
+        if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
+            return !NEVER_PROCESSED.iter().any(|known| starts_with_word(reason, known));
+        }
+        // A service's own "upstream timeout" is not Envoy's "stream timeout".
+        !ends_within_word(before)
+            && (ENVOY_TIMEOUT_TEXTS.iter().any(|known| rest.starts_with(known))
+                || TIMEOUTS.iter().any(|known| starts_with_word(rest, known)))
+    })
+}
+
+const fn is_word_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || *byte == b'_'
+}
+
+fn starts_with_word(text: &[u8], word: &[u8]) -> bool {
+    text.strip_prefix(word).is_some_and(|after| !after.first().is_some_and(is_word_byte))
+}
+
+/// Whether the text ends with a letter or digit that is not part of a JSON escape.
+const fn ends_within_word(text: &[u8]) -> bool {
+    match text {
+        [] | [.., b'\\', _] | [.., b'\\', b'u', _, _, _, _] => false,
+        [.., last] => is_word_byte(last),
+    }
 }
 
 /// Whether a body is an Envoy router error that proves the request was not processed.
@@ -344,16 +394,29 @@ fn is_never_processed(body: &[u8]) -> bool {
 fn proves_no_processing(rest: &[u8]) -> bool {
     let Some(reason) = rest.strip_prefix(ENVOY_RESET_REASON) else { return false };
     ENVOY_NEVER_PROCESSED.iter().any(|known| {
-        reason.strip_prefix(*known).is_some_and(|after| after.is_empty() || after.starts_with(b", "))
+        // Another word would make it another reason.
+        reason
+            .strip_prefix(*known)
+            .is_some_and(|after| !after.trim_ascii_start().first().is_some_and(is_word_byte))
     })
 }
 
 /// Whether the headers could belong to another Envoy's local reply.
 #[must_use]
 pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -> bool {
+    is_envoy(server) && content_type.is_some_and(|value| value.starts_with(b"text/plain"))
+}
+
+/// Whether a response could be another Envoy's error for a lost request, in any format. Then only the whole body, or its first
+/// [`TELLTALE_BYTES`], shows that it is not.
+#[must_use]
+pub fn may_report_loss(status: u16, server: Option<&[u8]>) -> bool {
+    matches!(status, 408 | 503 | 504) && is_envoy(server)
+}
+
+fn is_envoy(server: Option<&[u8]>) -> bool {
     // A mesh's proxies call themselves "istio-envoy".
     server.is_some_and(|value| value.ends_with(b"envoy"))
-        && content_type.is_some_and(|value| value.starts_with(b"text/plain"))
 }
 
 /// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
@@ -363,7 +426,7 @@ pub const UNREADABLE: &[u8] = b"unreadable";
 #[must_use]
 pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
     let first = |name| headers.first(name);
-    matches!(status, 408 | 503 | 504)
+    may_report_loss(status, first("server"))
         && first("content-encoding").is_some_and(|encoding| encoding != b"identity")
         && may_be_intermediary(first("server"), first("content-type"))
 }
@@ -476,6 +539,51 @@ mod tests {
             let reason = if expected { Reason::Intermediary } else { Reason::Status(500) };
             assert_eq!(outcome, Outcome::Failed(reason), "{body}");
         }
+    }
+
+    #[test]
+    fn a_proxys_report_is_found_within_any_other_text() {
+        let reset = "upstream connect error or disconnect/reset before headers. reset reason:";
+        for (report, is_lost) in [
+            (format!("{reset} connection termination").as_str(), true),
+            (&format!("{reset} overflow of another kind"), true),
+            (&format!("{reset} overflow, then {reset} remote reset"), true),
+            (&format!("{reset} overflow"), false),
+            (&format!("{reset} remote connection failure, transport failure reason: TLS error"), false),
+            ("upstream_reset_before_response_started{connection_termination}", true),
+            (
+                "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}",
+                false,
+            ),
+            ("stream timeout", true),
+            ("stream_idle_timeout", true),
+            ("upstream timeout", false),
+            ("response_timeout_ms is too low", false),
+            ("no healthy upstream", false),
+        ] {
+            for wrapper in ["{\"message\":\"@\"}", "<p> @ </p>", "\"Sorry.\\n@\\n\"", "\\u0022@\\u0022"] {
+                for slash in SLASHES.map(|slash| std::str::from_utf8(slash).unwrap()) {
+                    let body = wrapper.replace('@', &report.replace('/', slash));
+                    assert_eq!(is_intermediary_failure(body.as_bytes()), is_lost, "{body}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_beginning_of_a_body_is_searched_or_inflated() {
+        let gzip = |text: &str| {
+            [GZIP_MAGIC, &[0; 6], &miniz_oxide::deflate::compress_to_vec(text.as_bytes(), 6), &[0; 8]]
+                .concat()
+        };
+        let report = "stream timeout";
+        for (before, is_found) in [(0, true), (TELLTALE_BYTES - report.len(), true), (TELLTALE_BYTES, false)]
+        {
+            let body = [&" ".repeat(before), report, &" ".repeat(100_000)].concat();
+            assert_eq!(is_intermediary_failure(body.as_bytes()), is_found, "{before}");
+            assert_eq!(is_intermediary_failure(&gzip(&body)), is_found, "{before}");
+        }
+        assert!(!is_intermediary_failure(GZIP_MAGIC) && !is_intermediary_failure(&gzip("busy")));
     }
 
     #[test]

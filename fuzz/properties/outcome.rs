@@ -77,14 +77,12 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
         unmarked == Outcome::Completed,
         upstream_outcome(rule, status, None, b"") == Outcome::Completed
     );
-    // Each prefix of a proxy's error body must remain a candidate, so chunking cannot hide it.
-    if is_lost {
-        for end in 0..body.len().min(TELLTALE_BYTES) {
-            let begun = &body[..end];
-            let is_begun = may_become_intermediary(begun)
-                || is_lost_text(begun)
-                || begun.starts_with(b"upstream connect error or disconnect/reset before headers");
-            assert!(is_begun, "{}", begun.escape_ascii());
-        }
+    // Text around a proxy's error does not hide it. Gzip is recognized only at the start.
+    if is_lost && body.len() < TELLTALE_BYTES / 2 && !body.starts_with(b"\x1f\x8b") {
+        assert!(is_lost_text(&[b"{\"message\": \"", body, b"\"}"].concat()), "{}", body.escape_ascii());
+    }
+    // Each prefix of a candidate is one too, so chunking cannot hide an error.
+    if may_become_intermediary(body) {
+        assert!((0..body.len()).all(|end| may_become_intermediary(&body[..end])));
     }
 }
