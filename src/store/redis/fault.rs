@@ -44,6 +44,11 @@ const WORDS: &[(&[u8], Cause)] = &[
     (b"WRONGPASS", Cause::NotAllowed),
     (b"NOPERM", Cause::NotAllowed),
     (b"DENIED", Cause::NotAllowed),
+    // The ACL denies a command within a script: Redis up to 7.0, and later ones.
+    (b"The user executing the script can't", Cause::NotAllowed),
+    (b"ACL failure in script", Cause::NotAllowed),
+    // Before a login has succeeded, Redis answers a long command with this instead of `NOAUTH`.
+    (b"Protocol error: unauthenticated", Cause::NotAllowed),
     (b"NOREPLICAS", Cause::NoReplicas),
     (b"BUSY ", Cause::Busy),
     (b"max number of clients", Cause::Busy),
@@ -85,7 +90,7 @@ causes! {
     ClusterDown = "cluster_down",
     /// `-MOVED`, `-ASK`: Envoy's cluster does not follow redirections.
     Redirected = "redirected",
-    /// `-NOAUTH`, `-WRONGPASS`, `-NOPERM`, `-DENIED`.
+    /// `-NOAUTH`, `-WRONGPASS`, `-NOPERM`, `-DENIED` and their like.
     NotAllowed = "not_allowed",
     /// `-NOREPLICAS`: `min-replicas-to-write`.
     NoReplicas = "no_replicas",
@@ -164,6 +169,20 @@ mod tests {
             ("", Fault::Unavailable(Cause::OtherError)),
         ] {
             assert_eq!(Fault::of_error(error.as_bytes()), fault, "{error}");
+        }
+    }
+
+    #[test]
+    fn every_wording_of_a_denial_is_not_allowed() {
+        for error in [
+            "ERR Error running script (call to f_00): @user_script:9: @user_script: 9: The user executing the script \
+             can't run this command or subcommand",
+            "ERR The user executing the script can't access at least one of the keys mentioned in the command arguments",
+            "ERR ACL failure in script: User u has no permissions to run the 'hset' command script: 00, on @user_script:9.",
+            "ERR Protocol error: unauthenticated multibulk length",
+            "ERR Protocol error: unauthenticated bulk length",
+        ] {
+            assert_eq!(Fault::of_error(error.as_bytes()), Fault::Unavailable(Cause::NotAllowed), "{error}");
         }
     }
 

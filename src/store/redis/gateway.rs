@@ -57,6 +57,8 @@ pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
                     push_json(&mut body, argv);
                 }
             }
+            // Without `content-type`, serverless-redis-http refuses every claim. With it, it would take claims but no response, which
+            // needs a command in the path, and each request would run again after its lease.
             if matches!(dialect, Dialect::UpstashResp2) {
                 &[("upstash-response-format", "resp2")]
             } else {
