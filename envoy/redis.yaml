@@ -5,7 +5,7 @@
 # The filter reaches Redis through Envoy's own Redis client:
 #
 #   filter --one open stream a worker--> cluster redis-link -> listener redis_proxy (internal)
-#     -> cluster redis: AUTH, TLS, database and health checks are configured there
+#     -> cluster redis: AUTH, TLS and health checks are configured there
 #
 # Use a separate Redis with maxmemory-policy noeviction. Every record has an expiry, so a volatile-* policy would evict
 # claims of running requests.

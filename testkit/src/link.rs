@@ -65,6 +65,8 @@ pub fn linked_to_cluster(builder: Builder, nodes: &[SocketAddr], pace: Pace) -> 
         if name == "redis_cluster" {
             // The shipped 0.1 s is short for a busy machine.
             part["connect_timeout"] = json!("1s");
+            // An Envoy that is ready then knows the slots.
+            part["wait_for_warm_on_init"] = json!(true);
         }
     })
 }

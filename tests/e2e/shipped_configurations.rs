@@ -128,6 +128,42 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     assert!(!redis.command("KEYS *").await.contains("idem:"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
+    let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
+    let redis = tls_redis(&tls).await;
+    for change in ["ACL SETUSER idempotency -hset", "ACL SETUSER default resetpass >other"] {
+        assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
+        let password = if change.contains("resetpass") { "wrong" } else { "s3cret" };
+        let envoy = tls_envoy(&tls, &origin, &tls, password).await;
+        refuses(envoy.addr(), &origin).await;
+        envoy.wait_log("operations failed: ", PATIENCE).await;
+        let log = envoy.log_text();
+        let (_, causes) = log.split_once("operations failed: ").unwrap();
+        assert!(causes.starts_with("not_allowed") && !causes.contains("other_error"), "{change}: {log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_routes_and_recovers() {
+    let (origin, bus) = (Origin::start().await, Port::new());
+    let bus = bus.number().to_string();
+    let arguments =
+        ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-ip", "127.0.0.1"];
+    let mut node = Redis::start_with(&arguments).await;
+    node.kill();
+    let clusters: [(&str, &[SocketAddr]); 2] = [("payments", &[origin.addr()]), ("redis", &[node.addr()])];
+    let envoy = Envoy::shipped(shipped("envoy/redis-cluster.yaml", &clusters)).start().await;
+    assert_eq!(ask(&envoy, Protocol::Http1, &Request::get("/")).await.status, 200);
+    assert_eq!(refuses(envoy.addr(), &origin).await.kind(), refusal(503, "store-unavailable"));
+
+    node.restart().await;
+    assert!(node.command("CLUSTER ADDSLOTSRANGE 0 16383").await.starts_with("+OK"));
+    let (key, request) = new_payment("/pay");
+    eventually("the replay", async || ask(&envoy, Protocol::Http1, &request).await.is_replay()).await;
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
 fn module() -> Vec<u8> {
     std::fs::read(Wasm::Dist.path()).unwrap()
 }

@@ -28,6 +28,8 @@ dns_cache_config:
 # Cluster: list enough nodes that one always answers, or one DNS name for all of them. Envoy asks them for the slots
 # (CLUSTER SLOTS) and writes to primaries only. envoy/redis-tls.yaml adds a password and TLS.
 connect_timeout: 0.1s
+# Cluster: without this, Envoy opens no listener at all while no node answers. Covered requests get 503 until one does.
+wait_for_warm_on_init: false
 lb_policy: CLUSTER_PROVIDED
 dns_lookup_family: V4_PREFERRED
 cluster_type:
