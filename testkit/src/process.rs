@@ -166,8 +166,28 @@ pub fn cpu_time(pid: u32) -> Duration {
 
 /// Resident memory of a process, in bytes.
 pub fn resident_bytes(pid: u32) -> u64 {
+    memory_status(pid, "VmRSS:")
+}
+
+/// The most resident memory that a process has had, in bytes.
+pub fn peak_resident_bytes(pid: u32) -> u64 {
+    memory_status(pid, "VmHWM:")
+}
+
+/// Raises the soft limit of open files for this process and its later children. Panics if the hard limit is lower.
+pub fn allow_open_files(count: u64) {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is valid for the call.
+    assert_eq!(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) }, 0);
+    assert!(limit.rlim_max >= count, "{count} open files are needed, and `ulimit -Hn` is {}", limit.rlim_max);
+    limit.rlim_cur = limit.rlim_cur.max(count);
+    // SAFETY: the pointer is valid for the call.
+    assert_eq!(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) }, 0);
+}
+
+fn memory_status(pid: u32, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a running process");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect(field);
     let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a size in kB");
     kib * 1024
 }

@@ -11,6 +11,9 @@ use super::message::{ClientError, Framing, HeaderLine, Request, Response};
 
 /// The peer closed the connection, and did not reset it.
 const END: &str = "end of stream";
+/// The room for one read: of a head, and at most of a body whose length is known.
+const MIN_READ: usize = 2 * 1024;
+const MAX_READ: usize = 256 * 1024;
 
 /// What is left of the response being read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,7 +201,7 @@ impl H1 {
     async fn take_line(&mut self) -> Result<Vec<u8>> {
         loop {
             if let Some(at) = self.unread.windows(2).position(|window| window == b"\r\n") {
-                let mut line: Vec<u8> = self.unread.drain(..at + 2).collect();
+                let mut line = self.take(at + 2);
                 line.truncate(at);
                 return Ok(line);
             }
@@ -210,9 +213,16 @@ impl H1 {
         if self.unread.is_empty() {
             self.fill_or_truncated().await?;
         }
-        let piece: Vec<u8> = self.unread.drain(..limit.min(self.unread.len())).collect();
+        let piece = self.take(limit.min(self.unread.len()));
         self.partial.body.extend_from_slice(&piece);
         Ok(piece)
+    }
+
+    /// Copies a slice, because a debug build collects an iterator byte by byte.
+    fn take(&mut self, length: usize) -> Vec<u8> {
+        let taken = self.unread[..length].to_vec();
+        self.unread.drain(..length);
+        taken
     }
 
     async fn fill_or_truncated(&mut self) -> Result<()> {
@@ -221,6 +231,7 @@ impl H1 {
 
     /// Reads more bytes; false at the end of the stream.
     pub(crate) async fn fill(&mut self) -> Result<bool> {
+        self.unread.reserve(if let Rest::Length(left) = self.rest { left.min(MAX_READ) } else { MIN_READ });
         match self.stream.read_buf(&mut self.unread).await {
             Ok(n) => Ok(n > 0),
             Err(e) => Err(self.truncated(&e.to_string())),
