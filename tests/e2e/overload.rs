@@ -1,1 +1,0 @@
-//! Overload: many requests at once, large responses, a slow path to Redis, stalls and configuration pushes.

@@ -1,0 +1,195 @@
+//! What must hold after any load: normal service, no second execution, whole replays, a living VM, bounded memory.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use testkit::process::peak_resident_bytes;
+use testkit::*;
+
+use super::clients::{Clients, Connection, Outcome};
+use super::service::{Payment, SMALL};
+use super::site::Site;
+
+/// Service must be normal this long after the load has ended and its backlog could have been sent.
+pub const RECOVERY: Duration = Duration::from_secs(5);
+pub const MIB: usize = 1 << 20;
+/// The defaults of `limits.captured_bytes` and `limits.detached_bytes` together.
+const MAX_FILTER_BYTES: usize = 128 * MIB;
+/// Longer than any shortened lease, and than the grace after it.
+const RETRY_TIME: Duration = Duration::from_secs(12);
+const RETRY_CONNECTIONS: usize = 8;
+
+/// What the limits allow after a load.
+#[derive(Clone, Copy, Default)]
+pub struct Allowance {
+    /// Memory beside the filter's budgets: Envoy's own for connections, and the embedded table.
+    pub bytes: usize,
+    /// Whether the responses were more than the filter may keep.
+    pub drops_responses: bool,
+}
+
+impl Site {
+    /// Waits until nothing is pending and a new payment is executed and replayed. Returns how long after `due` that was.
+    pub async fn recover(&self, due: Instant) -> Duration {
+        loop {
+            let asked = Instant::now();
+            let Err(symptom) = self.check_service().await else {
+                return asked.saturating_duration_since(due);
+            };
+            if asked > due + RECOVERY {
+                self.clients.report("service did not return to normal", symptom);
+                return asked - due;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Checks the records, and retries every key on each Envoy. Returns by how many bytes the front's memory has grown.
+    pub async fn audit(&self, allowance: Allowance) -> usize {
+        let growth = peak_resident_bytes(self.front.pid()).saturating_sub(self.idle_bytes) as usize;
+        let bound = MAX_FILTER_BYTES + allowance.bytes;
+        if growth > bound {
+            let seen = format!("by {} MiB, and {} MiB are allowed", growth / MIB, bound / MIB);
+            self.clients.report("memory grew beyond its bounds", seen);
+        }
+        let payments: Vec<Payment> =
+            self.clients.log().payments.values().map(|it| it.payment.clone()).collect();
+        self.check_records(&payments).await;
+        // The other Envoy is asked first, and the wire stays slow meanwhile: writes that are still missing get no help.
+        if let (Some(second), [_]) = (&self.second, &self.storage.nodes[..]) {
+            self.retry_all(second.addr(), &payments).await;
+            self.wire.set_speed(Speed::UNLIMITED);
+        } else if let Some(second) = &self.second {
+            self.wire.set_speed(Speed::UNLIMITED);
+            self.retry_all(second.addr(), &payments).await;
+        }
+        self.retry_all(self.front.addr(), &payments).await;
+        self.check_payments(allowance);
+        for envoy in self.second.iter().chain([&self.front]) {
+            self.check_envoy(envoy).await;
+        }
+        growth
+    }
+
+    /// One line for each kind of violation.
+    pub fn findings(&self) -> String {
+        self.clients.log().findings.iter().fold(String::new(), |mut text, (kind, (count, example))| {
+            writeln!(text, "{count} x {kind}: {example}").unwrap();
+            text
+        })
+    }
+
+    async fn check_service(&self) -> Result<(), String> {
+        for gauge in ["in_flight", "outbox", "detached_bytes"] {
+            let value = self.front.metric(gauge).await;
+            if value > 0 {
+                return Err(format!("the gauge {gauge} is {value}"));
+            }
+        }
+        // No gauge counts the writes that a replaced configuration has left for its successor.
+        let in_flight = self.storage.in_flight().await.len();
+        if in_flight > 0 {
+            return Err(format!("{in_flight} records are in flight"));
+        }
+        let payment = Payment::new("newcomer", SMALL);
+        for expected in [Outcome::Ran, Outcome::Replayed] {
+            let outcome = self.clients.pay(self.front.addr(), &payment).await;
+            if outcome != expected {
+                return Err(format!("a new caller got {outcome:?} in place of {expected:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A retry can't show that a default lease will lapse, but the record does.
+    async fn check_records(&self, payments: &[Payment]) {
+        let deadline = Instant::now() + RECOVERY;
+        let mut in_flight = self.storage.in_flight().await;
+        // The last payments may have ended a moment ago.
+        while !in_flight.is_empty() && Instant::now() < deadline && self.findings().is_empty() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            in_flight = self.storage.in_flight().await;
+        }
+        if in_flight.is_empty() {
+            return;
+        }
+        for payment in payments.iter().filter(|payment| self.service.executions_of(payment) > 0) {
+            if let Some(left) = in_flight.get(&self.storage.name_of(payment)) {
+                let seen = format!("{payment:?}: {left} ms of its lease are left");
+                self.clients.report("a finished execution is in flight in Redis", seen);
+            }
+        }
+    }
+
+    async fn retry_all(&self, envoy: SocketAddr, payments: &[Payment]) {
+        let shares = payments.chunks(payments.len().div_ceil(RETRY_CONNECTIONS));
+        let retries = shares.map(|share| tokio::spawn(retry(self.clients.clone(), envoy, share.to_vec())));
+        for retried in all_at_once(retries).await {
+            retried.expect("a client");
+        }
+    }
+
+    fn check_payments(&self, allowance: Allowance) {
+        let payments = self.clients.log().payments.clone();
+        for tries in payments.values() {
+            let (executions, had) =
+                (self.service.executions_of(&tries.payment), |it| tries.outcomes.contains(&it));
+            let kind = if executions > 1 {
+                "A PAYMENT RAN TWICE"
+            } else if had(Outcome::NotKept) && !allowance.drops_responses {
+                "a response that fits the limits was not kept"
+            } else if had(Outcome::Failed) && !had(Outcome::Drained) {
+                "a payment failed although nothing interrupted it"
+            } else if had(Outcome::NotKept) && tries.outcomes.last() == Some(&Outcome::Replayed) {
+                "a retry got a final refusal, and a later one the response"
+            } else {
+                continue;
+            };
+            let mut outcomes = tries.outcomes.clone();
+            outcomes.dedup();
+            self.clients.report(kind, format!("{:?}: {executions} executions, {outcomes:?}", tries.payment));
+        }
+    }
+
+    async fn check_envoy(&self, envoy: &Envoy) {
+        if envoy.has_trapped() {
+            let log = envoy.log_text();
+            let cause = log.lines().find(|line| line.contains("Function: ") || line.contains("panicked at"));
+            self.clients.report("the VM crashed", cause.unwrap_or("see the access log").to_owned());
+        }
+        for name in ["unexpected_events", "host_errors", "claims_lost", "takeovers", "unprotected"] {
+            let count = envoy.metric(name).await;
+            if count > 0 {
+                self.clients.report("a metric counts an error", format!("{name} is {count}"));
+            }
+        }
+    }
+}
+
+/// Sends each payment until it gets a final response.
+async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) {
+    let mut deadline = None;
+    loop {
+        let (mut connection, mut undecided) = (Connection::to(envoy).await, Vec::new());
+        let mut last_progress = Instant::now();
+        for payment in payments {
+            // An Envoy that refuses everything slowly would take minutes.
+            let is_hopeless = last_progress.elapsed() > RETRY_TIME;
+            if is_hopeless || clients.pay_on(&mut connection, &payment).await.asks_for_retry() {
+                undecided.push(payment);
+            } else {
+                last_progress = Instant::now();
+            }
+        }
+        payments = undecided;
+        if payments.is_empty() || Instant::now() > *deadline.get_or_insert(last_progress + RETRY_TIME) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for payment in payments {
+        let last = clients.log().payments[&payment.key].outcomes.last().copied();
+        clients.report("a key got no final response", format!("{payment:?}: {last:?}"));
+    }
+}

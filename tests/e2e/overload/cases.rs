@@ -1,0 +1,233 @@
+//! Single kinds of overload, each with the smallest load that shows it.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use testkit::*;
+
+use super::audit::{Allowance, MIB, RECOVERY};
+use super::clients::{Connection, Flaw, Outcome};
+use super::light::LightCaller;
+use super::service::{MAX_LENGTH, Payment, SMALL};
+use super::site::{Execution::Inline, Site};
+use super::storage::Kind;
+
+/// Envoy runs the local replies of one callback recursively, and the stack of a VM holds about 300.
+const CROWD: usize = 700;
+const LARGE: usize = 200_000;
+
+/// A lost write shows as a second execution only after the lease, and the default lease is a minute.
+fn short_lease() -> Value {
+    json!({"defaults": {"lock_ttl": "4s"}})
+}
+
+fn payments(count: usize, payment: impl Fn(&str) -> Payment) -> Vec<Payment> {
+    (0..count).map(|number| payment(&format!("caller-{number}"))).collect()
+}
+
+fn with_flaw(flaw: Flaw, payments: Vec<Payment>) -> Vec<(Payment, Flaw)> {
+    payments.into_iter().map(|payment| (payment, flaw)).collect()
+}
+
+/// Asserts what must hold after any load, once the site has had until `due` for its backlog.
+async fn assert_unharmed(site: &Site, due: Instant, allowance: Allowance) {
+    let late = site.recover(due).await;
+    let growth = site.audit(allowance).await;
+    println!("normal after {late:.1?}, +{} MiB, {:?}", growth / MIB, site.clients.log().outcomes);
+    assert!(site.findings().is_empty(), "{}", site.findings());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_runs_once() {
+    let site = Site::start(Kind::Server, Inline, short_lease()).await;
+    let burst = site.prepare(with_flaw(Flaw::None, payments(CROWD, |it| Payment::new(it, SMALL)))).await;
+    let running = site.begin(&[Payment::new("payer", SMALL).held()]).await;
+    site.wire.stall();
+    // Envoy finds all requests at once, so their timeouts end together.
+    site.front.pause();
+    let crowd = burst.send(&site.clients).await;
+    site.front.resume();
+    let outcomes = crowd.finish().await;
+    site.wire.resume();
+    site.service.release_all();
+    running.finish().await;
+    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_eq!(outcomes, [(Outcome::StoreUnavailable, CROWD)].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hundreds_of_waiters_get_their_replay_together() {
+    let site = Site::start(Kind::Embedded, Inline, json!({})).await;
+    let first = Payment::new("payer", SMALL).held().awaited();
+    let burst = site.prepare(with_flaw(Flaw::None, vec![first.clone(); CROWD])).await;
+    let running = site.begin(&[first]).await;
+    let crowd = burst.send(&site.clients).await;
+    site.front.wait_metric("waited", CROWD as u64, PATIENCE).await;
+    site.service.release_all();
+    // All waiters are due in the tick after the pause.
+    running.finish().await;
+    pause_for(&site.front, Duration::from_millis(300)).await;
+    let outcomes = crowd.finish().await;
+    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_eq!(outcomes, [(Outcome::Replayed, CROWD)].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
+    // The test has to outwait both, and their defaults are 10 s and 15 s.
+    let timeouts = json!({"defaults": {"wait_timeout": "1s", "body_timeout": "1s"}});
+    let site = Site::start(Kind::Embedded, Inline, timeouts).await;
+    let first = Payment::new("payer", SMALL).held().awaited();
+    let unfinished = with_flaw(Flaw::Unfinished, payments(CROWD, |it| Payment::new(it, SMALL)));
+    let burst = site.prepare([unfinished, with_flaw(Flaw::None, vec![first.clone(); CROWD])].concat()).await;
+    let running = site.begin(&[first]).await;
+    let crowd = burst.send(&site.clients).await;
+    site.front.wait_metric("waited", CROWD as u64, PATIENCE).await;
+    pause_for(&site.front, Duration::from_secs(1)).await;
+    let outcomes = crowd.finish().await;
+    site.service.release_all();
+    running.finish().await;
+    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_eq!(outcomes, [(Outcome::InFlight, CROWD), (Outcome::BodyTimeout, CROWD)].into());
+}
+
+async fn pause_for(envoy: &Envoy, time: Duration) {
+    envoy.pause();
+    tokio::time::sleep(time).await;
+    envoy.resume();
+}
+
+/// Lets a light caller pay until the wire has carried `bytes` more, and reports if it was not served meanwhile.
+async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due: Instant) {
+    let before = site.wire.carried(direction);
+    let light = LightCaller::start(&site.clients, site.front.addr());
+    while site.wire.carried(direction) - before < bytes && Instant::now() < due + RECOVERY {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let answered = site.clients.log().payments.values().filter(|it| it.payment.account == "light").count();
+    println!("light caller: {}", light.stop(&[]).await);
+    if answered < 3 {
+        site.clients.report("a light caller waited behind the backlog", format!("{answered} responses"));
+    }
+    if site.wire.carried(direction) - before < bytes {
+        site.clients.report(
+            "the backlog was not sent",
+            format!("{} of {bytes} bytes", site.wire.carried(direction) - before),
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
+    let (site, speed) = (Site::start(Kind::Server, Inline, short_lease()).await, Speed::new(100, 1));
+    let heavy = payments(100, |_| Payment::new("heavy", LARGE).held());
+    let running = site.begin(&heavy).await;
+    site.wire.set_speed(speed);
+    let due = Instant::now() + speed.time_for(heavy.len() * LARGE);
+    tokio::join!(pay_beside_backlog(&site, Direction::ToServer, heavy.len() * LARGE, due), async {
+        site.service.release_all();
+    });
+    let outcomes = running.finish().await;
+    assert_unharmed(&site, due, Allowance::default()).await;
+    assert_eq!(outcomes, [(Outcome::Ran, heavy.len())].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
+    let (site, speed) = (Site::start(Kind::Server, Inline, json!({})).await, Speed::new(100, 1));
+    let heavy = payments(100, |_| Payment::new("heavy", LARGE));
+    site.complete(&heavy).await;
+    site.wire.set_speed(speed);
+    let sending_time = speed.time_for(heavy.len() * LARGE);
+    let due = Instant::now() + sending_time;
+    let ((), outcomes) =
+        tokio::join!(pay_beside_backlog(&site, Direction::ToClient, heavy.len() * LARGE, due), async {
+            site.clients.start(site.front.addr(), &heavy, sending_time + RECOVERY).finish().await
+        });
+    assert_unharmed(&site, due, Allowance::default()).await;
+    assert_eq!(outcomes, [(Outcome::Replayed, heavy.len())].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_returns() {
+    // The shard has to hang for longer than a lease.
+    let site = Site::start(Kind::Cluster, Inline, json!({"defaults": {"lock_ttl": "2s"}})).await;
+    let on_shard = |shard: usize| {
+        let mut any = std::iter::repeat_with(|| Payment::new("payer", SMALL));
+        any.find(|payment| site.storage.shard_of(payment) == shard).unwrap()
+    };
+    let hung = payments(12, |_| on_shard(1).held());
+    let running = site.begin(&hung).await;
+    site.storage.nodes[1].pause();
+    site.service.release_all();
+    // The other Envoy sees nothing but successful writes, for longer than the 3 s in which it distrusts a new store.
+    let end = Instant::now() + Duration::from_millis(3200);
+    while Instant::now() < end {
+        site.clients.pay(site.other().addr(), &on_shard(0)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    running.finish().await;
+    assert!(site.front.metric("outbox").await >= hung.len() as u64, "the results could not be written");
+    // The retries reach the shard before the owners' writes.
+    site.front.pause();
+    // By then, the writes that wait in the shard's socket are too late.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    site.storage.nodes[1].resume();
+    let outcomes = site.clients.start(site.other().addr(), &hung, Duration::ZERO).finish().await;
+    site.front.resume();
+    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert!(!outcomes.contains_key(&Outcome::Ran), "{outcomes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
+    const CONNECTIONS: usize = 250;
+    const EACH: usize = 8;
+    let mut site = Site::start(Kind::Server, Inline, json!({})).await;
+    site.storage.nodes[0].kill();
+    all_at_once((0..CONNECTIONS).map(async |number| {
+        let mut connection = Connection::to(site.front.addr()).await;
+        for _ in 0..EACH {
+            let payment = Payment::new(&format!("caller-{number}"), SMALL);
+            assert_eq!(site.clients.pay_on(&mut connection, &payment).await, Outcome::StoreUnavailable);
+        }
+    }))
+    .await;
+    // Each write of the outbox is due again within a second.
+    let before = site.front.metric("store_errors").await;
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    let retries = site.front.metric("store_errors").await - before;
+    let seen = format!("{retries} operations in 1.5 s, outbox {}", site.front.metric("outbox").await);
+    println!("{seen}");
+    if retries as usize > CONNECTIONS * EACH / 10 {
+        site.clients.report("an idle Envoy repeats operations for refused requests", seen);
+    }
+    site.storage.nodes[0].restart().await;
+    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
+    let settings = json!({"defaults": {"max_response_body_bytes": MAX_LENGTH}});
+    let site = Site::start(Kind::Server, Inline, settings).await;
+    // More than twice `limits.captured_bytes`.
+    let huge = payments(20, |it| Payment::new(it, MAX_LENGTH).held());
+    let running = site.begin(&huge).await;
+    site.storage.nodes[0].pause();
+    // Two at a time, so that Envoy's own buffers stay small.
+    for released in (2..=huge.len()).step_by(2) {
+        site.service.release(2);
+        eventually("the responses arrive", async || running.finished() >= released).await;
+    }
+    let errors = site.front.metric("store_errors").await;
+    site.front.wait_metric("store_errors", errors + 1, PATIENCE).await;
+    site.storage.nodes[0].resume();
+    let outcomes = running.finish().await;
+    let due = Instant::now() + Speed::new(1000, 0).time_for(64 * MIB);
+    assert_unharmed(&site, due, Allowance { bytes: 0, drops_responses: true }).await;
+    assert_eq!(outcomes, [(Outcome::Ran, huge.len())].into());
+    let log = site.clients.log();
+    let is_kept = |payment: &&Payment| log.payments[&payment.key].outcomes.contains(&Outcome::Replayed);
+    let kept = huge.iter().filter(is_kept).count();
+    assert!((4..=8).contains(&kept), "{kept} responses of 8 MiB were kept in a budget of 64 MiB");
+}

@@ -1,0 +1,238 @@
+//! The clients: they send payments, judge each response, and keep the list of what went wrong.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use testkit::client::{CLIENT_TIMEOUT, h1};
+use testkit::*;
+use tokio::task::JoinHandle;
+
+use super::service::Payment;
+
+/// After this time Envoy closes the connections of a replaced listener.
+pub const DRAIN_TIME: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    Ran,
+    Replayed,
+    InFlight,
+    StoreUnavailable,
+    /// A limit of the filter had no room.
+    NoRoom,
+    NotKept,
+    Failed,
+    Mismatch,
+    MissingKey,
+    BodyTimeout,
+    /// The drain time of its listener ended.
+    Drained,
+    /// Anything else. It is among the findings.
+    Wrong,
+}
+
+impl Outcome {
+    pub fn is_served(self) -> bool {
+        matches!(self, Outcome::Ran | Outcome::Replayed)
+    }
+
+    pub fn asks_for_retry(self) -> bool {
+        matches!(self, Outcome::InFlight | Outcome::StoreUnavailable | Outcome::NoRoom)
+    }
+}
+
+/// How a request differs from its payment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    None,
+    OtherBody,
+    NoKey,
+    /// The body's last byte never comes.
+    Unfinished,
+}
+
+/// Clones share one [`Log`].
+#[derive(Clone, Default)]
+pub struct Clients(Arc<Mutex<Log>>);
+
+#[derive(Default)]
+pub struct Log {
+    pub payments: BTreeMap<String, Tries>,
+    pub outcomes: BTreeMap<Outcome, usize>,
+    /// For each kind of violation: how often it was seen, and the first example.
+    pub findings: BTreeMap<&'static str, (usize, String)>,
+    /// When each push began, and when it was complete.
+    pub pushes: Vec<(Instant, Option<Instant>)>,
+}
+
+#[derive(Clone)]
+pub struct Tries {
+    pub payment: Payment,
+    pub outcomes: Vec<Outcome>,
+}
+
+pub struct Connection {
+    stream: H1,
+    opened: Instant,
+}
+
+impl Connection {
+    pub async fn to(envoy: SocketAddr) -> Connection {
+        let opened = Instant::now();
+        Connection { stream: H1::connect(envoy).await.expect("Envoy accepts connections"), opened }
+    }
+
+    async fn write(&mut self, bytes: &[u8]) {
+        // The read that follows reports a closed connection.
+        let _ = self.stream.write_raw(bytes).await;
+    }
+}
+
+/// Requests that are ready to be sent, each on an open connection of its own.
+pub struct Burst(Vec<(Connection, Vec<u8>, Payment, Flaw)>);
+
+impl Burst {
+    pub async fn prepare(envoy: SocketAddr, requests: Vec<(Payment, Flaw)>) -> Burst {
+        let mut prepared = Vec::new();
+        for (payment, flaw) in requests {
+            prepared.push((Connection::to(envoy).await, encode(&payment, flaw), payment, flaw));
+        }
+        Burst(prepared)
+    }
+
+    /// Writes all requests before it reads any response.
+    pub async fn send(mut self, clients: &Clients) -> Crowd {
+        for (connection, bytes, ..) in &mut self.0 {
+            connection.write(bytes).await;
+        }
+        let read = |(mut connection, _, payment, flaw): (Connection, _, Payment, Flaw)| {
+            let clients = clients.clone();
+            tokio::spawn(async move { clients.receive(&mut connection, &payment, flaw).await })
+        };
+        Crowd(self.0.into_iter().map(read).collect())
+    }
+}
+
+/// Clients that wait for their responses.
+pub struct Crowd(Vec<JoinHandle<Outcome>>);
+
+impl Crowd {
+    pub fn finished(&self) -> usize {
+        self.0.iter().filter(|client| client.is_finished()).count()
+    }
+
+    /// Returns how many clients had each outcome.
+    pub async fn finish(self) -> BTreeMap<Outcome, usize> {
+        let mut outcomes = BTreeMap::new();
+        for client in self.0 {
+            *outcomes.entry(client.await.expect("a client")).or_default() += 1;
+        }
+        outcomes
+    }
+}
+
+impl Clients {
+    pub fn log(&self) -> MutexGuard<'_, Log> {
+        self.0.lock().unwrap()
+    }
+
+    pub fn report(&self, kind: &'static str, example: String) {
+        self.log().findings.entry(kind).or_insert((0, example)).0 += 1;
+    }
+
+    /// Sends one request on a new connection.
+    pub async fn pay(&self, envoy: SocketAddr, payment: &Payment) -> Outcome {
+        self.pay_on(&mut Connection::to(envoy).await, payment).await
+    }
+
+    pub async fn pay_on(&self, connection: &mut Connection, payment: &Payment) -> Outcome {
+        connection.write(&encode(payment, Flaw::None)).await;
+        self.receive(connection, payment, Flaw::None).await
+    }
+
+    /// Retries as the client guide says, until the deadline.
+    pub async fn insist(&self, envoy: SocketAddr, payment: &Payment, deadline: Instant) -> Outcome {
+        loop {
+            let outcome = self.pay(envoy, payment).await;
+            if !outcome.asks_for_retry() || Instant::now() > deadline {
+                return outcome;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Starts a client for each payment, which insists for that long.
+    pub fn start(&self, envoy: SocketAddr, payments: &[Payment], patience: Duration) -> Crowd {
+        let deadline = Instant::now() + patience;
+        let start = |payment: &Payment| {
+            let (clients, payment) = (self.clone(), payment.clone());
+            tokio::spawn(async move { clients.insist(envoy, &payment, deadline).await })
+        };
+        Crowd(payments.iter().map(start).collect())
+    }
+
+    async fn receive(&self, connection: &mut Connection, payment: &Payment, flaw: Flaw) -> Outcome {
+        let response = tokio::time::timeout(CLIENT_TIMEOUT, connection.stream.read_response()).await;
+        let judged = match response.unwrap_or(Err(ClientError::TimedOut)) {
+            Ok(response) => judge(&response, payment, flaw),
+            Err(ClientError::Closed(_) | ClientError::Truncated(..)) if self.is_drained(connection) => {
+                Ok(Outcome::Drained)
+            }
+            Err(error) => Err(("a request got no response", format!("{error:?}"))),
+        };
+        let outcome = judged.unwrap_or_else(|(kind, seen)| {
+            self.report(kind, format!("{payment:?}, flaw {flaw:?}: {seen:.500}"));
+            Outcome::Wrong
+        });
+        let mut log = self.log();
+        *log.outcomes.entry(outcome).or_default() += 1;
+        if flaw == Flaw::None {
+            let first = || Tries { payment: payment.clone(), outcomes: Vec::new() };
+            log.payments.entry(payment.key.clone()).or_insert_with(first).outcomes.push(outcome);
+        }
+        outcome
+    }
+
+    fn is_drained(&self, connection: &Connection) -> bool {
+        self.log().pushes.iter().any(|(begin, end)| {
+            begin.elapsed() >= DRAIN_TIME && end.is_none_or(|end| connection.opened < end)
+        })
+    }
+}
+
+fn encode(payment: &Payment, flaw: Flaw) -> Vec<u8> {
+    let request = payment.request();
+    let mut bytes = h1::encode(&match flaw {
+        Flaw::None | Flaw::Unfinished => request,
+        Flaw::OtherBody => request.body("amount=2"),
+        Flaw::NoKey => request.without("idempotency-key"),
+    });
+    bytes.truncate(bytes.len() - usize::from(flaw == Flaw::Unfinished));
+    bytes
+}
+
+/// Returns the outcome, or the kind of the finding and what was seen.
+fn judge(response: &Response, payment: &Payment, flaw: Flaw) -> Result<Outcome, (&'static str, String)> {
+    Ok(match (flaw, response.status, response.header("x-idempotency-refusal")) {
+        (Flaw::None, 200, None) if !payment.has_body(&response.body) => {
+            let begin = response.body[..response.body.len().min(40)].escape_ascii();
+            let seen = format!("{} bytes, replay: {}: {begin}", response.body.len(), response.is_replay());
+            return Err(("a body is not that of the first execution", seen));
+        }
+        (Flaw::None, 200, None) if response.is_replay() => Outcome::Replayed,
+        (Flaw::None, 200, None) => Outcome::Ran,
+        (Flaw::None, 409, Some("in-flight")) => Outcome::InFlight,
+        (Flaw::None, 409, Some("response-not-kept")) => Outcome::NotKept,
+        (Flaw::None, 424, Some("failed")) => Outcome::Failed,
+        (Flaw::None | Flaw::OtherBody, 503, Some("store-unavailable")) => Outcome::StoreUnavailable,
+        (Flaw::None | Flaw::OtherBody, 429, Some("over-share"))
+        | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => Outcome::NoRoom,
+        (Flaw::OtherBody, 422, Some("mismatch")) => Outcome::Mismatch,
+        (Flaw::NoKey, 400, Some("missing-key")) => Outcome::MissingKey,
+        (Flaw::Unfinished, 408, Some("body-timeout")) => Outcome::BodyTimeout,
+        _ => return Err(("a request got a wrong response", format!("{response:?}"))),
+    })
+}

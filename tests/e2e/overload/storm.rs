@@ -1,0 +1,186 @@
+//! Runs the rounds of a storm: a burst on one worker, a heavy and a light caller, and the round's faults.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use testkit::*;
+use tokio::time::sleep_until;
+
+use super::audit::{Allowance, MIB, RECOVERY};
+use super::clients::{DRAIN_TIME, Flaw, Outcome};
+use super::light::LightCaller;
+use super::plan::{BURST, Fault, Load, MAX_FITTING, Round};
+use super::site::{Site, push, shipped_for_cluster};
+use super::storage::Kind;
+
+/// What a request sends to Redis beside its response, generously.
+const OPERATION_BYTES: usize = 1500;
+/// What Envoy itself needs for a connection and its request.
+const CONNECTION_BYTES: usize = 32 * 1024;
+/// From this length on, a hang must make operations fail.
+const NOTICEABLE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Summary {
+    rounds: usize,
+    outcomes: BTreeMap<Outcome, usize>,
+    waiters: u64,
+    failures: Vec<String>,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_storm_runs_nothing_twice_and_service_returns() {
+    let (begin, mut summary) = (Instant::now(), Summary::default());
+    let minutes = number("OVERLOAD_MINUTES");
+    if let Some(minutes) = minutes {
+        let first = number("OVERLOAD_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
+        while summary.rounds == 0 || begin.elapsed().as_secs() < minutes * 60 {
+            run(&Round::random(first + summary.rounds as u64), &mut summary).await;
+        }
+    } else {
+        for round in Round::fixed() {
+            run(&round, &mut summary).await;
+        }
+    }
+    let Summary { rounds, outcomes, waiters, failures } = summary;
+    println!(
+        "{rounds} rounds in {:.0?}, {} with findings; {} requests, {waiters} of them waited: {outcomes:?}",
+        begin.elapsed(),
+        failures.len(),
+        outcomes.values().sum::<usize>(),
+    );
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    // A single round may refuse its whole burst.
+    if minutes != Some(0) {
+        use Outcome::{InFlight, Mismatch, MissingKey, Ran, Replayed, StoreUnavailable};
+        for outcome in [Ran, Replayed, InFlight, Mismatch, MissingKey, StoreUnavailable] {
+            assert!(outcomes.contains_key(&outcome), "no request had the outcome {outcome:?}");
+        }
+        assert!(waiters > 0, "no duplicate waited");
+    }
+}
+
+fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")))
+}
+
+async fn run(round: &Round, summary: &mut Summary) {
+    let started = Instant::now();
+    let settings = if round.kind == Kind::Cluster { shipped_for_cluster() } else { json!({}) };
+    let mut site = Site::start(round.kind, round.execution, settings).await;
+    let load = round.load();
+    let (allowance, sending_time) = (allowance(round, &load), sending_time(round, &load));
+    site.complete(&load.completed).await;
+    let held = site.begin(&load.held).await;
+    let burst = site.prepare(load.burst).await;
+
+    site.wire.set_speed(round.speed);
+    let light = LightCaller::start(&site.clients, site.front.addr());
+    // Clients that lost their connection ask the other Envoy while the responses are on their way to Redis.
+    let has_good_path = round.kind == Kind::Server;
+    let impatient = load.held.iter().filter(|it| has_good_path && !it.is_awaited).step_by(8).cloned();
+    let impatient =
+        site.clients.start(site.other().addr(), &impatient.collect::<Vec<_>>(), sending_time + RECOVERY);
+    let clients = site.clients.clone();
+    let ((burst, answered), (outages, calm)) = tokio::join!(
+        async {
+            let outcomes = burst.send(&clients).await.finish().await;
+            held.finish().await;
+            (outcomes, Instant::now())
+        },
+        disturb(&mut site, round),
+    );
+    let due = answered.max(calm + sending_time);
+    // The light caller goes on for as long as the heavy one has a backlog.
+    while Instant::now() < due && site.front.metric("outbox").await > 1 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let light = light.stop(&outages).await;
+    let late = site.recover(due).await;
+    impatient.finish().await;
+    let growth = site.audit(allowance).await;
+
+    let findings = site.findings();
+    println!(
+        "{} {round} | {burst:?} | light caller: {light} | normal after {late:.1?} | +{} MiB | {:.1?}",
+        if findings.is_empty() { "ok" } else { "FAILED" },
+        growth / MIB,
+        started.elapsed(),
+    );
+    print!("{findings}");
+    summary.rounds += 1;
+    summary.waiters += site.front.metric("waited").await;
+    for (outcome, count) in &site.clients.log().outcomes {
+        *summary.outcomes.entry(*outcome).or_default() += count;
+    }
+    summary.failures.extend((!findings.is_empty()).then(|| format!("{round}\n{findings}")));
+}
+
+/// Plays the faults and ends the held executions. Returns the times in which callers may be refused, and when all was over.
+async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instant) {
+    let Site { front, wire, storage, service, clients, plugin, .. } = site;
+    let begin = tokio::time::Instant::now();
+    let outage = async |(at, fault): &(Duration, Fault)| {
+        sleep_until(begin + *at).await;
+        let start = Instant::now();
+        match *fault {
+            Fault::Stall(length) => {
+                wire.stall();
+                tokio::time::sleep(length).await;
+                eventually("the stall holds a packet", async || wire.stalled_packets() > 0).await;
+                wire.resume();
+            }
+            Fault::Hang(shard, length) => {
+                storage.nodes[shard].pause();
+                tokio::time::sleep(length).await;
+                storage.nodes[shard].resume();
+            }
+            Fault::Push => return None,
+        }
+        Some(start..Instant::now() + RECOVERY)
+    };
+    let pushes = async {
+        let mut drained = begin;
+        for (at, _) in round.faults.iter().filter(|(_, fault)| matches!(fault, Fault::Push)) {
+            sleep_until(begin + *at).await;
+            push(front, plugin, clients).await;
+            drained = tokio::time::Instant::now() + DRAIN_TIME;
+        }
+        sleep_until(drained).await;
+        front.wait_drained(PATIENCE).await;
+    };
+    let release = async {
+        sleep_until(begin + round.release).await;
+        service.release_all();
+    };
+    let (outages, (), ()) = tokio::join!(all_at_once(round.faults.iter().map(outage)), pushes, release);
+    let calm = Instant::now();
+    if round.faults.iter().any(|(_, fault)| matches!(fault, Fault::Hang(_, length) if *length >= NOTICEABLE))
+    {
+        front.wait_metric("store_errors", 1, RECOVERY).await;
+    }
+    (outages.into_iter().flatten().collect(), calm)
+}
+
+/// The bytes of the responses that the burst asks for.
+fn burst_bytes(load: &Load) -> usize {
+    load.burst.iter().filter(|(_, flaw)| *flaw == Flaw::None).map(|(payment, _)| payment.length).sum()
+}
+
+/// How long the wire needs for the round's bytes, in the direction that has more.
+fn sending_time(round: &Round, load: &Load) -> Duration {
+    let ordinary = burst_bytes(load) - round.replays + BURST * OPERATION_BYTES;
+    round.speed.time_for(round.writes.max(round.replays) + ordinary)
+}
+
+fn allowance(round: &Round, load: &Load) -> Allowance {
+    let table = if round.kind == Kind::Embedded { round.writes + burst_bytes(load) } else { 0 };
+    Allowance {
+        bytes: (BURST + load.held.len()) * CONNECTION_BYTES + table,
+        drops_responses: round.writes > MAX_FITTING,
+    }
+}

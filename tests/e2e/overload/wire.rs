@@ -1,0 +1,46 @@
+//! The test kit's network path does what the other tests rely on.
+
+use std::time::{Duration, Instant};
+
+use testkit::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+fn echo() -> Server {
+    Server::start(Port::new().listen(), async |mut stream| {
+        let (mut from, mut to) = stream.split();
+        tokio::io::copy(&mut from, &mut to).await
+    })
+}
+
+async fn round_trip(addr: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    let (mut stream, mut echoed) = (TcpStream::connect(addr).await.unwrap(), Vec::new());
+    stream.write_all(bytes).await.unwrap();
+    stream.shutdown().await.unwrap();
+    stream.read_to_end(&mut echoed).await.unwrap();
+    echoed
+}
+
+#[tokio::test]
+async fn connections_share_the_bandwidth_of_a_wire_and_lose_nothing() {
+    let (server, mut wire, bytes) = (echo(), Wire::new(Speed::new(10, 20)), Rng::new(1).bytes(50_000));
+    let (entrances, begin) = ([(); 4].map(|()| wire.lead_to(server.addr)), Instant::now());
+    let echoes = all_at_once(entrances.map(|entrance| round_trip(entrance, &bytes))).await;
+    assert!(echoes.iter().all(|echoed| *echoed == bytes));
+    // 160 ms for the bytes and 20 ms of delay, less what the wire may catch up.
+    assert!(begin.elapsed() >= Duration::from_millis(170), "{:?}", begin.elapsed());
+    assert_eq!([Direction::ToServer, Direction::ToClient].map(|way| wire.carried(way)), [200_000; 2]);
+}
+
+#[tokio::test]
+async fn a_stalled_wire_delivers_when_it_resumes() {
+    let (server, mut wire) = (echo(), Wire::new(Speed::UNLIMITED));
+    let entrance = wire.lead_to(server.addr);
+    wire.stall();
+    let (echoed, ()) = tokio::join!(round_trip(entrance, b"ping"), async {
+        eventually("a packet waits", async || wire.stalled_packets() == 1).await;
+        assert_eq!(wire.carried(Direction::ToServer), 0);
+        wire.resume();
+    });
+    assert_eq!(echoed, b"ping");
+}
