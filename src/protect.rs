@@ -15,11 +15,14 @@ use crate::config::ProtectConfig;
 use crate::fingerprint::{Fingerprint, Plain};
 use crate::key::{StoreKey, parse_hex};
 use crate::record::codec::{
-    DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, is_sealed, seal,
+    DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, is_sealed, seal_in_place,
+    status_and_origin,
 };
 use crate::store::ClaimRef;
 
 const NONCE: usize = 24;
+/// The bytes that a seal adds at most: the header, the nonce, a key's id and the tag.
+const MAX_SEAL_BYTES: usize = 192;
 
 /// The keys of one plugin configuration. Without any, nothing is sealed.
 #[derive(Default)]
@@ -33,9 +36,9 @@ pub struct Protection {
 /// Why a kept response can't be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenError {
-    /// The response is marked as sealed but is malformed.
+    /// The response is marked as sealed, but its format is unknown.
     Unreadable(DecodeError),
-    /// The key is missing, or the seal belongs to another record.
+    /// The key is missing, the response was changed, or the seal belongs to another record.
     Sealed {
         /// The response's status, which is not sealed.
         status: u16,
@@ -99,8 +102,9 @@ impl Protection {
         owner.copy_from_slice(claim.owner.bytes());
         time.copy_from_slice(&now.as_millis().to_le_bytes());
         let record = record(&claim.key, &claim.fingerprint, status);
+        response.reserve_exact(MAX_SEAL_BYTES);
         let sealed = match key.encrypt_in_place(&nonce.into(), &record, &mut response) {
-            Ok(()) => seal(status, &[&nonce, id.as_bytes()].concat(), &response),
+            Ok(()) => seal_in_place(status, &[&nonce, id.as_bytes()].concat(), response),
             Err(_) => ResponseEncoder::tombstone(status, []),
         };
         sealed.unwrap_or_default()
@@ -114,20 +118,27 @@ impl Protection {
         &self,
         key: &StoreKey,
         fingerprint: &Fingerprint,
-        response: Vec<u8>,
+        mut response: Vec<u8>,
     ) -> Result<Vec<u8>, OpenError> {
-        if !is_sealed(&response) {
+        let head = status_and_origin(&response);
+        // The flag is not authenticated. A nonce ends with the high byte of a time, zero, which no `Origin` header can contain.
+        if !is_sealed(&response) && head.is_none_or(|(_, origin)| origin.get(NONCE - 1) != Some(&0)) {
             return Ok(response);
         }
-        let stored = StoredResponse::decode(&response).map_err(OpenError::Unreadable)?;
-        let open = || {
-            let (nonce, id) = stored.seal?.split_first_chunk::<NONCE>()?;
-            let (_, cipher) = self.keys.iter().find(|(known, _)| known.as_bytes() == id)?;
-            let mut text = stored.body?.to_vec();
-            let record = record(key, fingerprint, stored.status);
-            cipher.decrypt_in_place(nonce.into(), &record, &mut text).ok().map(|()| text)
-        };
-        open().ok_or(OpenError::Sealed { status: stored.status })
+        let refused = head.map(|(status, _)| OpenError::Sealed { status });
+        let stored =
+            StoredResponse::decode(&response).map_err(|why| refused.unwrap_or(OpenError::Unreadable(why)))?;
+        let (status, text_at) = (stored.status, response.len() - stored.body.map_or(0, <[u8]>::len));
+        let opener = stored.seal.and_then(|seal| {
+            let (nonce, id) = seal.split_first_chunk::<NONCE>()?;
+            self.keys.iter().find(|(known, _)| known.as_bytes() == id).map(|(_, cipher)| (*nonce, cipher))
+        });
+        let (nonce, cipher) = opener.ok_or(OpenError::Sealed { status })?;
+        response.drain(..text_at);
+        match cipher.decrypt_in_place(&nonce.into(), &record(key, fingerprint, status), &mut response) {
+            Ok(()) => Ok(response),
+            Err(_) => Err(OpenError::Sealed { status }),
+        }
     }
 }
 
@@ -213,9 +224,9 @@ mod tests {
             for bit in 0..8 {
                 let mut changed = sealed.clone();
                 changed[at] ^= 1 << bit;
-                // Without its mark it is read as what it then is: the seal's own bytes.
                 let opened = protection.open(&claim_ref.key, &claim_ref.fingerprint, changed);
-                assert!(opened.is_err() || (at, bit) == (1, 1), "bit {bit} of byte {at}");
+                let is_known = matches!(opened, Err(OpenError::Sealed { .. }));
+                assert!(opened.is_err() && is_known == (at > 0), "bit {bit} of byte {at}");
             }
         }
     }

@@ -102,6 +102,17 @@ impl ResponseEncoder {
         self.bytes.extend_from_slice(chunk);
     }
 
+    /// Allocates space for exactly `bytes` more, unless it has that much.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve_exact(bytes);
+    }
+
+    /// Bytes that can be pushed without an allocation.
+    #[must_use]
+    pub const fn spare_bytes(&self) -> usize {
+        self.bytes.capacity() - self.bytes.len()
+    }
+
     /// Body bytes so far.
     #[must_use]
     pub fn body(&self) -> &[u8] {
@@ -127,9 +138,15 @@ impl ResponseEncoder {
 /// Encodes the ciphertext `text`. `seal` holds the nonce and key id.
 #[must_use]
 pub fn seal(status: u16, seal: &[u8], text: &[u8]) -> Option<Vec<u8>> {
-    let mut encoder = ResponseEncoder::begin(status, [], Some(seal))?;
-    encoder.push(text);
-    let mut bytes = encoder.finish();
+    seal_in_place(status, seal, text.to_vec())
+}
+
+/// Like [`seal`], in the allocation of `text`.
+pub(crate) fn seal_in_place(status: u16, seal: &[u8], mut text: Vec<u8>) -> Option<Vec<u8>> {
+    let ResponseEncoder { bytes, head } = ResponseEncoder::begin(status, [], Some(seal))?;
+    text.reserve_exact(head);
+    text.splice(..0, bytes);
+    let mut bytes = ResponseEncoder { bytes: text, head }.finish();
     *bytes.get_mut(1)? |= SEALED;
     Some(bytes)
 }
@@ -158,6 +175,17 @@ pub fn is_tombstone(encoded: &[u8]) -> bool {
 #[must_use]
 pub fn is_sealed(encoded: &[u8]) -> bool {
     encoded.get(1).is_some_and(|flags| flags & SEALED != 0)
+}
+
+/// Returns the status, and the bytes that hold the origin or the seal, of an encoding of this version. Does not validate it.
+pub(crate) fn status_and_origin(encoded: &[u8]) -> Option<(u16, &[u8])> {
+    let (&[FORMAT_VERSION, _, s0, s1, _, _, o0, o1, o2, o3, ..], rest) =
+        encoded.split_first_chunk::<FIXED>()?
+    else {
+        return None;
+    };
+    let length = u32::from_le_bytes([o0, o1, o2, o3]) as usize;
+    Some((u16::from_le_bytes([s0, s1]), rest.get(..length).unwrap_or(rest)))
 }
 
 impl<'a> StoredResponse<'a> {

@@ -161,3 +161,25 @@ fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
         assert_eq!(worker.outcome(retry), expected);
     }
 }
+
+#[test]
+fn no_changed_bit_of_a_sealed_response_is_replayed() {
+    let (mut proxy, mut store) =
+        (Proxy::with_remote_store(&Memory::default(), &sealing()), ReferenceStore::default());
+    let id = proxy.claim_from(&mut store, "amount=1");
+    proxy.respond_with(id, 201, &[("location", LOCATION)], SECRET);
+    proxy.answer_from(&mut store);
+    let RecordState::Completed { response: sealed } = store.0.values().next().unwrap().state.clone() else {
+        panic!("the response is stored")
+    };
+    for (at, bit) in (0..sealed.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let mut changed = sealed.to_vec();
+        changed[at] ^= 1 << bit;
+        store.0.values_mut().next().unwrap().state = RecordState::Completed { response: changed.into() };
+        let retry = proxy.claim_from(&mut store, "amount=1");
+        // The first byte is the version, and a later version may be able to read the record.
+        let expected = if at == 0 { "503 store-unavailable" } else { "409 response-not-kept" };
+        assert_eq!(proxy.outcome(retry), expected, "bit {bit} of byte {at}");
+    }
+    assert_eq!(proxy.executions.len(), 1);
+}
