@@ -96,7 +96,7 @@ impl Reservation {
     }
 
     fn grow_within(&mut self, bytes: u64, shares: u64) -> Result<(), NoRoom> {
-        let Budget { limit, taken, held } = &*self.budget;
+        let Budget { limit, held, .. } = &*self.budget;
         let free = self.budget.free();
         if bytes > free {
             return Err(NoRoom::Full);
@@ -104,20 +104,35 @@ impl Reservation {
         if bytes == 0 {
             return Ok(());
         }
+        let callers = held.take();
+        let of_caller = callers.get(&self.caller.number()).copied().unwrap_or_default();
+        held.set(callers);
+        if self.caller.excess(of_caller, free.saturating_mul(shares)) > 0 {
+            return Err(if is_heavy(of_caller, *limit) { NoRoom::OverShare } else { NoRoom::Full });
+        }
+        self.add(bytes);
+        Ok(())
+    }
+
+    /// Counts exactly `bytes`, which are in memory already. So they may exceed the limit, as by the seal of a response.
+    #[must_use]
+    pub fn holding(mut self, bytes: u64) -> Self {
+        self.shrink_to(bytes);
+        self.add(bytes - self.bytes);
+        self
+    }
+
+    fn add(&mut self, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
+        let Budget { taken, held, .. } = &*self.budget;
         let mut callers = held.take();
         let of_caller = callers.entry(self.caller.number()).or_default();
-        let result = if self.caller.excess(*of_caller, free.saturating_mul(shares)) == 0 {
-            *of_caller = of_caller.saturating_add(bytes);
-            taken.set(taken.get().saturating_add(bytes));
-            self.bytes = self.bytes.saturating_add(bytes);
-            Ok(())
-        } else if is_heavy(*of_caller, *limit) {
-            Err(NoRoom::OverShare)
-        } else {
-            Err(NoRoom::Full)
-        };
+        *of_caller = of_caller.saturating_add(bytes);
         held.set(callers);
-        result
+        taken.set(taken.get().saturating_add(bytes));
+        self.bytes = self.bytes.saturating_add(bytes);
     }
 
     /// Releases all but `bytes`.

@@ -4,11 +4,12 @@
 //! and no `Debug` output holds a part's value. How far a source can be trusted is the operator's choice.
 
 use std::fmt;
+use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
 use crate::config::json::Json;
-use crate::config::{CertificateField, Rule, Scope, ScopePart, metadata_value};
+use crate::config::{CertificateField, Mode, Rule, Scope, ScopePart, metadata_value};
 use crate::framing::{frame_length, update_framed};
 use crate::headers::{RequestHead, trim_ows};
 
@@ -29,6 +30,20 @@ pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 pub struct ScopeValues {
     framed: Vec<u8>,
     caller: u64,
+    reach: Reach,
+}
+
+/// Whom a scope stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum Reach {
+    /// One caller among others.
+    #[default]
+    Caller,
+    /// All callers of the rules with `scope: "shared"`, beside those of other rules.
+    Shared,
+    /// All callers of all rules.
+    Everyone,
 }
 
 impl ScopeValues {
@@ -40,6 +55,15 @@ impl ScopeValues {
     /// A hash of the parts that say who the caller is.
     pub(crate) const fn caller(&self) -> u64 {
         self.caller
+    }
+
+    pub(crate) const fn reach(&self) -> Reach {
+        self.reach
+    }
+
+    /// Notes that no request has another scope: see [`have_one_caller`].
+    pub(crate) const fn mark_as_only_one(&mut self) {
+        self.reach = Reach::Everyone;
     }
 
     fn push_piece(&mut self, piece: &[u8]) {
@@ -134,10 +158,11 @@ impl std::error::Error for ScopeError {}
 /// Returns the first missing or invalid part.
 pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues, ScopeError> {
     let parts = match &rule.scope {
-        Scope::Shared => return Ok(ScopeValues { framed: vec![0], caller: 1 }),
+        Scope::Shared => return Ok(ScopeValues { framed: vec![0], caller: 1, reach: Reach::Shared }),
         Scope::Parts(parts) => parts,
     };
-    let mut values = ScopeValues { framed: Vec::with_capacity(USUAL_LENGTH), caller: 0 };
+    let mut values =
+        ScopeValues { framed: Vec::with_capacity(USUAL_LENGTH), caller: 0, reach: Reach::Caller };
     values.framed.push(1);
     values.framed.extend_from_slice(&frame_length(parts.len()));
     let mut caller = Sha256::new();
@@ -150,13 +175,30 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             let mut token = authorization_value(head).unwrap_or_default().to_ascii_lowercase();
             token.retain(u8::is_ascii_alphanumeric);
             update_framed(&mut caller, &token);
-        } else if !matches!(part, ScopePart::Property(path) if matches!(&**path, [of, _] if of == "request"))
-        {
+        } else if !is_of_request(part) {
             caller.update(values.framed.get(start..).unwrap_or_default());
         }
     }
     values.caller = caller.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     Ok(values)
+}
+
+/// Whether all requests of the active rules count as one caller's.
+pub(crate) fn have_one_caller(rules: &[Rc<Rule>]) -> bool {
+    let mut scopes = rules.iter().filter(|rule| rule.mode != Mode::Off).map(|rule| &rule.scope);
+    let Some(first) = scopes.next() else { return true };
+    let names_no_caller = match first {
+        Scope::Shared => true,
+        Scope::Parts(parts) => {
+            parts.iter().all(|part| matches!(part, ScopePart::Constant(_)) || is_of_request(part))
+        }
+    };
+    names_no_caller && scopes.all(|scope| scope == first)
+}
+
+/// Whether the part is an attribute such as the path, which says nothing about the caller.
+fn is_of_request(part: &ScopePart) -> bool {
+    matches!(part, ScopePart::Property(path) if matches!(&**path, [of, _] if of == "request"))
 }
 
 /// Returns the part's attribute path, which is empty for other sources.

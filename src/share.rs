@@ -3,11 +3,18 @@
 //! A caller gets more as long as it holds no more than three times what is free. Alone it gets three quarters, and `n` greedy callers
 //! get `3 / (3n + 1)` each, so something is always left for the others. The rule needs no list of callers and no configured share; it
 //! is the dynamic threshold of shared-memory switches (Choudhury and Hahne, 1998).
+//!
+//! The scope `"shared"` stands for many callers, and gets fifteen sixteenths. If all rules have one scope that names no caller, there are no
+//! others, and it gets everything.
 
-use crate::scope::ScopeValues;
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
+
+use crate::scope::{Reach, ScopeValues};
 
 /// A caller may hold this multiple of the free capacity.
 const TIMES_FREE: u64 = 3;
+const TIMES_FREE_IF_SHARED: u64 = 15;
 
 /// Whether a refusal is due to the caller's own usage. Otherwise there are too many callers, and the operator has to know.
 #[must_use]
@@ -16,37 +23,69 @@ pub const fn is_heavy(held: u64, whole: u64) -> bool {
 }
 
 /// A caller, identified by its scope's hash. Colliding callers have one share; targeting another caller takes 2^64 tries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
-pub struct Caller(u64);
+pub struct Caller {
+    number: u64,
+    /// Ignored in comparisons, because no store keeps it.
+    reach: Reach,
+}
 
 impl Caller {
     /// The caller of a key read from a store. No share limit applies.
-    pub const UNKNOWN: Self = Self(0);
+    pub const UNKNOWN: Self = Self::from_number(0);
 
     #[must_use]
     pub const fn of(scope: &ScopeValues) -> Self {
-        Self(scope.caller())
+        Self { number: scope.caller(), reach: scope.reach() }
     }
 
     /// Restores a caller from its [`number`](Self::number).
     #[must_use]
     pub const fn from_number(number: u64) -> Self {
-        Self(number)
+        Self { number, reach: Reach::Caller }
     }
 
     #[must_use]
     pub const fn number(self) -> u64 {
-        self.0
+        self.number
     }
 
     /// Returns how much the caller must release before it can reserve more.
     #[must_use]
     pub fn excess(self, held: u64, free: u64) -> u64 {
-        if self == Self::UNKNOWN {
-            return 0;
-        }
-        held.saturating_sub(free.saturating_mul(TIMES_FREE)).div_ceil(TIMES_FREE + 1)
+        let times = match self.reach {
+            Reach::Caller if self != Self::UNKNOWN => TIMES_FREE,
+            Reach::Shared => TIMES_FREE_IF_SHARED,
+            Reach::Caller | Reach::Everyone => return 0,
+        };
+        held.saturating_sub(free.saturating_mul(times)).div_ceil(times + 1)
+    }
+}
+
+impl PartialEq for Caller {
+    fn eq(&self, other: &Self) -> bool {
+        self.number == other.number
+    }
+}
+
+impl Eq for Caller {}
+
+impl PartialOrd for Caller {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Caller {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.number.cmp(&other.number)
+    }
+}
+
+impl Hash for Caller {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.number.hash(state);
     }
 }
 
@@ -61,7 +100,7 @@ mod tests {
             let mut has_taken = false;
             for at in 0..held.len() {
                 let free = limit - held.iter().sum::<u64>();
-                if free > 0 && Caller(1 + at as u64).excess(held[at], free) == 0 {
+                if free > 0 && Caller::from_number(1 + at as u64).excess(held[at], free) == 0 {
                     held[at] += 1;
                     has_taken = true;
                 }
@@ -86,10 +125,10 @@ mod tests {
     #[test]
     fn a_caller_that_gives_back_its_excess_gets_more() {
         for (held, free) in [(100, 0), (100, 10), (751, 249), (7, 1)] {
-            let excess = Caller(1).excess(held, free);
+            let excess = Caller::from_number(1).excess(held, free);
             assert!(excess > 0);
-            assert_eq!(Caller(1).excess(held - excess, free + excess), 0);
-            assert!(Caller(1).excess(held - excess + 1, free + excess - 1) > 0);
+            assert_eq!(Caller::from_number(1).excess(held - excess, free + excess), 0);
+            assert!(Caller::from_number(1).excess(held - excess + 1, free + excess - 1) > 0);
             assert_eq!(Caller::UNKNOWN.excess(held, free), 0);
         }
     }

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use super::Effect;
 use super::records::Records;
+use super::room::reserve_for;
+use super::shadow::ShadowTable;
 use crate::budget::Budget;
 use crate::config::{Config, Rule, StoreConfig};
 use crate::headers::HeaderBlock;
 use crate::protect::Protection;
 use crate::record::Provenance;
+use crate::scope::have_one_caller;
 
 #[derive(Debug)]
 pub struct Common {
@@ -18,12 +21,20 @@ pub struct Common {
     pub(super) protection: Protection,
     /// Records in a remote store.
     pub records: Records,
-    /// Bytes of response captures.
+    /// The records of rules in shadow mode, if the store is embedded.
+    pub shadow_table: Option<ShadowTable>,
+    /// All requests have the same scope, so no room has to be left for other callers.
+    pub(super) has_one_caller: bool,
+    /// Bytes of responses, from their capture until the store has answered.
     pub captured: Rc<Budget>,
     /// Bytes of detached executions: their bodies, and the room for their responses.
     pub detached: Rc<Budget>,
+    /// Further room for the responses of detached executions.
+    pub(super) reserve: Rc<Budget>,
     /// Bytes of request bodies that are held back until their claim is answered.
     pub(super) held: Rc<Budget>,
+    /// The same for rules in shadow mode.
+    pub(super) shadow_held: Rc<Budget>,
     /// Duplicates that wait for the first execution.
     pub(super) waiters: Rc<Budget>,
     /// A body callback came while its request was held: `allow_on_headers_stop_iteration` is set.
@@ -47,6 +58,10 @@ impl Common {
             captured: Budget::new(config.limits.captured_bytes),
             detached: Budget::new(config.limits.detached_bytes),
             held: Budget::new(config.limits.held_bytes),
+            reserve: reserve_for(config.limits.detached_bytes),
+            shadow_held: Budget::new(config.limits.held_bytes),
+            shadow_table: None,
+            has_one_caller: have_one_caller(&config.rules),
             waiters: Budget::new(u64::from(config.limits.waiters)),
             has_seen_body: false,
             unix_seconds: 0,

@@ -7,13 +7,15 @@
 
 use std::time::Duration;
 
+use super::capture::{Capture, Captured, Purpose, ResponseHead};
 use super::claim::Request;
 use super::lease::{self, Lease};
-use super::response::{Delivery, keep_whole};
-use super::{ATTEMPT_HEADER, Cx, Effect, State, Warning};
-use crate::budget::{NoRoom, Reservation};
+use super::room::Room;
+use super::saving::Delivery;
+use super::{ATTEMPT_HEADER, Common, Cx, Effect, State, Warning};
+use crate::budget::NoRoom;
 use crate::clock::Timestamp;
-use crate::config::{Commit, Execution, LEAST_EXECUTION_BYTES};
+use crate::config::Execution;
 pub use crate::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
 use crate::header_names::{NOT_EXECUTED, is_listed};
 use crate::headers::HeaderBlock;
@@ -75,7 +77,7 @@ pub(super) struct Executing {
     protected: bool,
     /// The client is connected and has no response yet.
     pub client_waits: bool,
-    room: Reservation,
+    room: Room,
 }
 
 impl Request {
@@ -89,8 +91,9 @@ impl Request {
             return self.forward(claim, protected, asked_at, cx);
         }
         let body_bytes = self.held.bytes();
-        let bytes = body_bytes.saturating_add(self.rule.max_response_body_bytes).max(LEAST_EXECUTION_BYTES);
-        let room = match cx.common.detached.reserve(self.key.caller(), bytes) {
+        let Common { detached, reserve, .. } = &*cx.common;
+        let response_bytes = self.rule.max_response_body_bytes;
+        let room = match Room::take(detached, reserve, self.key.caller(), body_bytes, response_bytes) {
             Ok(room) => room,
             Err(why) => {
                 cx.common.records.remove(&claim, cx.now);
@@ -132,8 +135,7 @@ impl Executing {
 
     /// Reserves memory for a detached response body; returns `false` on failure.
     pub fn make_room(&mut self, bytes: u64) -> bool {
-        let granted = self.lease.rule.max_response_body_bytes;
-        self.room.grow(bytes.saturating_sub(granted)).is_ok()
+        self.room.grow_to(bytes)
     }
 
     pub fn on_executed(self, answer: ExecutionAnswer<'_>, cx: &mut Cx<'_>) -> State {
@@ -171,14 +173,8 @@ impl Executing {
                 )
             }
         };
-        let waits_for_record = lease.rule.commit == Commit::BeforeResponseEnd;
         let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);
-        if client_waits {
-            saving.delivery =
-                if waits_for_record { Delivery::After(reply) } else { Delivery::Before(cx.deliver(reply)) };
-        }
-        // The response stays in memory until it is stored.
-        saving.room = Some(room);
+        saving.hold_detached(client_waits.then_some(reply), room, cx);
         State::Saving(Box::new(saving))
     }
 }
@@ -191,7 +187,7 @@ fn judge(
     has_trailers: bool,
     request_origin: Option<&[u8]>,
     cx: &mut Cx<'_>,
-) -> (Outcome, Option<Vec<u8>>) {
+) -> (Outcome, Option<Captured>) {
     let status = status_of(headers);
     let known = |name| headers.first(name).filter(|value| !matches!(*value, b"" | b"-"));
     let facts = ExecutionFacts {
@@ -239,8 +235,14 @@ fn judge(
         | Outcome::NotSent
         | Outcome::Failed(_)) => frozen,
     };
-    let body = if has_trailers { None } else { body };
-    (outcome, keep_whole(lease, status, headers, body, request_origin, cx.common))
+    let head = ResponseHead { status, headers: Some(headers), end: body.is_some_and(<[u8]>::is_empty) };
+    let purpose = Purpose::Keep { request_origin, provenance: &lease.provenance, room: None };
+    let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.common);
+    match body {
+        Some(body) if !has_trailers => capture.on_body(body, 0, &lease.rule),
+        Some(_) | None => capture.drop_body(),
+    }
+    (outcome, capture.finish())
 }
 
 /// Builds the client's response.

@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Handover, NotDispatched};
+use super::{Handover, NotDispatched, StoreAnswer};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
 use crate::reply::LocalReply;
-use crate::store::{Claim, ClaimRef, Write};
+use crate::store::{Claim, ClaimRef, Store, Write};
 
 /// An action for the worker. Effects are applied in order.
 #[derive(Debug)]
@@ -67,6 +67,17 @@ pub enum StoreOp {
     Renew(ClaimRef, Write),
     /// Complete, fail or release: the claim's end.
     End(ClaimRef, Write),
+}
+
+impl StoreOp {
+    /// Runs the operation on a store that answers at once.
+    pub fn apply_to(self, store: &mut (impl Store + ?Sized), now: Timestamp) -> StoreAnswer {
+        match self {
+            Self::Claim(claim) => StoreAnswer::Claim(store.claim(&claim, now)),
+            Self::Renew(claim, write) => StoreAnswer::Renew(store.write(&claim, &write, now)),
+            Self::End(claim, write) => StoreAnswer::End(store.write(&claim, &write, now)),
+        }
+    }
 }
 
 /// A warning for the operator.
@@ -135,7 +146,7 @@ impl Warning {
             }
             Self::NoRoomToExecute => {
                 "limits.detached_bytes of this worker is used up: a request was refused before it ran. Each detached \
-                 execution takes its body plus max_response_body_bytes"
+                 execution takes its body plus up to max_response_body_bytes"
             }
             Self::RequestUnreadable => "Envoy could not provide a held request: it was refused before it ran",
             Self::ExecuteClusterUnknown => {

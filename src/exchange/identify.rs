@@ -67,7 +67,7 @@ pub(super) fn identify(
             IdempotencyKey::unread()
         }
     };
-    let scope = resolve_scope(rule, head).map_err(|error| {
+    let mut scope = resolve_scope(rule, head).map_err(|error| {
         let warnings = [
             (ScopeFault::NotAScalar, Warning::ScopeNotAScalar),
             (ScopeFault::Missing, Warning::ScopeMissing),
@@ -80,6 +80,9 @@ pub(super) fn identify(
         let problem = Problem::InvalidScope { why: error.to_string() };
         Unclaimed::Refused(problem, Counter::RejectedInvalidScope)
     })?;
+    if cx.common.has_one_caller {
+        scope.mark_as_only_one();
+    }
     if head.headers.number("content-length").unwrap_or(0) > rule.max_request_body_bytes {
         return Err(Unclaimed::Refused(too_large(rule), Counter::RejectedTooLarge));
     }

@@ -1,22 +1,32 @@
 //! Tracks each caller's records and bytes in a remote store, per Envoy.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use crate::budget::NoRoom;
 use crate::clock::Timestamp;
-use crate::config::{OnAbandoned, Rule};
-use crate::record::ClaimTerms;
+use crate::config::{Mode, Rule};
+use crate::record::Owner;
 use crate::reply::replay::{status_of, tombstone_of};
-use crate::store::usage::Usage;
-use crate::store::{Claim, ClaimRef, Store, StoreError, Write};
+use crate::store::usage::{Charge, Usage, Witness};
+use crate::store::{ClaimRef, Write};
+
+/// How often the claims that ended without their exchange are forgotten.
+const SWEEP_PAUSE: Duration = Duration::from_secs(60);
 
 /// The configured usage counters.
 #[derive(Default)]
 pub struct Records {
-    /// An embedded table with one entry per record, which enforces fair shares.
-    pub table: Option<Box<dyn Store>>,
+    /// The records of enforced rules.
+    enforced: Option<Usage>,
+    /// The records of rules in shadow mode, which must not use up the room of the others.
+    shadow: Option<Usage>,
     /// The bytes of the responses.
-    pub usage: Option<Usage>,
+    bytes: Option<Usage>,
+    /// This worker's claims that have not ended.
+    open: BTreeMap<Owner, (Mode, Charge)>,
+    next_sweep: Timestamp,
 }
 
 impl fmt::Debug for Records {
@@ -26,6 +36,32 @@ impl fmt::Debug for Records {
 }
 
 impl Records {
+    /// Takes the counters of enforced records, of shadow records, and of bytes.
+    #[must_use]
+    pub fn new(enforced: Option<Usage>, shadow: Option<Usage>, bytes: Option<Usage>) -> Self {
+        Self { enforced, shadow, bytes, ..Self::default() }
+    }
+
+    /// Shares the counts with the other workers.
+    pub fn flush(&mut self, now: Timestamp) {
+        self.counters().for_each(|usage| usage.flush(now));
+        if now >= self.next_sweep {
+            self.next_sweep = now.after(SWEEP_PAUSE);
+            self.open.retain(|_, (_, charge)| !charge.has_expired(now));
+        }
+    }
+
+    /// Stops counting what the `lost` witnesses stand for, and returns the witnesses to look for next.
+    pub fn follow_store(&mut self, lost: &[Owner], now: Timestamp) -> Vec<Witness> {
+        let mut due = Vec::new();
+        for usage in self.counters() {
+            lost.iter().for_each(|owner| usage.lose(*owner));
+            usage.flush(now);
+            due.extend(usage.due_witnesses(now));
+        }
+        due
+    }
+
     /// Counts and returns the largest form that fits: the response, a tombstone or the status.
     pub(super) fn fit(
         &mut self,
@@ -34,20 +70,14 @@ impl Records {
         rule: &Rule,
         now: Timestamp,
     ) -> Vec<u8> {
-        let Some(usage) = &mut self.usage else { return response };
-        let mut fits =
-            |kept: &Vec<u8>| usage.take(claim.key.caller(), kept.len() as u64, rule.record_ttl, now);
+        let Some(usage) = &mut self.bytes else { return response };
+        let mut fits = |kept: &Vec<u8>| {
+            usage.admit(Charge::of_ended(claim, kept.len() as u64, rule.record_ttl, now), now).is_ok()
+        };
         if fits(&response) {
             return response;
         }
         tombstone_of(&response).filter(fits).or_else(|| status_of(&response)).unwrap_or(response)
-    }
-
-    /// Shares the counted bytes with the other workers.
-    pub fn flush(&mut self, now: Timestamp) {
-        if let Some(usage) = &mut self.usage {
-            usage.flush(now);
-        }
     }
 
     /// Counts the record of a new claim.
@@ -55,26 +85,44 @@ impl Records {
     /// # Errors
     /// Fails if the limit or the caller's share is exceeded.
     pub(super) fn add(&mut self, claim: &ClaimRef, rule: &Rule, now: Timestamp) -> Result<(), NoRoom> {
-        let Some(table) = &mut self.table else { return Ok(()) };
-        let terms = ClaimTerms {
-            owner: claim.owner,
-            fingerprint: claim.fingerprint,
-            lock_ttl: rule.lock_ttl,
-            record_ttl: rule.record_ttl,
-            on_abandoned: OnAbandoned::Takeover,
+        let Some(usage) = self.counter_of(rule.mode) else { return Ok(()) };
+        let charge = Charge::new(claim.key.caller(), 1, rule.record_ttl, now);
+        usage.admit(charge, now)?;
+        self.open.insert(claim.owner, (rule.mode, charge));
+        Ok(())
+    }
+
+    /// Counts a claim's record for as long as its final `write` keeps it.
+    pub(super) fn end(&mut self, claim: &ClaimRef, write: &Write, rule: &Rule, now: Timestamp) {
+        let ttl = match write {
+            Write::Complete { record_ttl: ttl, .. } | Write::Fail { failed_ttl: ttl, .. } => *ttl,
+            Write::Release => return self.remove(claim, now),
+            Write::Renew { .. } => return,
         };
-        match table.claim(&Claim { key: claim.key, terms, provenance: Default::default() }, now) {
-            Err(StoreError::Full) => Err(NoRoom::Full),
-            Err(StoreError::OverShare) => Err(NoRoom::OverShare),
-            // A failure to count must not refuse the request.
-            Ok(_) | Err(StoreError::Unavailable | StoreError::Unreadable) => Ok(()),
+        let open = self.open.remove(&claim.owner).map(|(_, charge)| charge);
+        // The first attempt has counted the record of a takeover.
+        if let (Some(usage), 1) = (self.counter_of(rule.mode), claim.attempt) {
+            usage.replace(open, Charge::of_ended(claim, 1, ttl, now));
         }
     }
 
-    /// Stops counting a record.
+    /// Stops counting the record of a claim that is released.
     pub(super) fn remove(&mut self, claim: &ClaimRef, now: Timestamp) {
-        if let Some(table) = &mut self.table {
-            let _ = table.write(claim, &Write::Release, now);
+        if let Some((mode, charge)) = self.open.remove(&claim.owner)
+            && let Some(usage) = self.counter_of(mode)
+        {
+            usage.give_back(charge, now);
         }
+    }
+
+    const fn counter_of(&mut self, mode: Mode) -> Option<&mut Usage> {
+        match mode {
+            Mode::Shadow => self.shadow.as_mut(),
+            Mode::Enforce | Mode::Off => self.enforced.as_mut(),
+        }
+    }
+
+    fn counters(&mut self) -> impl Iterator<Item = &mut Usage> {
+        [&mut self.enforced, &mut self.shadow, &mut self.bytes].into_iter().flatten()
     }
 }

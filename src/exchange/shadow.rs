@@ -2,7 +2,7 @@
 //! forged copies of the filter's headers.
 //!
 //! Shadow records use separate store keys, so `enforce` never reads them. They store only whether a replay would have been possible, and a hash of the raw request body.
-//! Store errors are counted and otherwise ignored.
+//! Store errors are counted and otherwise ignored. Shadow mode has its own table, counter and budget, so it takes no room from `enforce`.
 //!
 //! ```text
 //! Hashing ──end of the request──> Asking ──claimed──> Holding ──response ended, or closed──> Ending ──answered──> Done
@@ -10,10 +10,12 @@
 //!                                   └─ the response may end first: its outcome waits for the answer
 //! ```
 
+use std::fmt;
 use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
+use super::capture::{Capture, Purpose, ResponseHead};
 use super::identify::{Identity, Unclaimed, Unread, identify};
 use super::lease::Lease;
 use super::{Body, Cx, Effect, Event, Gate, Head, Needs, State, StoreAnswer, StoreOp};
@@ -24,13 +26,20 @@ use crate::headers::{HeaderBlock, RequestHead};
 use crate::key::{IdempotencyKey, StoreKey};
 use crate::metrics::Counter;
 use crate::outcome::{
-    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, TELLTALE_BYTES, claim_end, closed_reason,
-    response_source, upstream_outcome,
+    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, claim_end, closed_reason, response_source,
 };
 use crate::record::codec::{ResponseEncoder, StoredResponse};
 use crate::record::{ClaimTerms, Owner, Provenance};
-use crate::reply::problem::refusal_mark;
-use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write};
+use crate::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write};
+
+/// The embedded table of the rules in shadow mode.
+pub struct ShadowTable(pub Box<dyn Store>);
+
+impl fmt::Debug for ShadowTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ShadowTable")
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Shadow {
@@ -44,7 +53,7 @@ pub(super) struct Shadow {
     phase: Phase,
     /// A hash of the raw body if the rule compares values; otherwise empty.
     spelling: Vec<u8>,
-    response: Option<Response>,
+    response: Option<Capture>,
 }
 
 #[derive(Debug)]
@@ -62,15 +71,6 @@ enum Kept {
     Nothing,
     Whole(u16),
     Tombstone(u16),
-}
-
-#[derive(Debug)]
-struct Response {
-    status: u16,
-    refusal: Option<Vec<u8>>,
-    telltale: Vec<u8>,
-    received: u64,
-    too_large: bool,
 }
 
 impl Shadow {
@@ -92,7 +92,7 @@ impl Shadow {
         };
         let hasher = FingerprintHasher::start(&rule, head);
         let whole = end || !hasher.takes_body();
-        let held = cx.common.held.begin(key.caller());
+        let held = cx.common.shadow_held.begin(key.caller());
         let mut shadow = Self {
             key,
             client_key,
@@ -122,7 +122,10 @@ impl Shadow {
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
             Event::ResponseHead { facts, headers, end } => self.on_response_head(&facts, headers, end, cx),
             Event::ResponseBody { chunk, skipped, end } => self.on_response_body(chunk, skipped, end, cx),
-            Event::ResponseTrailers => self.on_response_end(true, cx),
+            Event::ResponseTrailers => {
+                self.response.iter_mut().for_each(Capture::drop_body);
+                self.on_response_end(cx);
+            }
             Event::Ticked => self.on_ticked(cx),
             Event::StreamClosed(facts) => self.on_closed(&facts, cx),
         }
@@ -136,8 +139,7 @@ impl Shadow {
             response_head: if self.response.is_none() && is_open { Head::Source } else { Head::Unseen },
             end: is_open,
             response: match &self.response {
-                Some(response) if response.telltale.len() < TELLTALE_BYTES => Body::Bytes,
-                Some(_) => Body::Frames,
+                Some(capture) => capture.needs(),
                 None => Body::Unseen,
             },
             gate: Gate::Pass,
@@ -235,9 +237,14 @@ impl Shadow {
     ) {
         let counter = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
-                cx.count(Counter::ShadowExecuted);
                 let fingerprint = cx.common.protection.fingerprint(taken.current);
                 let claim = ClaimRef { key: self.key, owner: self.owner, fingerprint, attempt };
+                if attempt == 1 && cx.common.records.add(&claim, &self.rule, cx.now).is_err() {
+                    self.phase = Phase::Ending;
+                    cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
+                    return cx.count(Counter::ShadowRejected);
+                }
+                cx.count(Counter::ShadowExecuted);
                 self.phase = Phase::Holding(Lease::new(
                     self.client_key.clone(),
                     claim,
@@ -273,7 +280,8 @@ impl Shadow {
                 }
                 Err(_) => Counter::StoreErrors,
             },
-            Err(_) => Counter::StoreErrors,
+            Err(StoreError::Full | StoreError::OverShare) => Counter::ShadowRejected,
+            Err(StoreError::Unavailable | StoreError::Unreadable) => Counter::StoreErrors,
         };
         cx.count(counter);
     }
@@ -292,54 +300,37 @@ impl Shadow {
                 return self.end(Outcome::Failed(reason), Kept::Nothing, cx);
             }
         }
-        let streamed = headers
-            .and_then(|headers| headers.first("content-type"))
-            .is_some_and(|value| value.starts_with(b"text/event-stream"));
-        self.response = Some(Response {
-            status: facts.status,
-            refusal: headers
-                .and_then(|headers| refusal_mark(headers, facts.status, &self.client_key))
-                .map(<[u8]>::to_vec),
-            telltale: Vec::new(),
-            received: 0,
-            too_large: streamed,
-        });
+        let head = ResponseHead { status: facts.status, headers, end };
+        self.response = Some(Capture::start(head, &self.rule, &self.client_key, Purpose::Measure, cx.common));
         if end {
-            self.on_response_end(false, cx);
+            self.on_response_end(cx);
         }
     }
 
     fn on_response_body(&mut self, chunk: &[u8], skipped: usize, end: bool, cx: &mut Cx<'_>) {
-        let Some(response) = &mut self.response else { return };
-        let arrived = chunk.len().saturating_add(skipped) as u64;
-        response.received = response.received.saturating_add(arrived);
-        response.too_large |= response.received > self.rule.max_response_body_bytes;
-        let room = TELLTALE_BYTES.saturating_sub(response.telltale.len());
-        response.telltale.extend(chunk.iter().take(room));
+        let Some(capture) = &mut self.response else { return };
+        capture.on_body(chunk, skipped, &self.rule);
         if end {
-            self.on_response_end(false, cx);
+            self.on_response_end(cx);
         }
     }
 
-    fn on_response_end(&mut self, trailers: bool, cx: &mut Cx<'_>) {
-        let Some(response) = self.response.take() else { return };
-        let outcome =
-            upstream_outcome(&self.rule, response.status, response.refusal.as_deref(), &response.telltale);
-        let kept = if trailers || response.too_large {
-            Kept::Tombstone(response.status)
-        } else {
-            Kept::Whole(response.status)
-        };
-        self.end(outcome, kept, cx);
+    fn on_response_end(&mut self, cx: &mut Cx<'_>) {
+        let Some(capture) = self.response.take() else { return };
+        let kept = if capture.is_whole() { Kept::Whole } else { Kept::Tombstone };
+        self.end(capture.outcome(&self.rule), kept(capture.status()), cx);
     }
 
     fn on_closed(&mut self, facts: &ClosingFacts<'_>, cx: &mut Cx<'_>) {
-        let started = self.response.take().is_some();
+        let outcome = match &mut self.response {
+            Some(capture) => capture.on_closed(facts, &self.rule),
+            None => Some(Outcome::Failed(closed_reason(facts, false))),
+        };
+        let Some(outcome) = outcome else { return self.on_response_end(cx) };
+        self.response = None;
         match &self.phase {
             Phase::Hashing { .. } => self.phase = Phase::Done,
-            Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
-                self.end(Outcome::Failed(closed_reason(facts, started)), Kept::Nothing, cx);
-            }
+            Phase::Asking { ended: None, .. } | Phase::Holding(_) => self.end(outcome, Kept::Nothing, cx),
             Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
         }
     }
@@ -364,6 +355,7 @@ impl Shadow {
                     ClaimEnd::Fail(reason) => Write::Fail { reason, failed_ttl: self.rule.failed_ttl },
                     ClaimEnd::Release(_) => Write::Release,
                 };
+                cx.common.records.end(&lease.claim, &write, &self.rule, cx.now);
                 cx.push(Effect::Store(StoreOp::End(lease.claim, write)));
             }
             phase @ (Phase::Hashing { .. } | Phase::Ending | Phase::Done) => {

@@ -3,7 +3,8 @@
 use super::claim::{Claiming, Waiting};
 use super::detached::Executing;
 use super::request::Reading;
-use super::response::{Forwarded, Responding, Saving};
+use super::response::{Forwarded, Responding};
+use super::saving::Saving;
 use super::shadow::Shadow;
 use crate::headers::HeaderBlock;
 

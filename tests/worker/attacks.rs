@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use idempotency::metrics::{Counter, Gauge};
+use idempotency::store::WriteReply;
+use idempotency::store::redis::{Answer as StoreAnswer, Operation};
 use idempotency::worker::host::{CalloutId, StreamId};
 use serde_json::{Value, json};
 
@@ -11,7 +13,7 @@ use testkit::reference::ReferenceStore;
 use crate::proxy::{Answer, Memory, Proxy, Request, carry_out};
 use crate::{SECOND, configuration};
 
-const MEBIBYTE: usize = 1 << 20;
+pub const MEBIBYTE: usize = 1 << 20;
 /// Requests of the victim under each attack: each runs once, and its retry gets the replay.
 const REQUESTS: usize = 1_000;
 /// Records that fit in the store.
@@ -19,12 +21,12 @@ const RECORDS: usize = 32_768;
 
 /// The store and the execution mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Setting {
-    is_redis: bool,
-    is_detached: bool,
+pub struct Setting {
+    pub is_redis: bool,
+    pub is_detached: bool,
 }
 
-const SETTINGS: [Setting; 4] = [
+pub const SETTINGS: [Setting; 4] = [
     Setting { is_redis: false, is_detached: false },
     Setting { is_redis: false, is_detached: true },
     Setting { is_redis: true, is_detached: false },
@@ -32,20 +34,20 @@ const SETTINGS: [Setting; 4] = [
 ];
 
 /// A worker under attack.
-struct Target {
-    proxy: Proxy,
-    redis: Option<ReferenceStore>,
+pub struct Target {
+    pub proxy: Proxy,
+    pub redis: Option<ReferenceStore>,
     /// Requests pending at the service.
     running: BTreeMap<StreamId, Option<CalloutId>>,
 }
 
 impl Target {
-    fn new(setting: Setting, limits: Value, rule: Value) -> Self {
+    pub fn new(setting: Setting, limits: Value, rule: Value) -> Self {
         Self::with_store(setting, json!({"shared_data": {"max_records": RECORDS}}), limits, rule)
     }
 
     /// `embedded` configures the store unless Redis is used.
-    fn with_store(setting: Setting, embedded: Value, limits: Value, mut rule: Value) -> Self {
+    pub fn with_store(setting: Setting, embedded: Value, limits: Value, mut rule: Value) -> Self {
         let mut top = json!({"store": embedded, "limits": limits});
         if setting.is_detached {
             top["execute_cluster"] = json!("execute");
@@ -69,16 +71,23 @@ impl Target {
     }
 
     /// Answers all pending Redis operations.
-    fn settle(&mut self) {
+    pub fn settle(&mut self) {
         let Some(redis) = &mut self.redis else { return };
         while let Some(request) = self.proxy.next_request() {
-            let answer = carry_out(redis, &request.operation, self.proxy.memory.now());
+            let answer = match &request.operation {
+                Operation::Probe(key, owner) => {
+                    let is_there =
+                        redis.0.iter().any(|(found, record)| found == key && record.owner == *owner);
+                    StoreAnswer::Write(Ok(if is_there { WriteReply::Applied } else { WriteReply::Stale }))
+                }
+                operation => carry_out(redis, operation, self.proxy.memory.now()),
+            };
             self.proxy.answer(request.ticket, answer);
         }
     }
 
     /// Sends a request and returns its outcome.
-    fn send(&mut self, request: &Request) -> (StreamId, String) {
+    pub fn send(&mut self, request: &Request) -> (StreamId, String) {
         let sent = self.proxy.host().callouts_sent;
         let id = self.proxy.send(request);
         self.settle();
@@ -100,7 +109,7 @@ impl Target {
     }
 
     /// The service answers, if it has the request.
-    fn respond(&mut self, id: StreamId, status: u16, body: impl AsRef<[u8]>) {
+    pub fn respond(&mut self, id: StreamId, status: u16, body: impl AsRef<[u8]>) {
         match self.running.remove(&id) {
             None => return,
             Some(None) => self.proxy.respond(id, status, body),
@@ -117,7 +126,7 @@ impl Target {
         self.settle();
     }
 
-    fn pass_a_second(&mut self) {
+    pub fn pass_a_second(&mut self) {
         for _ in 0..10 {
             self.proxy.pass(SECOND / 10);
             self.settle();
@@ -128,7 +137,7 @@ impl Target {
         Request::post(&format!("v{number}"), "amount=1").with("x-account-id", "victim")
     }
 
-    fn assert_that_the_victim_is_served(&mut self) {
+    pub fn assert_that_the_victim_is_served(&mut self) {
         for number in 0..REQUESTS {
             let (first, outcome) = self.send(&Self::victims(number));
             assert_eq!(outcome, "forwarded", "{number}");

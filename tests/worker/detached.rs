@@ -4,6 +4,7 @@ use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::{Value, json};
 
+use crate::attacks::{SETTINGS, Target};
 use crate::proxy::{Answer, Call, Memory, Proxy, Request};
 use crate::{SECOND, configuration};
 use testkit::reference::ReferenceStore;
@@ -445,4 +446,64 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
     new.answer_from(&mut store);
     let retry = new.claim_from(&mut store, "amount=1");
     assert_eq!((new.outcome(retry).as_str(), new.runs()), ("424 failed", 0));
+}
+
+/// All responses arrive before the store has taken the first.
+#[test]
+fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response() {
+    let mut target = Target::new(SETTINGS[3], json!({}), json!({}));
+    let request = |number: usize| Request::post(&format!("k{number}"), "amount=1");
+    let sent: Vec<_> = (0..1_500).map(|number| target.send(&request(number))).collect();
+    let running = sent.iter().take_while(|(_, outcome)| outcome == "forwarded").count();
+    assert!((1_000..1_500).contains(&running), "{running}");
+    assert!(sent[running..].iter().all(|(_, outcome)| outcome == "429 over-share"));
+    let response = vec![b'x'; 256 << 10];
+    (0..running).for_each(|_| target.proxy.finish_execution("201", &response));
+    let other = target.proxy.send(&Request::post("k", "amount=1").with("x-account-id", "bob"));
+    target.settle();
+    target.proxy.finish_execution("201", &response);
+    target.settle();
+    let assert_answered = |target: &mut Target, id| {
+        let received = target.proxy.received.remove(&id).unwrap();
+        assert!(received.status == 201 && received.body == response);
+    };
+    assert_answered(&mut target, other);
+    for (number, (first, _)) in sent[..running].iter().enumerate() {
+        assert_answered(&mut target, *first);
+        let retry = target.proxy.send(&request(number));
+        target.settle();
+        assert_answered(&mut target, retry);
+    }
+    assert_eq!((target.proxy.runs() as usize, target.proxy.gauge(Gauge::DetachedBytes)), (running + 1, 0));
+}
+
+/// The worker holds a large body once, in the write.
+#[test]
+fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
+    let sealing = json!({"protect": {
+        "keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
+    let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
+    let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
+    for top in [json!({}), sealing, small, json!({"limits": {"captured_bytes": 1}})] {
+        let mut proxy = Proxy::with_remote_store(&Memory::default(), &detached(&top, &json!({})));
+        let mut store = ReferenceStore::default();
+        for number in 0..8 {
+            let id = proxy.post(&format!("k{number}"), "amount=1");
+            proxy.answer_from(&mut store);
+            proxy.finish_execution("201", &body);
+            if number == 7 {
+                let write = proxy.next_request().unwrap();
+                proxy.answer(write.ticket, idempotency::store::redis::Answer::NotSent);
+            } else {
+                proxy.answer_from(&mut store);
+            }
+            assert!(proxy.received[&id].body == body, "{top} {number}");
+            if number == 0 {
+                let retry = proxy.post("k0", "amount=1");
+                proxy.answer_from(&mut store);
+                assert!(proxy.received[&retry].body == body, "{top}");
+            }
+        }
+        assert_eq!(proxy.runs(), 8);
+    }
 }

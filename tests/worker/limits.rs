@@ -1,1 +1,226 @@
-//! A limit admits what it says.
+//! Each limit admits at least nine tenths of what it says to many callers together, or to a scope that all share.
+
+use std::ops::RangeInclusive;
+
+use idempotency::config::{self, LEAST_BYTES_PER_RECORD};
+use idempotency::metrics::Counter;
+use serde_json::{Value, json};
+
+use crate::attacks::{MEBIBYTE, SETTINGS, Setting, Target};
+use crate::proxy::{Memory, Proxy, Request};
+use crate::{SECOND, configuration};
+
+pub const EMBEDDED: Setting = SETTINGS[0];
+pub const REDIS: Setting = SETTINGS[2];
+
+/// Rules under which the requests of [`payment`] come from many callers, or from one that stands for all.
+fn crowds() -> [Value; 3] {
+    [json!({}), json!({"scope": "shared"}), json!({"scope": [{"constant": "stripe"}]})]
+}
+
+fn with(mut rule: Value, more: Value) -> Value {
+    rule.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    rule
+}
+
+/// Request `number`, of one of a hundred accounts.
+pub fn payment(number: usize) -> Request {
+    Request::post(&format!("k{number}"), "b").with("x-account-id", format!("account{}", number % 100))
+}
+
+pub fn limited(setting: Setting, store: Value, rule: Value) -> Target {
+    Target::with_store(setting, json!({"shared_data": store}), json!({}), rule)
+}
+
+fn nearly(limit: usize) -> RangeInclusive<usize> {
+    (limit * 9).div_ceil(10)..=limit
+}
+
+impl Target {
+    /// Sends a request, which the service answers with `bytes`. Returns whether it ran.
+    pub fn pay(&mut self, request: &Request, bytes: usize) -> bool {
+        let (id, outcome) = self.send(request);
+        self.respond(id, 201, vec![b'x'; bytes]);
+        outcome == "forwarded"
+    }
+
+    /// Sends payments until one is refused, and returns how many ran.
+    pub fn fill(&mut self, from: usize, bytes: usize) -> usize {
+        (from..from + 100_000).take_while(|number| self.pay(&payment(*number), bytes)).count()
+    }
+
+    pub fn is_replayed(&mut self, request: &Request) -> bool {
+        self.send(request).1.starts_with("replayed 201")
+    }
+}
+
+#[test]
+fn max_records_of_redis_admits_exactly_that_many() {
+    for rule in crowds() {
+        for limit in [1, 10, 100, 3_000] {
+            let mut target = limited(REDIS, json!({"max_records": limit}), rule.clone());
+            let ran = target.fill(0, 10);
+            let allowed = if rule == json!({}) { nearly(limit) } else { limit..=limit };
+            assert!(allowed.contains(&ran) && (ran == limit || limit > 100), "{rule}: {ran} of {limit}");
+            (limit + 1..limit + 200).for_each(|number| _ = target.pay(&payment(number), 10));
+            assert!(target.proxy.executions.len() <= limit, "{rule}: {limit}");
+        }
+    }
+}
+
+#[test]
+fn max_records_of_the_embedded_table_fit() {
+    for rule in crowds() {
+        for limit in [1, 10, 64, 100, 2_000] {
+            let mut target = limited(EMBEDDED, json!({"max_records": limit}), rule.clone());
+            // The table has spare places, so that no bucket overflows early.
+            let ran = target.fill(0, 10);
+            assert!((limit..=limit * 2).contains(&ran), "{rule}: {ran} of {limit}");
+            assert_eq!((target.proxy.executions.len(), target.proxy.count(Counter::OverShare)), (ran, 0));
+        }
+    }
+}
+
+#[test]
+fn max_bytes_keeps_that_many_bytes_of_responses() {
+    const RECORDS: usize = 1_000;
+    for (setting, index) in [(EMBEDDED, RECORDS * LEAST_BYTES_PER_RECORD as usize), (REDIS, 0)] {
+        for rule in crowds() {
+            for (limit, bytes) in [(MEBIBYTE, 4_000), (16 * MEBIBYTE, 200_000)] {
+                let mut target =
+                    limited(setting, json!({"max_records": RECORDS, "max_bytes": limit}), rule.clone());
+                let sent = limit / bytes + 10;
+                for number in 0..sent {
+                    assert!(target.pay(&payment(number), bytes));
+                    target.proxy.memory.pass(SECOND);
+                }
+                let kept = (0..sent).filter(|number| target.is_replayed(&payment(*number))).count() * bytes;
+                let allowed = *nearly(limit - index).start()..=limit;
+                assert!(allowed.contains(&kept), "{setting:?} {rule}: {kept} of {limit}");
+                assert_eq!(target.proxy.executions.len(), sent);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_limit_of_waiters_lets_that_many_wait() {
+    for rule in crowds() {
+        for limit in [10, 500] {
+            let waits = with(rule.clone(), json!({"in_flight": "wait"}));
+            let mut target = Target::new(EMBEDDED, json!({"waiters": limit}), waits);
+            (0..100).for_each(|number| _ = target.send(&payment(number)));
+            let waiting = (0..600).filter(|number| target.send(&payment(number % 100)).1 == "held").count();
+            assert!(nearly(limit).contains(&waiting), "{rule}: {waiting} of {limit}");
+            assert_eq!(target.proxy.executions.len(), 100);
+        }
+    }
+}
+
+#[test]
+fn held_bytes_holds_that_many_bytes_of_requests() {
+    for rule in crowds() {
+        for limit in [10, 200] {
+            let mut target = Target::new(EMBEDDED, json!({"held_bytes": limit * 1_000}), rule.clone());
+            let streams: Vec<_> = (0..300).map(|number| target.proxy.begin(&payment(number))).collect();
+            streams.iter().for_each(|id| target.proxy.request_body(*id, [b'x'; 1_000], false));
+            streams.iter().for_each(|id| target.proxy.request_body(*id, "", true));
+            let ran = target.proxy.executions.len();
+            assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
+        }
+    }
+}
+
+#[test]
+fn detached_bytes_runs_that_many_bytes_of_executions() {
+    for rule in crowds() {
+        for limit in [10, 200] {
+            let sizes = json!({"max_request_body_bytes": 1, "max_response_body_bytes": 1_999});
+            let mut target =
+                Target::new(SETTINGS[1], json!({"detached_bytes": limit * 2_000}), with(rule.clone(), sizes));
+            (0..300).for_each(|number| _ = target.send(&payment(number)));
+            let ran = target.proxy.host().callouts_sent as usize;
+            assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
+        }
+    }
+}
+
+#[test]
+fn captured_bytes_captures_that_many_bytes_of_responses() {
+    const BYTES: usize = 20_000;
+    for rule in crowds() {
+        for head in [&[("content-length", "20000")][..], &[]] {
+            let mut target = Target::new(EMBEDDED, json!({"captured_bytes": 100 * BYTES}), rule.clone());
+            let streams: Vec<_> = (0..120).map(|number| target.send(&payment(number)).0).collect();
+            for id in &streams {
+                target.proxy.response_head(*id, 201, head, false);
+                (0..5).for_each(|_| target.proxy.response_body(*id, [b'x'; BYTES / 5], false));
+            }
+            streams.iter().for_each(|id| target.proxy.response_body(*id, "", true));
+            let kept = (0..120).filter(|number| target.is_replayed(&payment(*number))).count();
+            assert!(nearly(100).contains(&kept), "{rule} {head:?}: {kept}");
+            assert_eq!(target.proxy.executions.len(), 120);
+        }
+    }
+}
+
+#[test]
+fn the_shared_scope_gets_nine_tenths_and_leaves_room_for_other_rules() {
+    let rules = json!([
+        {"name": "hook", "match": {"path": {"exact": "/hook"}}, "scope": "shared"},
+        {"name": "rest", "scope": [{"header": "x-account-id"}]},
+    ]);
+    let top = json!({"rules": rules, "store": {"shared_data": {"max_records": 64}}});
+    let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
+    (0..100).for_each(|number| _ = proxy.send(&payment(number).with(":path", "/hook")));
+    assert!(nearly(64).contains(&proxy.executions.len()), "{}", proxy.executions.len());
+    assert_eq!(proxy.retry("b"), "forwarded");
+}
+
+#[test]
+fn a_record_in_redis_counts_for_as_long_as_it_stays() {
+    let rule = json!({"record_ttl": "1000s", "failed_ttl": "10000s"});
+    // A release status leaves no record.
+    for (status, [at_once, later]) in [(503, [10, 10]), (201, [0, 10]), (500, [0, 0])] {
+        let mut target = limited(REDIS, json!({"max_records": 10}), rule.clone());
+        for number in 0..10 {
+            let (id, _) = target.send(&payment(number));
+            target.respond(id, status, "");
+        }
+        assert_eq!(target.fill(100, 1), at_once, "{status}");
+        target.proxy.memory.pass(SECOND * 1_100);
+        assert_eq!(
+            (target.fill(200, 1), target.proxy.executions.len()),
+            (later, 10 + at_once + later),
+            "{status}"
+        );
+    }
+}
+
+/// The records of one `record_ttl` are all in the table at once.
+#[test]
+fn the_advertised_rates_of_the_embedded_store_are_replayed() {
+    let store = json!({"max_records": 16_384, "max_bytes": 16 * MEBIBYTE});
+    let rule = json!({"record_ttl": "1000s"});
+    let whole = configuration(&json!({"store": {"shared_data": store}}), &rule);
+    let config = config::load(whole.to_string().as_bytes()).unwrap();
+    assert_eq!(config.sustained_keys_per_100_seconds(), Some(1_638));
+    assert_eq!(
+        config.capacity_note().unwrap(),
+        "while responses average at most 574 bytes with their headers, and 4.90 at 2048 bytes (max_bytes); \
+         one of several callers gets three quarters of that"
+    );
+    for (keys, bytes) in [(16_380, 574), (4_900, 2_048)] {
+        for accounts in [1, 100] {
+            let keys = if accounts == 1 { keys * 3 / 4 } else { keys };
+            let request = |number| payment(number).with("x-account-id", format!("{}", number % accounts));
+            let mut target = limited(EMBEDDED, store.clone(), rule.clone());
+            for number in 0..keys {
+                assert!(target.pay(&request(number), bytes), "{bytes} {accounts}: {number}");
+                target.proxy.memory.pass(SECOND * 999 / keys as u32);
+            }
+            assert_eq!((target.proxy.executions.len(), target.proxy.count(Counter::Tombstones)), (keys, 0));
+            assert!(target.is_replayed(&request(0)) && target.is_replayed(&request(keys - 1)));
+        }
+    }
+}

@@ -3,6 +3,8 @@
 use idempotency::metrics::Counter;
 use serde_json::json;
 
+use crate::attacks::Target;
+use crate::limits::{EMBEDDED, REDIS, payment};
 use crate::proxy::{Memory, Proxy, Request};
 use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
 use testkit::reference::ReferenceStore;
@@ -295,4 +297,38 @@ fn a_service_that_marks_its_response_as_a_replay_is_not_believed() {
     let retry = proxy.post("k", "b");
     let marks: Vec<_> = proxy.received[&retry].lines.lines("idempotent-replayed").collect();
     assert_eq!(marks, [b"true"]);
+}
+
+/// The store has not answered yet, so the worker holds every response that it keeps.
+#[test]
+fn responses_count_towards_the_budget_until_the_store_has_them() {
+    const BYTES: usize = 100_000;
+    for head in [&[("content-length", "100000")][..], &[]] {
+        let mut target = Target::new(REDIS, json!({"captured_bytes": 10 * BYTES + 10_000}), json!({}));
+        let streams: Vec<_> = (0..50).map(|number| target.send(&payment(number)).0).collect();
+        for id in streams {
+            target.proxy.respond_with(id, 201, head, vec![b'x'; BYTES]);
+        }
+        target.settle();
+        let kept = (0..50).filter(|number| target.is_replayed(&payment(*number))).count();
+        assert_eq!((kept, target.proxy.executions.len()), (10, 50), "{head:?}");
+        assert!(
+            target.pay(&payment(50), BYTES) && target.is_replayed(&payment(50)),
+            "the room is free again"
+        );
+    }
+}
+
+#[test]
+fn a_capture_counts_with_its_announced_length_from_the_start() {
+    let mut target = Target::new(EMBEDDED, json!({"captured_bytes": 150_000}), json!({}));
+    let streams = [0, 1].map(|number| target.send(&payment(number)).0);
+    for id in streams {
+        target.proxy.response_head(id, 201, &[("content-length", "100000")], false);
+    }
+    for id in streams {
+        target.proxy.response_body(id, vec![b'x'; 100_000], true);
+    }
+    assert_eq!([0, 1].map(|number| target.is_replayed(&payment(number))), [true, false]);
+    assert_eq!(target.proxy.executions.len(), 2);
 }

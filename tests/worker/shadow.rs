@@ -1,9 +1,12 @@
 //! `mode: shadow`: everything passes, and what `enforce` would have done is counted.
 
 use idempotency::metrics::Counter;
-use serde_json::json;
+use idempotency::worker::host::StreamId;
+use serde_json::{Value, json};
 
+use crate::limits::payment;
 use crate::proxy::{Memory, Proxy, Request};
+use crate::redis::Redis;
 use crate::{configuration, with_remote_store, with_rule};
 use testkit::reference::ReferenceStore;
 
@@ -68,4 +71,85 @@ fn enforce_never_obeys_a_record_of_shadow() {
         ("replayed 200 protected", "forwarded")
     );
     assert_eq!((enforce.executions.len(), shadow.count(Counter::ShadowReplayed)), (1, 1));
+}
+
+/// A rule for `/trial` in shadow mode, beside the enforced one for payments.
+fn beside_enforced(mut top: Value) -> Value {
+    top["defaults"] = json!({"scope": [{"header": "x-account-id"}]});
+    top["rules"] = json!([
+        {"name": "trial", "match": {"path": {"exact": "/trial"}}, "mode": "shadow"},
+        {"name": "payments"},
+    ]);
+    configuration(&top, &json!({}))
+}
+
+fn trial(number: usize) -> Request {
+    payment(number).with(":path", "/trial")
+}
+
+#[test]
+fn shadow_requests_whose_bodies_never_end_leave_the_budget_to_enforced_rules() {
+    let mut proxy =
+        Proxy::new(&Memory::default(), &beside_enforced(json!({"limits": {"held_bytes": 10_000}})));
+    for number in 0..20 {
+        let id = proxy.begin(&trial(number));
+        proxy.request_body(id, [b'x'; 1_000], false);
+    }
+    assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("forwarded", 21));
+    assert_eq!(proxy.count(Counter::ShadowRejected), 10);
+}
+
+#[test]
+fn shadow_records_in_redis_have_a_limit_of_their_own() {
+    let configuration = beside_enforced(json!({"store": {"redis": {"cluster": "redis", "max_records": 10}}}));
+    let (mut proxy, mut redis) = (Proxy::new(&Memory::default(), &configuration), Redis::default());
+    for request in (0..100).map(trial).chain((0..10).map(payment)) {
+        let id = proxy.send(&request);
+        redis.serve(&mut proxy);
+        proxy.respond(id, 201, "made");
+        redis.serve(&mut proxy);
+    }
+    assert_eq!((proxy.executions.len(), redis.store.0.len()), (110, 20));
+    let counters =
+        [Counter::ShadowExecuted, Counter::ShadowRejected, Counter::Executed, Counter::StoreErrors];
+    assert_eq!(counters.map(|counter| proxy.count(counter)), [10, 90, 10, 0]);
+}
+
+#[test]
+fn shadow_counts_what_enforce_answers_for_each_response() {
+    type Respond = fn(&mut Proxy, StreamId);
+    let responses: [(&str, Respond); 8] = [
+        ("replayed", |proxy, id| proxy.respond(id, 200, "x")),
+        ("409", |proxy, id| proxy.respond_with(id, 200, &[("content-type", "Text/Event-Stream")], "x")),
+        ("409", |proxy, id| proxy.respond_with(id, 200, &[("content-length", "2")], "x")),
+        ("409", |proxy, id| proxy.respond_with(id, 200, &[("x", "y"); 1_100], "x")),
+        ("409", |proxy, id| {
+            proxy.response_head(id, 200, &[], false);
+            proxy.disconnect(id);
+        }),
+        ("replayed", |proxy, id| {
+            proxy.response_head(id, 200, &[("content-length", "1")], false);
+            proxy.response_body(id, "x", false);
+            proxy.disconnect(id);
+        }),
+        ("424", |proxy, id| proxy.respond(id, 500, "x")),
+        ("forwarded", |proxy, id| proxy.respond(id, 503, "busy")),
+    ];
+    for (number, (expected, respond)) in responses.into_iter().enumerate() {
+        let [mut shadow, mut enforce] = ["shadow", "enforce"].map(|mode| with_rule(json!({"mode": mode})));
+        for proxy in [&mut shadow, &mut enforce] {
+            let id = proxy.post("k", "b");
+            respond(proxy, id);
+        }
+        assert!(enforce.retry("b").starts_with(expected), "{number}");
+        assert_eq!((shadow.retry("b").as_str(), shadow.executions.len()), ("forwarded", 2));
+        for (in_shadow, enforced) in [
+            (Counter::ShadowExecuted, Counter::Executed),
+            (Counter::ShadowReplayed, Counter::Replayed),
+            (Counter::ShadowNotKeptReplies, Counter::NotKeptReplies),
+            (Counter::ShadowFailedReplies, Counter::FailedReplies),
+        ] {
+            assert_eq!(shadow.count(in_shadow), enforce.count(enforced), "{number}: {}", enforced.name());
+        }
+    }
 }

@@ -1,0 +1,281 @@
+//! Follows the upstream's response as it arrives: what it says about the execution, and what is kept of it.
+
+use super::{Body, Common};
+use crate::budget::Reservation;
+use crate::config::{Rule, StatusMeaning};
+use crate::headers::HeaderBlock;
+use crate::key::IdempotencyKey;
+use crate::outcome::{
+    ClosingFacts, Outcome, TELLTALE_BYTES, closed_reason, may_be_intermediary, may_become_intermediary,
+    upstream_outcome,
+};
+use crate::record::codec::ResponseEncoder;
+use crate::record::{Provenance, Reason};
+use crate::reply::fit_a_reply;
+use crate::reply::problem::refusal_mark;
+use crate::reply::replay::{
+    FIRST_TIME, FIRST_TRACE, has_cors, is_kept_by_tombstones, kept_headers, tombstone_headers,
+};
+
+/// A body of unknown length grows by at least its size divided by this, which keeps the copies linear and the unused room small.
+const GROWTH: usize = 10;
+
+/// A response that is arriving.
+#[derive(Debug)]
+pub(super) struct Capture {
+    status: u16,
+    refusal: Option<Vec<u8>>,
+    /// No body has arrived yet, and the headers may come from an upstream Envoy.
+    is_head_undecided: bool,
+    announced: Option<u64>,
+    received: u64,
+    kept: Kept,
+}
+
+#[derive(Debug)]
+enum Kept {
+    /// The response is encoded as it arrives. Its `room` covers the encoder's capacity.
+    Whole { encoder: ResponseEncoder, room: Option<Reservation> },
+    /// The response could be kept, and only its length is followed.
+    Measured,
+    /// A tombstone's encoding.
+    Tombstone(Vec<u8>),
+    /// A body prefix that identifies the sender.
+    Telltale(Vec<u8>),
+}
+
+/// What a capture does with a response that can be replayed.
+pub(super) enum Purpose<'a> {
+    /// It encodes it, within `room`. Without `room`, the exchange has reserved the memory elsewhere.
+    Keep { request_origin: Option<&'a [u8]>, provenance: &'a Provenance, room: Option<Reservation> },
+    /// It only finds out whether it could be kept.
+    Measure,
+}
+
+/// The head of a response.
+#[derive(Clone, Copy)]
+pub(super) struct ResponseHead<'a> {
+    pub status: u16,
+    /// `None` if the host could not return them.
+    pub headers: Option<&'a HeaderBlock>,
+    /// No body follows.
+    pub end: bool,
+}
+
+/// An encoded response or tombstone, and the reservation for its bytes.
+#[derive(Debug, Default)]
+pub(super) struct Captured {
+    pub encoded: Vec<u8>,
+    pub room: Option<Reservation>,
+}
+
+impl Capture {
+    pub fn start(
+        head: ResponseHead<'_>,
+        rule: &Rule,
+        client_key: &IdempotencyKey,
+        purpose: Purpose<'_>,
+        common: &Common,
+    ) -> Self {
+        let ResponseHead { status, headers, end } = head;
+        let first = |name| headers.and_then(|headers| headers.first(name));
+        // A response without a body may still announce the length that another one would have (304, RFC 9110
+        // section 8.6).
+        let announced = headers.filter(|_| !end).and_then(|headers| headers.number("content-length"));
+        let kept = match headers {
+            _ if rule.statuses.meaning(status) != StatusMeaning::Replay => Kept::Telltale(Vec::new()),
+            None => Kept::Tombstone(ResponseEncoder::tombstone(status, []).unwrap_or_default()),
+            Some(headers) => Kept::begin(status, headers, announced, rule, purpose, common)
+                .unwrap_or_else(|| Kept::tombstone(status, headers, rule)),
+        };
+        Self {
+            status,
+            refusal: headers
+                .and_then(|headers| refusal_mark(headers, status, client_key))
+                .map(<[u8]>::to_vec),
+            is_head_undecided: !end
+                && announced != Some(0)
+                && may_be_intermediary(first("server"), first("content-type")),
+            announced,
+            received: 0,
+            kept,
+        }
+    }
+
+    pub const fn status(&self) -> u16 {
+        self.status
+    }
+
+    pub const fn needs(&self) -> Body {
+        match &self.kept {
+            Kept::Whole { .. } => Body::Bytes,
+            Kept::Telltale(bytes) if bytes.len() < TELLTALE_BYTES => Body::Bytes,
+            Kept::Measured | Kept::Telltale(_) | Kept::Tombstone(_) => Body::Frames,
+        }
+    }
+
+    /// Whether the body has reached its announced length.
+    pub fn has_announced_length(&self) -> bool {
+        self.announced == Some(self.received)
+    }
+
+    /// Whether a retry would get the response that has ended, and not only a tombstone.
+    pub fn is_whole(&self) -> bool {
+        // If the length differs from `content-length`, the capture is unreliable.
+        matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
+            && self.announced.is_none_or(|length| length == self.received)
+    }
+
+    /// Takes a part of the body, of which `skipped` further bytes were not read.
+    pub fn on_body(&mut self, chunk: &[u8], skipped: usize, rule: &Rule) {
+        self.received = self.received.saturating_add(chunk.len().saturating_add(skipped) as u64);
+        if !chunk.is_empty() {
+            self.is_head_undecided = false;
+        }
+        if self.received > rule.max_response_body_bytes {
+            self.drop_body();
+        }
+        match &mut self.kept {
+            Kept::Whole { encoder, room } => {
+                let spare = encoder.body().len() / GROWTH;
+                let has_room =
+                    encoder.spare_bytes() >= chunk.len() || grow(encoder, room, chunk.len().max(spare));
+                if has_room && skipped == 0 { encoder.push(chunk) } else { self.drop_body() }
+            }
+            Kept::Measured | Kept::Tombstone(_) => {}
+            Kept::Telltale(bytes) => {
+                let room = TELLTALE_BYTES.saturating_sub(bytes.len());
+                bytes.extend(chunk.iter().take(room));
+            }
+        }
+    }
+
+    /// Keeps only a tombstone.
+    pub fn drop_body(&mut self) {
+        match &self.kept {
+            Kept::Whole { encoder, .. } => {
+                self.kept = Kept::Tombstone(encoder.to_tombstone(is_kept_by_tombstones))
+            }
+            Kept::Measured => self.kept = Kept::Tombstone(Vec::new()),
+            Kept::Tombstone(_) | Kept::Telltale(_) => {}
+        }
+    }
+
+    /// Returns the outcome of a response that has ended.
+    pub fn outcome(&self, rule: &Rule) -> Outcome {
+        upstream_outcome(rule, self.status, self.refusal.as_deref(), self.begin_of_body())
+    }
+
+    /// Returns the outcome of a response whose stream has closed early, or `None` if it counts as ended.
+    pub fn on_closed(&mut self, facts: &ClosingFacts<'_>, rule: &Rule) -> Option<Outcome> {
+        if self.has_announced_length() && self.received > 0 {
+            // The body was complete, so the close doesn't affect the outcome.
+            return None;
+        }
+        let reason = closed_reason(facts, true);
+        match rule.statuses.meaning(self.status) {
+            // Envoy never reports a lost request with a status that is replayed.
+            StatusMeaning::Release | StatusMeaning::Failure if self.is_undecided() => {
+                Some(Outcome::Failed(Reason::Intermediary))
+            }
+            // The status decides the outcome.
+            StatusMeaning::Release => None,
+            StatusMeaning::Failure => Some(Outcome::Failed(reason)),
+            StatusMeaning::Replay => {
+                match upstream_outcome(rule, self.status, self.refusal.as_deref(), &[]) {
+                    // The service has responded, so its status decides the outcome despite the disconnect.
+                    Outcome::Completed if reason == Reason::ClientGone => {
+                        self.drop_body();
+                        None
+                    }
+                    Outcome::Completed => Some(Outcome::Failed(reason)),
+                    frozen @ (Outcome::NotProcessed
+                    | Outcome::SentElsewhere
+                    | Outcome::NotSent
+                    | Outcome::Failed(_)) => Some(frozen),
+                }
+            }
+        }
+    }
+
+    /// Returns the encoding to store.
+    pub fn finish(mut self) -> Option<Captured> {
+        if !self.is_whole() {
+            self.drop_body();
+        }
+        match self.kept {
+            Kept::Whole { encoder, room } => Some(Captured { encoded: encoder.finish(), room }),
+            Kept::Tombstone(encoded) => Some(Captured { encoded, room: None }),
+            Kept::Measured | Kept::Telltale(_) => None,
+        }
+    }
+
+    fn begin_of_body(&self) -> &[u8] {
+        match &self.kept {
+            Kept::Whole { encoder, .. } => encoder.body(),
+            Kept::Measured | Kept::Tombstone(_) => &[],
+            Kept::Telltale(bytes) => bytes,
+        }
+    }
+
+    /// Whether the response may still turn out to be another Envoy's error for a lost request.
+    fn is_undecided(&self) -> bool {
+        let begun = self.begin_of_body();
+        self.is_head_undecided || (!begun.is_empty() && may_become_intermediary(begun))
+    }
+}
+
+impl Kept {
+    /// Returns `None` if the response can't be kept.
+    fn begin(
+        status: u16,
+        headers: &HeaderBlock,
+        announced: Option<u64>,
+        rule: &Rule,
+        purpose: Purpose<'_>,
+        common: &Common,
+    ) -> Option<Self> {
+        let mut lines = Vec::with_capacity(headers.len());
+        lines.extend(kept_headers(headers, rule));
+        if headers.first("content-type").is_some_and(is_event_stream)
+            || announced.is_some_and(|length| length > rule.max_response_body_bytes)
+            || !fit_a_reply(lines.iter().copied())
+        {
+            return None;
+        }
+        let Purpose::Keep { request_origin, provenance, mut room } = purpose else {
+            return Some(Self::Measured);
+        };
+        let time = common.config.log_fields.then(|| common.unix_seconds.to_string());
+        if let Some(time) = &time {
+            let trace = provenance.trace.as_bytes();
+            lines.extend((!trace.is_empty()).then_some((FIRST_TRACE, trace)));
+            lines.push((FIRST_TIME, time.as_bytes()));
+        }
+        let mut encoder =
+            ResponseEncoder::begin(status, lines, request_origin.filter(|_| has_cors(headers)))?;
+        let body_bytes = usize::try_from(announced.unwrap_or(0)).ok()?;
+        grow(&mut encoder, &mut room, body_bytes).then_some(Self::Whole { encoder, room })
+    }
+
+    fn tombstone(status: u16, headers: &HeaderBlock, rule: &Rule) -> Self {
+        let fit = fit_a_reply(tombstone_headers(headers, rule));
+        let lines = tombstone_headers(headers, rule).filter(|_| fit);
+        Self::Tombstone(ResponseEncoder::tombstone(status, lines).unwrap_or_default())
+    }
+}
+
+/// Gives the encoder space for `bytes` more, if its `room` can cover all that it then holds.
+fn grow(encoder: &mut ResponseEncoder, room: &mut Option<Reservation>, bytes: usize) -> bool {
+    let wanted = encoder.held_bytes().saturating_add(bytes.saturating_sub(encoder.spare_bytes())) as u64;
+    let has_room = room.as_mut().is_none_or(|room| room.grow(wanted.saturating_sub(room.bytes())).is_ok());
+    if has_room {
+        encoder.reserve(bytes);
+    }
+    has_room
+}
+
+fn is_event_stream(content_type: &[u8]) -> bool {
+    const EVENT_STREAM: &[u8] = b"text/event-stream";
+    content_type.get(..EVENT_STREAM.len()).is_some_and(|start| start.eq_ignore_ascii_case(EVENT_STREAM))
+}

@@ -1,0 +1,235 @@
+//! Ends a claim with its final write, and holds the response until the store has answered.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use super::capture::Captured;
+use super::lease::Lease;
+use super::room::Room;
+use super::{Cx, Effect, Gate, Head, State, StoreOp};
+use crate::budget::Reservation;
+use crate::config::{Commit, Rule};
+use crate::headers::HeaderBlock;
+use crate::metrics::Counter;
+use crate::outcome::{ClaimEnd, Outcome, claim_end};
+use crate::record::codec::is_tombstone;
+use crate::reply::replay::EXECUTED;
+use crate::reply::{LocalReply, put_right};
+use crate::store::{ClaimRef, StoreError, Write, WriteReply, count_stale};
+
+/// The claim's final write is pending.
+#[derive(Debug)]
+pub(super) struct Saving {
+    pub claim: ClaimRef,
+    pub rule: Rc<Rule>,
+    write: Write,
+    /// The write has the response's body.
+    has_body: bool,
+    pub delivery: Delivery,
+    /// Covers the write of an inline execution.
+    _captured: Option<Reservation>,
+    /// Covers the request and the response of a detached execution.
+    room: Option<Room>,
+}
+
+/// How the client gets the answer whose record is being written.
+#[derive(Debug)]
+pub(super) enum Delivery {
+    /// Envoy streams it, optionally holding its end until the record is written.
+    Stream { holds_response: bool },
+    /// The filter sends it once the record is written. Its body may be left to the write, as the last `body_in_write` bytes.
+    After { reply: LocalReply, body_in_write: Option<usize> },
+    /// The filter replied, and keeps its headers until Envoy builds the response.
+    Before(Option<HeaderBlock>),
+    /// The client is gone.
+    NoClient,
+}
+
+impl Delivery {
+    pub const fn gate(&self) -> Gate {
+        match self {
+            Self::Stream { holds_response: true } => Gate::HoldResponse,
+            Self::Stream { holds_response: false } => Gate::Pass,
+            // The client's own request is never forwarded after a detached execution.
+            Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,
+        }
+    }
+
+    pub const fn head(&self) -> Head {
+        match self {
+            Self::After { .. } => Head::Arrival,
+            Self::Before(Some(_)) => Head::Lines,
+            Self::Stream { .. } | Self::Before(None) | Self::NoClient => Head::Unseen,
+        }
+    }
+
+    /// Releases the response before it is stored.
+    pub const fn let_go(&mut self) {
+        if let Self::Stream { holds_response } = self {
+            *holds_response = false;
+        }
+    }
+
+    pub fn lose_client(&mut self) {
+        *self = match self {
+            Self::Stream { .. } => Self::Stream { holds_response: false },
+            Self::After { .. } | Self::Before(_) | Self::NoClient => Self::NoClient,
+        };
+    }
+}
+
+impl Lease {
+    /// Ends a forwarded request's claim. `has_response` means that a response can be held until the write completes.
+    pub fn end_stream(
+        self,
+        outcome: Outcome,
+        response: Option<Captured>,
+        has_response: bool,
+        cx: &mut Cx<'_>,
+    ) -> State {
+        let holds_response = has_response && self.rule.commit == Commit::BeforeResponseEnd;
+        State::Saving(Box::new(self.end(outcome, response, Delivery::Stream { holds_response }, cx)))
+    }
+
+    /// Sends the claim's final write, based on outcome and rule.
+    pub fn end(
+        self,
+        outcome: Outcome,
+        mut response: Option<Captured>,
+        delivery: Delivery,
+        cx: &mut Cx<'_>,
+    ) -> Saving {
+        let Self { claim, rule, ran_before, .. } = self;
+        let outcome = match (outcome, ran_before) {
+            // The outcome covers only the last pass or attempt. A release would let the first run again.
+            (Outcome::SentElsewhere, Some(_)) if response.is_some() => Outcome::Completed,
+            (Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere, Some(reason)) => {
+                Outcome::Failed(reason)
+            }
+            (outcome, None) | (outcome @ (Outcome::Completed | Outcome::Failed(_)), Some(_)) => outcome,
+        };
+        if let Some(redirect) = response.take_if(|_| outcome == Outcome::SentElsewhere) {
+            keep_redirect(&claim, redirect.encoded, &rule, cx);
+        }
+        let (mut has_body, mut captured) = (false, None);
+        let (write, word) = match claim_end(&rule, outcome) {
+            ClaimEnd::Complete => {
+                let Captured { encoded, room } = response.unwrap_or_default();
+                let encoded = cx.common.records.fit(&claim, encoded, &rule, cx.now);
+                has_body = !is_tombstone(&encoded);
+                if !has_body {
+                    cx.count(Counter::Tombstones);
+                }
+                let write = complete(&claim, encoded, &rule, cx);
+                captured = room.map(|room| room.holding(bytes_of(&write)));
+                (write, Cow::Borrowed("executed"))
+            }
+            ClaimEnd::Fail(reason) => {
+                cx.count(Counter::retained(reason));
+                (
+                    Write::Fail { reason, failed_ttl: rule.failed_ttl },
+                    format!("failed.{}", reason.as_str()).into(),
+                )
+            }
+            ClaimEnd::Release(released) => {
+                let counter = Counter::released(released);
+                cx.count(counter);
+                (Write::Release, counter.name().into())
+            }
+        };
+        cx.common.records.end(&claim, &write, &rule, cx.now);
+        cx.publish(&word, &rule, claim.attempt, &claim.key);
+        cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
+        Saving { claim, rule, write, has_body, delivery, _captured: captured, room: None }
+    }
+}
+
+/// Stores a redirect in a record of its own for retries, because the redirected request will take the key.
+fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut Cx<'_>) {
+    let claim = claim.of_redirect();
+    if cx.common.records.add(&claim, rule, cx.now).is_ok() {
+        let redirect = cx.common.records.fit(&claim, redirect, rule, cx.now);
+        let write = complete(&claim, redirect, rule, cx);
+        cx.common.records.end(&claim, &write, rule, cx.now);
+        cx.push(Effect::Outbox { claim, write, rule: Rc::clone(rule) });
+    }
+}
+
+fn complete(claim: &ClaimRef, encoded: Vec<u8>, rule: &Rule, cx: &Cx<'_>) -> Write {
+    let response = Rc::from(cx.common.protection.seal(claim, encoded, cx.now));
+    Write::Complete { response, record_ttl: rule.record_ttl }
+}
+
+fn bytes_of(write: &Write) -> u64 {
+    match write {
+        Write::Complete { response, .. } => response.len() as u64,
+        Write::Renew { .. } | Write::Fail { .. } | Write::Release => 0,
+    }
+}
+
+impl Saving {
+    /// Takes over the `room` of a detached execution, and the `reply` if a client waits for it.
+    pub fn hold_detached(&mut self, reply: Option<LocalReply>, mut room: Room, cx: &mut Cx<'_>) {
+        let mut held = bytes_of(&self.write);
+        self.delivery = match reply {
+            None => Delivery::NoClient,
+            Some(reply) if self.rule.commit != Commit::BeforeResponseEnd => {
+                Delivery::Before(cx.deliver(reply))
+            }
+            Some(mut reply) => {
+                // The room covers a body once. A small one fits twice, which saves decrypting it again.
+                let fits_twice = room.fits(held.saturating_add(reply.content.len() as u64));
+                let is_in_write = self.has_body && reply.code_details == EXECUTED;
+                let body_in_write =
+                    (is_in_write && !fits_twice).then(|| std::mem::take(&mut reply.content).len());
+                held = held.saturating_add(reply.content.len() as u64);
+                Delivery::After { reply, body_in_write }
+            }
+        };
+        room.shrink_to(held);
+        self.room = Some(room);
+    }
+
+    pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut Cx<'_>) {
+        match &mut self.delivery {
+            Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
+            Delivery::Before(own) => replace_head(own.take(), headers, cx),
+            // Envoy has already replied to the client.
+            Delivery::After { .. } | Delivery::NoClient => self.delivery.lose_client(),
+        }
+    }
+
+    pub fn on_saved(self, answer: Result<WriteReply, StoreError>, cx: &mut Cx<'_>) -> State {
+        let Self { claim, rule, write, delivery, .. } = self;
+        match answer {
+            Ok(WriteReply::Applied) => {}
+            Ok(WriteReply::AppliedAsTombstone) => cx.count(Counter::Tombstones),
+            Ok(WriteReply::Stale) => count_stale(&write, &mut |counter| cx.count(counter)),
+            Err(_) => {
+                cx.count(Counter::StoreErrors);
+                cx.push(Effect::Outbox { claim, write: write.clone(), rule });
+            }
+        }
+        cx.push(Effect::ClaimEnded);
+        match delivery {
+            Delivery::Stream { .. } => State::Done,
+            Delivery::After { mut reply, body_in_write } => {
+                if let (Some(length), Write::Complete { response, .. }) = (body_in_write, &write) {
+                    let opened = cx.common.protection.open(&claim.key, &claim.fingerprint, response.to_vec());
+                    reply.content = opened.unwrap_or_default();
+                    reply.body_at = reply.content.len().saturating_sub(length);
+                }
+                cx.send(reply)
+            }
+            Delivery::Before(own) => State::Replying(own),
+            Delivery::NoClient => State::Spent,
+        }
+    }
+}
+
+/// Restores the filter's own headers in the response that Envoy built from them.
+pub(super) fn replace_head(own: Option<HeaderBlock>, made: Option<&HeaderBlock>, cx: &mut Cx<'_>) {
+    if let Some(head) = own.zip(made).and_then(|(own, made)| put_right(&own, made)) {
+        cx.push(Effect::ReplaceResponseHead(head));
+    }
+}
