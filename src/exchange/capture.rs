@@ -7,7 +7,7 @@ use crate::headers::HeaderBlock;
 use crate::key::IdempotencyKey;
 use crate::outcome::{
     ClosingFacts, Outcome, TELLTALE_BYTES, closed_reason, may_be_intermediary, may_become_intermediary,
-    upstream_outcome,
+    may_report_loss, upstream_outcome,
 };
 use crate::record::codec::ResponseEncoder;
 use crate::record::{Provenance, Reason};
@@ -27,6 +27,8 @@ pub(super) struct Capture {
     refusal: Option<Vec<u8>>,
     /// No body has arrived yet, and the headers may come from an upstream Envoy.
     is_head_undecided: bool,
+    /// An upstream Envoy's error may stand anywhere in the body.
+    may_report_loss: bool,
     announced: Option<u64>,
     received: u64,
     kept: Kept,
@@ -96,6 +98,7 @@ impl Capture {
             is_head_undecided: !end
                 && announced != Some(0)
                 && may_be_intermediary(first("server"), first("content-type")),
+            may_report_loss: announced != Some(0) && may_report_loss(status, first("server")),
             announced,
             received: 0,
             kept,
@@ -221,7 +224,9 @@ impl Capture {
     /// Whether the response may still turn out to be another Envoy's error for a lost request.
     fn is_undecided(&self) -> bool {
         let begun = self.begin_of_body();
-        self.is_head_undecided || (!begun.is_empty() && may_become_intermediary(begun))
+        self.is_head_undecided
+            || (self.may_report_loss && begun.len() < TELLTALE_BYTES)
+            || (!begun.is_empty() && may_become_intermediary(begun))
     }
 }
 

@@ -29,3 +29,18 @@ fn a_wrapped_error_decides_however_it_is_split() {
         }
     }
 }
+
+#[test]
+fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
+    for (status, server, outcome, executions) in
+        [(503, "envoy", "424 failed", 1), (503, "nginx", "forwarded", 2), (429, "envoy", "forwarded", 2)]
+    {
+        let mut proxy = proxy();
+        let id = proxy.post("k", "b");
+        proxy.response_head(id, status, &[("server", server), ("content-type", "application/json")], false);
+        proxy.response_body(id, r#"{"code":503,"mess"#, false);
+        proxy.disconnect(id);
+        assert_eq!(proxy.retry("b"), outcome, "{status} {server}");
+        assert_eq!(proxy.executions.len(), executions, "{status} {server}");
+    }
+}
