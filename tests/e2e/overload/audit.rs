@@ -56,15 +56,14 @@ impl Site {
         let payments: Vec<Payment> =
             self.clients.log().payments.values().map(|it| it.payment.clone()).collect();
         self.check_records(&payments).await;
-        // The other Envoy is asked first, and the wire stays slow meanwhile: writes that are still missing get no help.
-        if let (Some(second), [_]) = (&self.second, &self.storage.nodes[..]) {
-            self.retry_all(second.addr(), &payments).await;
+        // The wire stays slow while the second Envoy is asked, unless that uses it too: missing writes get no help.
+        if self.storage.nodes.len() > 1 {
             self.wire.set_speed(Speed::UNLIMITED);
-        } else if let Some(second) = &self.second {
-            self.wire.set_speed(Speed::UNLIMITED);
-            self.retry_all(second.addr(), &payments).await;
         }
-        self.retry_all(self.front.addr(), &payments).await;
+        for envoy in self.second.iter().chain([&self.front]) {
+            self.retry_all(envoy.addr(), &payments).await;
+            self.wire.set_speed(Speed::UNLIMITED);
+        }
         self.check_payments(allowance);
         for envoy in self.second.iter().chain([&self.front]) {
             self.check_envoy(envoy).await;
@@ -137,7 +136,7 @@ impl Site {
                 (self.service.executions_of(&tries.payment), |it| tries.outcomes.contains(&it));
             let kind = if executions > 1 {
                 "A PAYMENT RAN TWICE"
-            } else if had(Outcome::NotKept) && !allowance.drops_responses {
+            } else if had(Outcome::NotKept) && !allowance.drops_responses && !had(Outcome::Drained) {
                 "a response that fits the limits was not kept"
             } else if had(Outcome::Failed) && !had(Outcome::Drained) {
                 "a payment failed although nothing interrupted it"

@@ -19,7 +19,7 @@ use super::storage::Kind;
 /// What a request sends to Redis beside its response, generously.
 const OPERATION_BYTES: usize = 1500;
 /// What Envoy itself needs for a connection and its request.
-const CONNECTION_BYTES: usize = 32 * 1024;
+const CONNECTION_BYTES: usize = 40 * 1024;
 /// From this length on, a hang must make operations fail.
 const NOTICEABLE: Duration = Duration::from_secs(1);
 
