@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use idempotency::config::{Kind, Members, Setting, camel_case, settings};
+use idempotency::config::{Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, settings};
 use idempotency::header_names::{TABLE, Trait};
 use serde_json::{Map, Value, json};
 
@@ -31,6 +31,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 fn schema() -> Value {
     let mut root = object(&settings(), Members::Any);
+    if let Some(redis) = root.pointer_mut("/properties/store/properties/redis") {
+        let names = OBSOLETE_REDIS_SETTINGS.iter().flat_map(|name| [(*name).to_owned(), camel_case(name)]);
+        let pattern = format!("^({})$", names.collect::<Vec<_>>().join("|"));
+        let obsolete = json!({ "deprecated": true, "description": "No effect since 0.2.0." });
+        // As a pattern, editors accept these names but don't offer them.
+        extend(redis, json!({ "patternProperties": { pattern: obsolete } }));
+    }
     // A scope is required, in the rule or in the defaults.
     let everywhere = json!({ "properties": { "rules": { "items": { "required": ["scope"] } } } });
     let in_defaults =

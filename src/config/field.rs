@@ -4,17 +4,8 @@ use super::json::{Json, got, quoted};
 use super::problem::Problems;
 use super::value::Value;
 
-/// Settings of earlier versions: the object that had them, the name, and what to do instead.
-const REMOVED: [(&str, &str, &str); 3] = [
-    (
-        "",
-        "role",
-        "the link to Redis has no filter of this module any more; take its listeners and clusters from \
-         envoy/redis.yaml",
-    ),
-    ("store.redis", "max_in_flight_batches", "operations are no longer sent in batches; leave it out"),
-    ("store.redis", "near_cache", "every replay is read from Redis; leave it out"),
-];
+/// Settings of `store.redis` in version 0.1.0. They are accepted with any value, and have no effect.
+pub const OBSOLETE_REDIS_SETTINGS: [&str; 2] = ["max_in_flight_batches", "near_cache"];
 
 /// The parse state of a setting. Its methods work in place and are not inlined, to keep the Wasm module small.
 #[derive(Debug, Clone)]
@@ -167,18 +158,25 @@ impl<'a> Object<'a> {
     /// Rejects unknown members and returns the known names that are present.
     #[inline(never)]
     pub(super) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
-        for spelling in self.others() {
-            let removed = REMOVED.iter().find(|(object, name, _)| {
-                *object == self.path && (*name == spelling || camel_case(name) == spelling)
-            });
-            let message = match (removed, nearest(spelling, &self.allowed)) {
-                (Some((_, _, instead)), _) => format!("removed in 0.2.0: {instead}"),
-                (None, Some(name)) => format!("unknown field, did you mean \"{name}\"?"),
-                (None, None) => format!("unknown field, expected one of: {}", self.allowed.join(", ")),
+        let (obsolete, unknown): (Vec<_>, Vec<_>) = self.others().partition(|name| self.is_obsolete(name));
+        if let Some(first) = obsolete.first() {
+            let names = obsolete.join(" and ");
+            problems
+                .warn(&member_path(&self.path, first), format!("no effect since 0.2.0; leave out {names}"));
+        }
+        for spelling in unknown {
+            let message = match nearest(spelling, &self.allowed) {
+                Some(name) => format!("unknown field, did you mean \"{name}\"?"),
+                None => format!("unknown field, expected one of: {}", self.allowed.join(", ")),
             };
             problems.refuse(&member_path(&self.path, spelling), message);
         }
         self.given
+    }
+
+    fn is_obsolete(&self, spelling: &str) -> bool {
+        self.path == "store.redis"
+            && OBSOLETE_REDIS_SETTINGS.iter().any(|name| *name == spelling || camel_case(name) == spelling)
     }
 
     /// Returns the unknown members.

@@ -28,7 +28,7 @@ use std::time::Duration;
 use crate::payload::Pointer;
 
 pub use check::{LEAST_BYTES_PER_RECORD, LEAST_EXECUTION_BYTES};
-pub use field::camel_case;
+pub use field::{OBSOLETE_REDIS_SETTINGS, camel_case};
 pub use key_source::{KeyPart, KeySource};
 pub use load::load;
 pub use matcher::{HostPattern, Matcher, PathMatcher};
