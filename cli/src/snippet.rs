@@ -49,6 +49,9 @@ pub struct Args {
     /// The user of Redis, together with --password-file.
     #[arg(long, value_name = "NAME", requires = "password_file")]
     user: Option<String>,
+    /// Has no effect: the link to Redis listens on no socket.
+    #[arg(long, value_name = "PATH")]
+    socket: Option<String>,
     /// The path from which Envoy loads the module [default: the one beside this command, or in dist/].
     #[arg(long, value_name = "FILE")]
     module: Option<String>,
@@ -92,6 +95,9 @@ enum Topology {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let Loaded { json, config } = manifest::load(&args.file, args.filter.as_deref())?;
+    if args.socket.is_some() {
+        eprintln!("warning: --socket has no effect: the link to Redis listens on no socket");
+    }
     let has_url = matches!(&config.store, StoreConfig::Redis(redis) if redis.server.is_some());
     let is_native = args.host.map_or(has_url, |host| host == Build::Native);
     let file = args.file.display().to_string();

@@ -7,6 +7,8 @@ use super::node::{Node, Value};
 #[derive(Debug, Default)]
 pub struct Manifest {
     pub filters: Vec<Filter>,
+    /// The instances of the module in a link of version 0.1.0.
+    pub link_filters: Vec<Filter>,
     pub chains: Vec<Chain>,
     pub listeners: Vec<Placed>,
     pub clusters: Vec<Placed>,
@@ -141,6 +143,12 @@ impl Plugin {
         })
     }
 
+    /// Whether it gives the module its role in a link of version 0.1.0, and nothing else.
+    fn is_of_link(&self) -> bool {
+        let json = serde_json::from_slice::<serde_json::Value>(&self.json);
+        json.is_ok_and(|json| json == serde_json::json!({ "role": "request_end_hold" }))
+    }
+
     fn has(&self, path: &str) -> bool {
         self.tree.as_ref().is_some_and(|tree| tree.find(path).is_ok())
     }
@@ -217,7 +225,9 @@ impl Manifest {
     pub fn of_plugin(plugin: Plugin) -> Self {
         let settings = Node { line: 1, value_line: 1, value: Value::Null };
         let filter = Filter::new("", Host::None, String::new(), settings, plugin);
-        Self { filters: vec![filter], ..Self::default() }
+        let mut manifest = Self { filters: vec![filter], ..Self::default() };
+        manifest.settle();
+        manifest
     }
 
     pub fn of_kind(&self, kind: &str) -> impl Iterator<Item = &Placed> {
@@ -367,6 +377,7 @@ impl Manifest {
             }
         }
         mesh::apply_patches(&self.resources, &mut self.filters);
+        self.link_filters = self.filters.extract_if(.., |filter| filter.plugin.is_of_link()).collect();
     }
 }
 

@@ -42,7 +42,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "remove them, so that retries with their keys run again?",
         ],
         done: ["forgotten", "Removed. The next request with this key runs."],
-        more: serde_json::Value::Null,
+        // Scripts for version 0.1.0 read this member, which warned of its near cache.
+        more: serde_json::json!({ "warning": null }),
     };
     change::run(&args.change, &job, &keys, &mut Session::open(&args.session)?, output)
 }

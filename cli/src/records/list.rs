@@ -54,6 +54,9 @@ pub struct Args {
     /// Count the records by state, reason and rule.
     #[arg(long, conflicts_with_all = ["limit", "newest", "oldest"])]
     summary: bool,
+    /// Print one JSON object with all `records`; --json alone prints one record a line.
+    #[arg(long, conflicts_with = "summary")]
+    object: bool,
     /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
@@ -120,6 +123,17 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     })?;
     args.order(&mut found);
+    let left_out = listed.saturating_sub(found.len());
+    if args.object {
+        output.print_json(&json!({
+            "records": found.iter().map(|found| show::to_json(found, false)).collect::<Vec<_>>(),
+            "scanned": scanned.records,
+            "unreadable": unreadable,
+            "moved": scanned.moved,
+            "limit_reached": left_out > 0,
+        }));
+        return Ok(Exit::Ok);
+    }
     if output.json {
         found.iter().for_each(|found| output.print_json_line(&show::to_json(found, false)));
         for ((state, rule), (count, oldest)) in &groups {
@@ -133,7 +147,6 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else if !found.is_empty() {
         output.print(&table(&found));
     }
-    let left_out = listed.saturating_sub(found.len());
     let limited = if left_out > 0 && !args.summary {
         format!(", {left_out} more left out by --limit")
     } else {

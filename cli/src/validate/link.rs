@@ -4,7 +4,7 @@ use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
 
 use super::{Report, did_you_mean, endpoint_addresses, http_options, internal_target, network_filters};
-use crate::manifest::{Filter, Host, Manifest, Node, Placed};
+use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
 const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";
 
@@ -66,7 +66,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     };
     let at = (cluster.path.as_str(), target_line);
     check_extension(manifest, at, report);
-    check_way(&cluster.path, &cluster.node, report);
+    let old_link = manifest.listener(target).and_then(|listener| old_link_chain(manifest, listener));
+    if old_link.is_none() {
+        check_way(&cluster.path, &cluster.node, report);
+    }
     let Some(listener) = manifest.listener(target) else {
         let meant = did_you_mean(target, manifest.listeners.iter().map(Placed::name));
         let message = format!(
@@ -86,10 +89,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     if listener.node.text_of("traffic_direction") == Some("INBOUND") {
         drained(&listener.path, &listener.node, report);
     }
-    let proxy = network_filters(&listener.node)
-        .filter_map(|filter| filter.get("typed_config")?.typed())
-        .find(|(kind, _)| *kind == "RedisProxy");
-    let Some((_, proxy)) = proxy else {
+    if let Some(chain) = old_link {
+        check_old_link(manifest, chain, redis, report);
+        return;
+    }
+    let Some(proxy) = redis_proxy(&listener.node) else {
         let message = format!("{target} has no redis_proxy filter");
         let other = network_filters(&listener.node).next().unwrap_or(&listener.node);
         report.error(
@@ -101,6 +105,66 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         return;
     };
     check_proxy(manifest, &listener.path, proxy, redis, report);
+}
+
+fn redis_proxy(listener: &Node) -> Option<&Node> {
+    let mut filters = network_filters(listener).filter_map(|filter| filter.get("typed_config")?.typed());
+    filters.find(|(kind, _)| *kind == "RedisProxy").map(|(_, proxy)| proxy)
+}
+
+pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
+    if let Some(filter) = manifest.link_filters.first() {
+        report.warn(
+            "redis-link-old",
+            (&filter.path, filter.plugin.line_at("role")),
+            "the role request_end_hold belongs to the link of version 0.1.0, which needs one more VM and a socket",
+            format!("replace the link once every Envoy has a newer module; {SEE}"),
+        );
+    }
+}
+
+/// The listener's chain, if it has the filters of the link of version 0.1.0.
+fn old_link_chain<'m>(manifest: &'m Manifest, listener: &Placed) -> Option<&'m Chain> {
+    let chain = manifest.chain_of(listener)?;
+    (filters_in(manifest, chain) > 0).then_some(chain)
+}
+
+fn filters_in(manifest: &Manifest, chain: &Chain) -> usize {
+    let is_of_link = |entry: &&Node| {
+        manifest.link_filters.iter().any(|filter| entry.text_of("name") == Some(&filter.name))
+    };
+    chain.manager.list("http_filters").iter().filter(is_of_link).count()
+}
+
+/// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and `redis_proxy`.
+fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, report: &mut Report) {
+    let at = (chain.path.as_str(), chain.manager.line);
+    if filters_in(manifest, chain) != 2 {
+        let message = "the link of version 0.1.0 needs two filters with the role request_end_hold";
+        report.error("redis-link-listener", at, message, SEE);
+    }
+    let hosts = chain.manager.list_at(&["route_config", "virtual_hosts"]);
+    let mut routes = hosts.iter().flat_map(|host| host.list("routes"));
+    let cluster = routes.find_map(|route| manifest.cluster(route.at(&["route", "cluster"])?.text()?));
+    let socket = cluster.and_then(|cluster| {
+        check_sockets(&cluster.path, &cluster.node, report);
+        endpoint_addresses(&cluster.node).next()
+    });
+    let has_socket = |listener: &&Placed| {
+        let place = |address: &Node| {
+            let place = address.at(&["pipe", "path"]).or(address.at(&["socket_address", "port_value"]));
+            place.map(Node::to_json)
+        };
+        socket.and_then(place).is_some_and(|own| listener.node.get("address").and_then(place) == Some(own))
+    };
+    let listener = manifest.listeners.iter().find(has_socket);
+    match listener.and_then(|listener| Some((listener, redis_proxy(&listener.node)?))) {
+        Some((listener, proxy)) => check_proxy(manifest, &listener.path, proxy, redis, report),
+        None => {
+            let message = "the link's route leads to no listener with redis_proxy";
+            report.missing(manifest, "redis-link-listener", at, message, SEE);
+        }
+    }
 }
 
 fn sends_tcp(cluster: &Node) -> bool {

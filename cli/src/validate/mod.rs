@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
-use crate::manifest::{File, Filter, Manifest, Node};
+use crate::manifest::{File, Filter, Host, Manifest, Node};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 
 /// Check a plugin configuration, or a whole Envoy, Istio or Envoy Gateway file.
@@ -81,6 +81,7 @@ impl Finding {
 pub struct Report {
     findings: Vec<Finding>,
     filters: Vec<Found>,
+    link_filters: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -178,7 +179,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 fn check(file: &File) -> Result<Report, Failure> {
     let manifest = file.manifest()?;
-    let mut report = Report::default();
+    let mut report = Report { link_filters: manifest.link_filters.len(), ..Report::default() };
     let mut loaded = Vec::new();
     for missing in &manifest.unread {
         report.warn(
@@ -205,7 +206,9 @@ fn check(file: &File) -> Result<Report, Failure> {
     }
     order::check_pairs(&loaded, &mut report);
     mesh::check(&manifest, &mut report);
-    if manifest.filters.is_empty() {
+    link::warn_of_old_link(&manifest, &mut report);
+    let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
+    if manifest.filters.is_empty() && !is_link_plugin {
         report.error(
             "no-filter",
             ("", 0),
@@ -303,6 +306,7 @@ fn to_json(reports: &[(String, Report)]) -> serde_json::Value {
         json!({
             "file": name,
             "filters": report.filters,
+            "link_filters": report.link_filters,
             "errors": report.count(Severity::Error),
             "warnings": report.count(Severity::Warning),
             "findings": report.findings,
