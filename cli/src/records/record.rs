@@ -12,7 +12,7 @@ use crate::exit::Failure;
 /// The supported record format. It must match `record.lua`.
 const FORMAT: &str = "1";
 
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 17] = [
     "v",
     "state",
     "owner",
@@ -29,6 +29,7 @@ const FIELDS: [&str; 16] = [
     "rule",
     "trace",
     "request",
+    "response_until",
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,6 +102,8 @@ pub struct Found {
     /// The trace ID and request ID of the execution, if the request had them.
     pub trace: String,
     pub request: String,
+    /// Set while the response of a completed record is on its way to Redis: how much longer retries wait for it.
+    pub response_pending: Option<Duration>,
     /// The encoded response, if it was requested.
     pub response: Option<Vec<u8>>,
 }
@@ -209,6 +212,7 @@ fn interpret(
     let mut word = || text().unwrap_or_default();
     let (from, by, note) = (word(), word(), word());
     let (rule, trace, request) = (word(), word(), word());
+    let response_until = text();
     let number = |text: &Option<String>| text.as_deref().and_then(|text| text.parse::<u64>().ok());
     let reason = reason.and_then(|word| Reason::ALL.into_iter().find(|reason| reason.as_str() == word));
     let is_hash =
@@ -239,6 +243,9 @@ fn interpret(
         }
     };
     let created_ms = number(&created).unwrap_or_default();
+    let response_pending = number(&response_until)
+        .filter(|until| state == State::Completed && now < *until)
+        .map(|until| Duration::from_millis(until.saturating_sub(now)));
     Found {
         redis_key: key.to_owned(),
         state,
@@ -254,6 +261,7 @@ fn interpret(
         rule,
         trace,
         request,
+        response_pending,
         response: next(),
     }
 }

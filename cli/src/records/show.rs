@@ -27,6 +27,7 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
         "created_ms": found.created_ms,
         "age_ms": millis(found.age),
         "lease_remaining_ms": lease,
+        "response_pending_ms": found.response_pending.map(millis),
         "reason": reason,
         "expires_in_ms": found.expires_in.map(millis),
         "fingerprint": found.fingerprint,
@@ -118,6 +119,13 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
     }
     if let Some(response) = &found.response {
         match StoredResponse::decode(response) {
+            Ok(response) if let Some(left) = found.response_pending => {
+                let (status, left) = (response.status, span(left));
+                line(
+                    "response",
+                    &format!("{status}, still on its way to Redis: retries get 409 for up to {left}"),
+                );
+            }
             Ok(response) if response.seal.is_some() => {
                 let key = text(sealed_with(&response).unwrap_or_default().as_bytes());
                 line("response", &format!("{}, sealed with the key {key}: see --reveal", response.status));

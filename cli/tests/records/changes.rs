@@ -256,3 +256,18 @@ fn a_body_comes_from_standard_input_too() {
     };
     assert_eq!(StoredResponse::decode(&response).unwrap().body, Some(&b"\x00paid\xff"[..]));
 }
+
+#[test]
+fn a_resolved_record_keeps_nothing_of_a_pending_response() {
+    let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
+    let key = redis.abandoned(1);
+    let fields = ["response_until", "part:0", "part:17", "grace_lease", "grace_until"];
+    for field in fields {
+        redis.command(&["HSET", &key, field, "1"]);
+    }
+    let (url, file) = (redis.url(), config.file());
+    run(&["resolve", "--redis", &url, "--config", &file, "--redis-key", &key, "--status", "201", "--yes"])
+        .expect(0, "Resolved");
+    let left = redis.command(&["HKEYS", &key]);
+    assert!(left.contains("resolved_at") && !fields.iter().any(|field| left.contains(field)), "{left}");
+}

@@ -188,3 +188,21 @@ fn a_record_that_never_expires_says_so() {
     wait_until(PATIENCE, "it is gone", || (redis.command(&["EXISTS", &key]) == "0").then_some(()));
     run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(1, "no record");
 }
+
+#[test]
+fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
+    let redis = RedisServer::start();
+    let (key, url) = (redis.completed(1, b""), redis.url());
+    let show = || run(&["inspect", "--show-body", "--redis", &url, "--redis-key", &key]).expect(0, "").out;
+    let until = inspect(&redis, &key)["created_ms"].as_u64().unwrap() + 600_000;
+    redis.command(&["HSET", &key, "response_until", &until.to_string(), "part:0", "card 4111"]);
+    let (pending, text) = (inspect(&redis, &key), show());
+    assert_eq!(pending["state"], "completed");
+    assert!((1..=600_000).contains(&pending["response_pending_ms"].as_u64().unwrap()), "{pending}");
+    assert!(text.contains("201, still on its way"), "{text}");
+    assert!(!format!("{pending}{text}").contains("card 4111"), "{pending}{text}");
+
+    redis.command(&["HSET", &key, "response_until", "1"]);
+    assert_eq!(inspect(&redis, &key)["response_pending_ms"], Value::Null);
+    assert!(!show().contains("on its way"));
+}
