@@ -12,6 +12,8 @@ use crate::manifest::File;
 #[derive(Debug, Default)]
 pub struct Given {
     pub method: String,
+    /// Empty without a URL. It decides which port is the default one.
+    pub scheme: String,
     pub authority: String,
     /// Includes the query.
     pub path: String,
@@ -147,7 +149,8 @@ impl Given {
     }
 
     fn url(&mut self, url: &str) -> Option<()> {
-        let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+        self.scheme = scheme.to_ascii_lowercase();
         let rest = rest.split('#').next()?;
         let end = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at_checked(end)?;

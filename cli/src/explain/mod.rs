@@ -152,7 +152,7 @@ impl Request {
         for line in &args.headers {
             given.header(line).ok_or_else(|| Failure::usage(format!("-H {line:?}: expected NAME: VALUE")))?;
         }
-        let Given { method, authority, path, headers: mut lines, .. } = given;
+        let Given { method, scheme, authority, path, headers: mut lines, .. } = given;
         let host = lines.extract_if(.., |(name, _)| name == "host").last();
         let authority = host.map_or(authority, |(_, value)| value);
         let says_length =
@@ -160,7 +160,8 @@ impl Request {
         if !body.is_empty() && !lines.iter().any(says_length) {
             lines.push(("content-length".to_owned(), body.len().to_string()));
         }
-        let pseudo = [(":method", &method), (":authority", &authority), (":path", &path)];
+        let pseudo =
+            [(":method", &method), (":scheme", &scheme), (":authority", &authority), (":path", &path)];
         let all = pseudo.map(|(name, value)| (name.to_owned(), value.clone())).into_iter().chain(lines);
         Ok(Self {
             headers: HeaderBlock::from_pairs(all),

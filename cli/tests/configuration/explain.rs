@@ -219,3 +219,17 @@ fn a_body_is_shown_as_it_is_compared() {
     ]);
     assert_eq!(covered["body"], expected);
 }
+
+#[test]
+fn the_default_port_of_a_url_is_not_part_of_the_fingerprint() {
+    let fingerprint = |url: &str| {
+        let curl = format!("curl {url}/pay -H 'Idempotency-Key: 1' -H 'x-account-id: alice' -d amount=1");
+        let file = testkit::files::project("tests/config/good/minimal.json");
+        let report =
+            run(&["explain", "--json", file.to_str().unwrap(), "--curl", &curl]).expect(0, "").json();
+        report["claim"]["fingerprint"].as_str().unwrap().to_owned()
+    };
+    assert_eq!(fingerprint("https://shop:443"), fingerprint("https://shop"));
+    assert_eq!(fingerprint("http://shop:80"), fingerprint("http://shop"));
+    assert_ne!(fingerprint("http://shop:443"), fingerprint("http://shop"));
+}
