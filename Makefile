@@ -153,16 +153,20 @@ test: setup setup-redis setup-webdis setup-node ## run all checks: format, lints
 fmt-check: ## check the formatting
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	rustfmt --check cli/tests/released/record_memory.rs
 
 .PHONY: lint
 lint: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
-lint: ## run clippy (native and wasm32) and rustdoc; warnings are errors
+lint: ## run clippy (native and wasm32), rustdoc and shellcheck; warnings are errors
 	@scripts/setup-rust.sh
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --test compat -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 --features test-hooks -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 	@for script in .ci/run scripts/*.sh $(wildcard tests/*.sh); do bash -n "$$script"; done
+	@command -v shellcheck >/dev/null || { echo 'make: no shellcheck: apt-get install shellcheck' >&2; exit 1; }
+	shellcheck scripts/build-releases.sh
 
 .PHONY: unit
 unit: setup-redis ## run the tests that need no Envoy: unit, configuration, scenarios, store contract, model, documents
@@ -195,8 +199,18 @@ cli: ## build dist/idempotency: the command that checks and explains configurati
 	@mkdir -p dist && install -m 0755 "$(TARGET_DIR)/release/idempotency" dist/idempotency
 
 .PHONY: cli-test
-cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the `idempotency` command with a real Redis and a real Envoy
-	@$(WITH_TEST_MODULE) $(CARGO_TEST) --bins --test main
+cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the `idempotency` command, and the fixtures of the releases, with a real Redis and a real Envoy
+	@$(WITH_TEST_MODULE) $(CARGO_TEST) --bins --test main --test released
+
+.PHONY: compat
+compat: setup setup-redis build ## build the released commits; run them beside today's module on one Redis, and swap them for it
+	@scripts/build-releases.sh
+	@$(WITH_ENVOY) $(CARGO_TEST) --test compat -- $(ARGS)
+
+.PHONY: released-fixtures
+released-fixtures: setup setup-redis build ## produce the fixtures in cli/tests/released/ again, with the released commits
+	@scripts/build-releases.sh
+	@$(WITH_ENVOY) RECORD_RELEASED=1 $(CARGO_TEST) --test released -- $(ARGS)
 
 .PHONY: clients
 clients: setup setup-node build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)

@@ -1,0 +1,14 @@
+//! `make compat`: the released modules run beside today's on one Redis, and are replaced by it in a running Envoy.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    missing_docs
+)]
+
+mod build;
+mod fleet;
+mod swap;

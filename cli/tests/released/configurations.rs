@@ -1,0 +1,63 @@
+//! Each configuration that a release shipped, or accepted in its tests, is still valid.
+
+use std::fmt::Write as _;
+
+use testkit::files::files;
+
+use crate::build::{Build, VERSIONS, released};
+use crate::fixture::{command, fixture};
+
+/// Begins the line with the path of the file that follows.
+const MARK: &str = "\n======== ";
+
+/// Joins the files of a release into one text. A fuzzer's input is included if the release accepts it.
+fn collect(version: &'static str) -> String {
+    let source = released(version, "source");
+    let folders = [("envoy", "yaml"), ("deploy/envoy.yaml", "yaml"), ("tests/config/good", "json")];
+    let mut paths = folders.map(|(folder, extension)| files(source.join(folder), extension)).concat();
+    let corpus =
+        std::fs::read_dir(source.join("fuzz/corpus/config")).unwrap().map(|entry| entry.unwrap().path());
+    paths.extend(
+        corpus.filter(|path| {
+            command(Build::Released(version), &source, &format!("validate {path:?}")).code == 0
+        }),
+    );
+    paths.sort();
+    let mut all = String::new();
+    for path in paths {
+        let text = std::fs::read_to_string(&path).unwrap();
+        write!(all, "{MARK}{}\n{text}", path.strip_prefix(&source).unwrap().display()).unwrap();
+    }
+    all
+}
+
+#[tokio::test]
+async fn every_released_configuration_is_valid() {
+    for version in VERSIONS {
+        let all = fixture(version, "configurations", async |_| collect(version)).await;
+        let folder = tempfile::tempdir().unwrap();
+        let mut names = Vec::new();
+        for (name, text) in all.split(MARK).skip(1).map(|file| file.split_once('\n').unwrap()) {
+            let path = folder.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+            names.push(name);
+        }
+        // These routes are checked with the bootstrap that refers to them.
+        names.retain(|name| *name != "envoy/rds/routes.yaml");
+        assert!(names.len() > 50, "{version}: {names:?}");
+        let output = command(Build::Today, folder.path(), &format!("validate --json {}", names.join(" ")));
+        let mut errors = Vec::new();
+        for file in output.values()[0]["files"].as_array().unwrap() {
+            let findings = file["findings"].as_array().unwrap();
+            let own = findings.iter().filter(|finding| finding["severity"] == "error");
+            errors.extend(own.map(|finding| format!("{}: {finding}", file["file"])));
+            if file["file"] == "envoy/redis.yaml" {
+                let warns = findings.iter().any(|finding| finding["code"] == "redis-link-old");
+                let expected = if version == "0.1.0" { (Some(2), true) } else { (Some(0), false) };
+                assert_eq!((file["link_filters"].as_u64(), warns), expected, "{version}");
+            }
+        }
+        assert!(output.code == 0 && errors.is_empty(), "{version}:\n{}", errors.join("\n"));
+    }
+}

@@ -1,0 +1,20 @@
+//! What the releases stored, accepted and printed still holds for today's code.
+//!
+//! The folder of each version has fixtures that its own code produced. `make released-fixtures` produces them again.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    missing_docs
+)]
+
+mod build;
+mod configurations;
+mod fixture;
+mod interface;
+mod memory;
+mod program;
+mod records;

@@ -1,0 +1,108 @@
+//! Opens the embedded table and the spilled outbox that `record_memory.rs` wrote with each release.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use idempotency::clock::Timestamp;
+use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull};
+use idempotency::fingerprint::Fingerprint;
+use idempotency::key::StoreKey;
+use idempotency::record::codec::StoredResponse;
+use idempotency::record::{ClaimTerms, Owner, Reason};
+use idempotency::store::outbox::Outbox;
+use idempotency::store::shared_data::{OpenError, SharedDataStore};
+use idempotency::store::{Claim, ClaimReply, Store};
+use testkit::fake_cas::FakeCas;
+
+use crate::fixture::{fixture, report_of, unhex};
+
+/// Ten seconds after the recording.
+const NOW: Timestamp = Timestamp::from_millis(1_010_000);
+const IN_TABLE: std::ops::Range<u8> = 0..24;
+const IN_OUTBOX: std::ops::Range<u8> = 24..36;
+
+type Table = SharedDataStore<FakeCas>;
+
+async fn shared_data(version: &'static str) -> FakeCas {
+    let values = fixture(version, "memory", async |_| report_of(version, "record_memory.rs")).await;
+    let cas = FakeCas::default();
+    for (name, value) in values.lines().map(|line| line.split_once('=').unwrap()) {
+        cas.overwrite(name, &unhex(value));
+    }
+    cas
+}
+
+fn open(cas: &FakeCas, namespace: &str) -> Result<Table, OpenError> {
+    let settings = SharedDataConfig {
+        namespace: None,
+        max_records: 256,
+        max_bytes: 128 << 20,
+        when_full: WhenFull::Reject,
+    };
+    SharedDataStore::open(cas.another_worker(), namespace, &settings, [9; 16])
+}
+
+fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
+    let terms = ClaimTerms {
+        owner: Owner::from_bytes([owner; 16]),
+        fingerprint: Fingerprint::from_bytes([number + 100; 32]),
+        lock_ttl: Duration::from_secs(60),
+        record_ttl: Duration::from_secs(86_400),
+        on_abandoned: OnAbandoned::Takeover,
+    };
+    let claim = Claim { key: StoreKey::from_bytes([number; 32]), terms, provenance: Rc::default() };
+    table.claim(&claim, NOW).unwrap()
+}
+
+/// Asserts what a retry finds. `status` is what the release kept of a failing status.
+fn assert_whole(table: &mut Table, number: u8, status: u16) {
+    let reply = claim(table, number, 1);
+    let own = Fingerprint::from_bytes([number + 100; 32]);
+    assert_eq!(reply.fingerprint(), (number % 6 != 4).then_some(own), "record {number}");
+    match (number % 6, &reply) {
+        (kind @ (0 | 1), ClaimReply::Completed { response, .. }) => {
+            let (response, body) =
+                (StoredResponse::decode(response).unwrap(), vec![number; 10 * usize::from(number)]);
+            assert_eq!((response.status, response.body), (201, (kind == 0).then_some(&*body)));
+            assert_eq!(response.headers, [(&b"location"[..], &b"/pay/7"[..])]);
+        }
+        (2, ClaimReply::Failed { reason, .. }) => assert_eq!(*reason, Reason::Status(status)),
+        (3, ClaimReply::Failed { reason: Reason::Timeout, .. })
+        | (4, ClaimReply::Claimed { attempt: 1 })
+        | (5, ClaimReply::InFlight { .. }) => {}
+        _ => panic!("record {number}: {reply:?}"),
+    }
+}
+
+fn adopt_outbox(cas: &FakeCas, table: &mut Table) {
+    let mut outbox = Outbox::new(1 << 20);
+    outbox.adopt(&cas.get("outbox").unwrap(), Timestamp::from_millis(1_005_000), &mut |_| {});
+    assert_eq!(outbox.len(), 10);
+    outbox.flush(table, NOW, &mut |_| {});
+    assert!(outbox.is_empty());
+}
+
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_2_0_open_whole() {
+    let cas = shared_data("0.2.0").await;
+    let mut table = open(&cas, "payments").unwrap();
+    IN_TABLE.for_each(|number| assert_whole(&mut table, number, 502));
+    for number in IN_OUTBOX {
+        assert!(matches!(claim(&mut table, number, 1), ClaimReply::InFlight { .. }), "record {number}");
+    }
+    adopt_outbox(&cas, &mut table);
+    IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 502));
+}
+
+/// To take that table for an empty one would run its requests again.
+#[tokio::test]
+async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
+    let cas = shared_data("0.1.0").await;
+    assert!(matches!(open(&cas, "payments"), Err(OpenError::Unreadable { .. })));
+    let mut table = open(&cas, "new").unwrap();
+    for number in IN_OUTBOX {
+        assert_eq!(claim(&mut table, number, !number), ClaimReply::Claimed { attempt: 1 });
+    }
+    adopt_outbox(&cas, &mut table);
+    IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 0));
+}

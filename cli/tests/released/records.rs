@@ -1,0 +1,253 @@
+//! The records that a released filter left in Redis get the same responses, and the same output of the command.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use testkit::*;
+
+use crate::build::{Build, sealing};
+use crate::fixture::{Facts, assert_kept, command, describe, fixture};
+
+/// Each is the path and the key of a request, and says what its record holds.
+const CASES: [&str; 10] = [
+    "completed",
+    "binary",
+    "empty",
+    "redirect",
+    "tombstone",
+    "status",
+    "reset",
+    "resolved",
+    "running",
+    "abandoned",
+];
+/// The members of the command's output whose values don't depend on the time.
+const EXACT: [&str; 16] = [
+    "state",
+    "attempt",
+    "reason",
+    "fingerprint",
+    "fingerprint_version",
+    "format",
+    "rule",
+    "status",
+    "headers",
+    "tombstone",
+    "body",
+    "body_hex",
+    "body_bytes",
+    "sealed_with",
+    "done",
+    "count",
+];
+
+/// Prints each field of each record as `KEY FIELD HEX`.
+const DUMP: &str = "local lines = {}
+    for _, key in ipairs(redis.call('KEYS', '*')) do
+        local fields = redis.call('HGETALL', key)
+        for at = 1, #fields, 2 do
+            local digits = string.gsub(fields[at + 1], '.', function(byte) return string.format('%02x', byte:byte()) end)
+            table.insert(lines, key .. ' ' .. fields[at] .. ' ' .. digits)
+        end
+    end
+    table.sort(lines)
+    return table.concat(lines, '\\n') .. '\\n'";
+/// Replaces all records with a dump. Only the lease of the record ARGV[2] has expired.
+const RESTORE: &str = "redis.call('FLUSHALL')
+    for key, field, digits in string.gmatch(ARGV[1], '(%S+) (%S+) (%x*)') do
+        local value = string.gsub(digits, '..', function(pair) return string.char(tonumber(pair, 16)) end)
+        if field == 'lease_until' then
+            value = string.format('%.0f', (redis.call('TIME')[1] + (key == ARGV[2] and -600 or 600)) * 1000)
+        end
+        redis.call('HSET', key, field, value)
+        redis.call('EXPIRE', key, 3600)
+    end
+    return 'restored'";
+
+fn request(case: &str) -> Request {
+    Request::post(&format!("/{case}")).key(case).body("amount=1")
+}
+
+/// A Redis, and the plugin configuration of its records.
+struct Setup {
+    redis: Redis,
+    plugin: Value,
+    folder: TempDir,
+}
+
+impl Setup {
+    async fn new(is_sealed: bool) -> Self {
+        let plugin = on_redis(plugin_with(json!({"max_response_body_bytes": 1000})), Pace::PATIENT);
+        let plugin = if is_sealed { sealing(plugin) } else { plugin };
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("plugin.json"), plugin.to_string()).unwrap();
+        std::fs::write(folder.path().join("body"), "paid by hand").unwrap();
+        Self { redis: Redis::start().await, plugin, folder }
+    }
+
+    fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// The arguments that lead to this Redis, and for a line with `--key` to the caller's record.
+    fn arguments(&self, line: &str) -> String {
+        let scope =
+            if line.contains("--key ") { "--config plugin.json --scope x-account-id=alice" } else { "" };
+        format!("{line} --json --redis redis://{} {scope}", self.redis.addr())
+    }
+
+    async fn envoy(&self, build: Build, origin: &Origin) -> Envoy {
+        build.envoy(&self.plugin, Pace::PATIENT, self.redis.addr(), origin).await
+    }
+
+    /// Sends each request to a release, and dumps its records.
+    async fn record(&self, build: Build) -> String {
+        let origin = Origin::start().await;
+        let created = || Reply::status(201).header("location", "/pay/7");
+        origin.respond("/completed", created().header("x-note", "a").header("x-note", "b").chunk("paid"));
+        origin.respond("/binary", created().chunk(Vec::from_iter(0..=255_u8)));
+        origin.respond("/empty", Reply::status(204));
+        origin.respond("/redirect", Reply::status(307).header("location", "/other"));
+        origin.respond("/tombstone", created().chunk(vec![b'x'; 2000]));
+        origin.respond("/status", Reply::status(500)).respond("/resolved", Reply::status(500));
+        origin.respond("/reset", Reply::hang_up());
+        let envoy = self.envoy(build, &origin).await;
+        for case in &CASES[..8] {
+            ask(&envoy, Protocol::Http1, &request(case)).await;
+        }
+        envoy.settled().await;
+        let resolve = self.arguments("resolve --key resolved --status 201 --body body --yes");
+        assert_eq!(command(build, self.folder(), &resolve).code, 0);
+        let mut running = Vec::new();
+        for case in &CASES[8..] {
+            let barrier = origin.hold(&format!("/{case}"));
+            running.push(begin(&envoy, Protocol::Http1, &request(case)).await);
+            barrier.wait_arrived(1, PATIENCE).await;
+        }
+        self.redis.ask(&["EVAL", DUMP, "0"]).await
+    }
+
+    async fn restore(&self, dump: &str) {
+        let found = command(Build::Today, self.folder(), &self.arguments("inspect --key abandoned")).values();
+        self.redis.ask(&["EVAL", RESTORE, "0", dump, found[0]["redis_key"].as_str().unwrap()]).await;
+    }
+
+    /// What a retry and another request with its key get, and how often the service runs.
+    async fn responses(&self, build: Build, dump: &str, facts: &mut Facts) {
+        self.restore(dump).await;
+        let origin = Origin::start().await;
+        let envoy = self.envoy(build, &origin).await;
+        for case in CASES {
+            let other = ask(&envoy, Protocol::Http1, &request(case).body("amount=2")).await;
+            // The key of a 307 may be used for the request that follows it.
+            if case != "redirect" {
+                facts.insert(format!("{case}: another request gets {:?}", other.kind()));
+            }
+            let before = origin.executions_of(case);
+            let retry = match case {
+                "abandoned" => ask_until_decided(&envoy, Protocol::Http1, &request(case)).await.0,
+                _ => ask(&envoy, Protocol::Http1, &request(case)).await,
+            };
+            let runs = origin.executions_of(case) - before;
+            assert_eq!(runs, usize::from(case == "abandoned"), "{build:?} {case}: {retry:?}");
+            facts.insert(format!("{case}: a retry gets {:?} and runs {runs} times", retry.kind()));
+            if retry.problem_type().is_some() {
+                describe(
+                    &format!("{case}: problem "),
+                    &retry.json(),
+                    &["status", "reason", "original_status"],
+                    facts,
+                );
+            } else if retry.is_replay() {
+                facts.insert(format!("{case}: the replay has the body \"{}\"", retry.body.escape_ascii()));
+            }
+            for name in ["location", "x-note"] {
+                let values: Vec<_> =
+                    retry.header_lines(name).into_iter().map(String::from_utf8_lossy).collect();
+                facts.extend((!values.is_empty()).then(|| format!("{case}: {name} is {values:?}")));
+            }
+        }
+        let takeover = origin.requests().pop().unwrap();
+        facts.insert(format!("abandoned: the attempt is {:?}", takeover.header("x-idempotency-attempt")));
+    }
+
+    /// What the command prints. Each change is to a record of its own.
+    async fn outputs(&self, build: Build, version: &str, dump: &str, facts: &mut Facts) {
+        self.restore(dump).await;
+        let mut lines = CASES.map(|case| format!("inspect --key {case} --show-body")).to_vec();
+        lines.extend(
+            [
+                "inspect --key absent",
+                "list --state failed",
+                "list --limit 1 --state abandoned",
+                "forget --key completed",
+                "forget --key running --yes",
+                "forget --key completed --yes --owner 00",
+                "forget --key reset --yes",
+                "resolve --key status --status 201 --body body --header set-cookie:a --yes",
+                "resolve --key abandoned --release --yes",
+            ]
+            .map(str::to_owned),
+        );
+        if version != "0.1.0" {
+            lines.extend(["list --summary", "inspect --key binary --show-body --reveal"].map(str::to_owned));
+        }
+        for line in lines {
+            let needs_flag = build == Build::Today && version == "0.1.0" && line.starts_with("list");
+            let arguments = self.arguments(&line) + if needs_flag { " --object" } else { "" };
+            command(build, self.folder(), &arguments).describe(&line, &EXACT, facts);
+        }
+        let nowhere = Port::new();
+        let unreachable =
+            command(build, self.folder(), &format!("list --json --redis redis://{}", nowhere.addr()));
+        unreachable.describe("list without Redis", &[], facts);
+    }
+}
+
+async fn assert_records_open(version: &'static str, name: &str, is_sealed: bool) {
+    let setup = Setup::new(is_sealed).await;
+    let dump = fixture(version, name, async |build| setup.record(build).await).await;
+    let observe = async |build| {
+        let mut facts = Facts::new();
+        setup.outputs(build, version, &dump, &mut facts).await;
+        setup.responses(build, &dump, &mut facts).await;
+        facts
+    };
+    assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 200);
+}
+
+/// The list is that of docs/redis.md in 0.2.0.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_released_rights_of_a_redis_user_are_enough() {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let rights = "-@all +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +info";
+    redis.ask(&format!("ACL SETUSER default {rights}").split(' ').collect::<Vec<_>>()).await;
+    origin.respond("/large", Reply::ok(vec![b'x'; 200_000])).respond("/fail", Reply::status(500));
+    origin.respond("/release", Reply::status(429));
+    let envoy = Build::Today.envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin).await;
+    for (path, status, runs) in
+        [("/pay", 200, 1), ("/large", 200, 1), ("/fail", 424, 1), ("/release", 429, 2)]
+    {
+        let (key, request) = new_payment(path);
+        ask(&envoy, Protocol::Http1, &request).await;
+        let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
+        assert_eq!((retry.status, origin.executions_of(&key)), (status, runs), "{path}");
+    }
+    envoy.assert_sound().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_0_1_0_are_read_as_it_read_them() {
+    assert_records_open("0.1.0", "records", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_0_2_0_are_read_as_it_read_them() {
+    assert_records_open("0.2.0", "records", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_records_of_0_2_0_are_read_as_it_read_them() {
+    assert_records_open("0.2.0", "sealed", true).await;
+}

@@ -1,0 +1,36 @@
+#!/usr/bin/env bash
+# Builds each released commit from the git history, for `make compat` and `make released-fixtures`.
+#
+# target/released/VERSION/ gets the source, the module (idempotency.wasm), the command (idempotency) and the library.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+build() {
+    local version=$1 commit=$2 out="$PWD/target/released/$1"
+    shift 2
+    if [ -f "$out/commit" ] && [ "$(cat "$out/commit")" = "$commit" ]; then
+        return
+    fi
+    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+        echo "$0: the history lacks $commit, which is version $version. In a shallow clone, run: git fetch --unshallow" >&2
+        exit 1
+    fi
+    rm -rf "$out/source"
+    mkdir -p "$out/source"
+    # With the commit's own file times, Cargo would keep what it has built from another source.
+    git archive "$commit" | tar --extract --touch --directory "$out/source"
+    (
+        export CARGO_TARGET_DIR="$out/build"
+        # Cargo would add the flags of today's .cargo/config.toml, which is in a parent folder, to those of the release.
+        cd /
+        local cargo=(cargo --config "$out/source/.cargo/config.toml" build --locked --manifest-path "$out/source/Cargo.toml")
+        "${cargo[@]}" --release --lib --target wasm32-wasip1
+        "${cargo[@]}" --config 'profile.dev.package."*".debug=false' --lib --bins "$@"
+    )
+    "$out/source/scripts/install-wasm.sh" "$out/build/wasm32-wasip1/release/idempotency.wasm" "$out/idempotency.wasm"
+    cp "$out/build/debug/idempotency" "$out/idempotency"
+    echo "$commit" >"$out/commit"
+}
+
+build 0.1.0 e680f9602931b311be79cf212ce89d52cf73508d --features cli
+build 0.2.0 d6dc9c0b91cafef7f30b96975b71f0324981be50 --package envoy-idempotency --package idempotency-cli
