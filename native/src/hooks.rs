@@ -139,14 +139,14 @@ stream_hooks! {
     }
 }
 
-/// Runs on the main thread when a worker has queued callouts.
+/// Runs on the main thread when a worker has queued callouts, or has errands left and no stream.
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     config: Config,
     plugin: &Plugin,
     number: u64,
 ) {
-    plugin.send_callouts(config, number);
+    plugin.on_main_thread(config, number);
 }
 
 #[unsafe(no_mangle)]

@@ -1,6 +1,7 @@
 //! Envoy as the worker's [`Host`].
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::ptr;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use idempotency::worker::{ExchangeId, Worker};
 use crate::abi::{self, Buffer, Config, Filter, Line, Scheduler, SetState};
 use crate::metrics::Metrics;
 use crate::panics::guard;
-use crate::redis::Redis;
+use crate::redis::{Outcome, Redis};
 use crate::seat::{Pace, Seat};
 use crate::table::TableStore;
 
@@ -82,12 +83,23 @@ impl Stream {
 
     /// Refuses a request whose hook has not decided.
     pub fn refuse(&self) -> u32 {
-        let (body, details) = (Buffer::of(""), Buffer::of("idempotency_panic"));
         if !self.is_destroyed.get() {
-            // SAFETY: the filter is alive, and the header count is zero.
-            unsafe { abi::http_send_response(self.filter, 503, ptr::null(), 0, body, details) };
+            self.send_local_reply(503, Vec::new(), Buffer::of(""), "idempotency_panic");
         }
         abi::STOP
+    }
+
+    /// The stream must be open.
+    fn send_local_reply(&self, status: u16, mut headers: Vec<Line>, body: Buffer, details: &str) {
+        // Envoy would give a gRPC client the status OK, unless the reply has a status of its own.
+        if self.header(abi::REQUEST_HEADERS, "content-type").is_some_and(|kind| is_grpc(&kind)) {
+            headers.push(Line::of((b"grpc-status", grpc_status(status))));
+        }
+        let (status, details) = (u32::from(status), Buffer::of(details));
+        // SAFETY: the stream is open, and the buffers outlive the call.
+        unsafe {
+            abi::http_send_response(self.filter, status, headers.as_ptr(), headers.len(), body, details)
+        };
     }
 
     /// Returns the first value of a header. The stream must be open.
@@ -140,10 +152,7 @@ impl Stream {
         let mut lines: Vec<_> = headers.iter().flat_map(HeaderBlock::iter).map(Line::of).collect();
         let (body, has_body) = (Buffer::of(reply.body()), !reply.body().is_empty());
         if ![REPLAYED, EXECUTED].contains(&reply.code_details) {
-            let (status, details) = (u32::from(reply.status), Buffer::of(reply.code_details));
-            // SAFETY: the stream is open, and the buffers outlive the call.
-            unsafe { abi::http_send_response(filter, status, lines.as_ptr(), lines.len(), body, details) };
-            return;
+            return self.send_local_reply(reply.status, lines, body, reply.code_details);
         }
         // Envoy adds the route's response headers to a local reply, but an upstream response already has them.
         let (status, length) = (reply.status.to_string(), reply.body().len().to_string());
@@ -158,6 +167,23 @@ impl Stream {
     }
 }
 
+/// Whether Envoy turns a local reply to a request of this content type into a gRPC status (`source/common/grpc/common.cc`).
+fn is_grpc(content_type: &[u8]) -> bool {
+    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+', ..]))
+}
+
+/// The mapping that Envoy applies to the Wasm module's replies (`source/common/grpc/status.cc`).
+const fn grpc_status(http_status: u16) -> &'static [u8] {
+    match http_status {
+        400 => b"13",
+        401 => b"16",
+        403 => b"7",
+        404 => b"12",
+        429 | 502..=504 => b"14",
+        _ => b"2",
+    }
+}
+
 /// An action on a stream. Envoy re-enters the module during it, so it runs after the worker's lock is released.
 pub enum Act {
     Reply(LocalReply),
@@ -169,7 +195,13 @@ pub enum Act {
 pub struct Errands {
     pub is_woken: bool,
     pub is_tick_due: bool,
-    pub answers: Vec<(CalloutId, Answer)>,
+    pub answers: VecDeque<(CalloutId, Answer)>,
+}
+
+impl Errands {
+    pub fn are_pending(&self) -> bool {
+        self.is_woken || self.is_tick_due || !self.answers.is_empty()
+    }
 }
 
 /// The result of a callout.
@@ -231,8 +263,10 @@ pub struct Envoy {
     pub seat: Weak<Seat>,
     last_callout: u32,
     /// The callouts for the main thread, and its scheduler with this worker's number.
-    pub callouts: Vec<Callout>,
+    pub callouts: VecDeque<Callout>,
     main_thread: Scheduler,
+    /// A wake-up of the main thread is pending.
+    pub is_main_called: bool,
     number: u64,
     /// The answer that is being delivered.
     pub answer: (Cell<Option<HeaderBlock>>, Cell<Vec<u8>>),
@@ -244,7 +278,8 @@ impl Envoy {
             redis,
             seat: Weak::new(),
             last_callout: 0,
-            callouts: Vec::new(),
+            callouts: VecDeque::new(),
+            is_main_called: false,
             main_thread: Scheduler::of_main(config),
             number,
             answer: Default::default(),
@@ -298,6 +333,13 @@ impl Envoy {
             scheduler.call(0);
         }
         true
+    }
+
+    /// Schedules [`crate::seat::Plugin::on_main_thread`].
+    pub fn call_main(&mut self) {
+        if !std::mem::replace(&mut self.is_main_called, true) {
+            self.main_thread.call(self.number);
+        }
     }
 
     const fn next_callout(&mut self) -> CalloutId {
@@ -388,8 +430,8 @@ impl Host for Envoy {
     ) -> Result<CalloutId, CalloutError> {
         let (id, cluster, lines) =
             (self.next_callout(), cluster.to_owned(), HeaderBlock::from_pairs(lines.iter().copied()));
-        self.callouts.push(Callout { id, cluster, lines, body: body.to_vec(), timeout });
-        self.main_thread.call(self.number);
+        self.callouts.push_back(Callout { id, cluster, lines, body: body.to_vec(), timeout });
+        self.call_main();
         Ok(id)
     }
 
@@ -406,9 +448,13 @@ impl Host for Envoy {
     fn command(&mut self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Result<CalloutId, CalloutError> {
         let id = self.next_callout();
         let (redis, seat) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, Weak::clone(&self.seat));
-        let answer = move |reply: Option<Vec<u8>>| {
+        let answer = move |outcome| {
+            let answer = match outcome {
+                Outcome::Reply(reply) => Answer::Given(None, reply),
+                Outcome::Missing | Outcome::Unsent => Answer::Missing,
+            };
             if let Some(seat) = seat.upgrade() {
-                seat.deliver(id, reply.map_or(Answer::Missing, |reply| Answer::Given(None, reply)));
+                seat.deliver(id, answer);
             }
         };
         redis.send(words, timeout, Box::new(answer));

@@ -23,6 +23,9 @@ use crate::panics::{UNCOUNTED, guard};
 use crate::redis::Redis;
 use crate::table::lock;
 
+/// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
+const MAX_PER_CALLBACK: usize = 64;
+
 /// The slot that holds one worker.
 #[derive(Default)]
 pub struct Seat {
@@ -50,9 +53,8 @@ impl Seat {
             worker.host().is_elsewhere = false;
             let result = hook(worker);
             worker.host().keep_way();
-            let Errands { is_woken, is_tick_due, answers } = &worker.host().errands;
-            if (*is_woken || *is_tick_due || !answers.is_empty()) && !worker.host().call() {
-                run_errands(worker);
+            if worker.host().errands.are_pending() && !worker.host().call() {
+                run_without_stream(worker);
             }
             (result, std::mem::take(&mut worker.host().acts))
         })?;
@@ -66,16 +68,16 @@ impl Seat {
     fn send(&self, note: impl FnOnce(&mut Errands)) {
         self.with(|worker| {
             note(&mut worker.host().errands);
-            if !worker.host().call() {
+            if worker.host().errands.are_pending() && !worker.host().call() {
                 worker.host().is_elsewhere = true;
-                run_errands(worker);
+                run_without_stream(worker);
             }
         });
     }
 
     /// Delivers the result of a callout or command.
     pub fn deliver(&self, id: CalloutId, answer: Answer) {
-        self.send(|errands| errands.answers.push((id, answer)));
+        self.send(|errands| errands.answers.push_back((id, answer)));
     }
 
     /// Shuts the worker down after the configuration's last stream.
@@ -86,10 +88,24 @@ impl Seat {
     }
 }
 
-/// Runs the pending errands. A panic loses one errand, not the others.
+/// Without a stream, only the main thread can be woken for the errands that remain.
+fn run_without_stream(worker: &mut Worker<Envoy>) {
+    run_errands(worker);
+    if worker.host().errands.are_pending() {
+        worker.host().call_main();
+    }
+}
+
+/// Runs a bounded part of the pending errands. A panic loses one errand, not the others.
 pub fn run_errands(worker: &mut Worker<Envoy>) {
-    let Errands { is_woken, is_tick_due, answers } = std::mem::take(&mut worker.host().errands);
-    for (id, answer) in answers {
+    let Errands { is_woken, is_tick_due, .. } = &mut worker.host().errands;
+    let (is_woken, is_tick_due) = (std::mem::take(is_woken), std::mem::take(is_tick_due));
+    for _ in 0..MAX_PER_CALLBACK {
+        // One answer can release many waiting requests.
+        if worker.host().acts.len() >= MAX_PER_CALLBACK {
+            break;
+        }
+        let Some((id, answer)) = worker.host().errands.answers.pop_front() else { break };
         if guard("answer", || tell(worker, id, answer)).is_none() {
             // If the worker still waits for this answer, no other will come.
             guard("answer", || tell(worker, id, Answer::Missing));
@@ -155,12 +171,22 @@ impl Plugin {
         self.seats.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
     }
 
-    /// Sends the callouts of the worker with this number. Only the main thread may call it.
-    pub fn send_callouts(&self, envoy: abi::Config, number: u64) {
+    /// Sends callouts of the worker with this number, and continues its errands. Only the main thread may call it.
+    pub fn on_main_thread(&self, envoy: abi::Config, number: u64) {
         let Some(seat) = usize::try_from(number).ok().and_then(|number| self.seats.get(number)) else {
             return;
         };
-        for callout in seat.with(|worker| std::mem::take(&mut worker.host().callouts)).unwrap_or_default() {
+        let callouts = seat.with(|worker| {
+            let host = worker.host();
+            let due: Vec<_> = host.callouts.drain(..host.callouts.len().min(MAX_PER_CALLBACK)).collect();
+            host.is_main_called = false;
+            if !host.callouts.is_empty() {
+                host.call_main();
+            }
+            due
+        });
+        seat.send(|_| {});
+        for callout in callouts.unwrap_or_default() {
             match guard("config_scheduled", || callout.send(envoy)) {
                 Some(Ok(id)) => drop(lock(&self.sent).insert(id, (Arc::clone(seat), callout.id))),
                 Some(Err(why)) => seat.deliver(callout.id, Answer::Unsent(why)),

@@ -452,6 +452,16 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
     assert_eq!(envoy.metric("panics").await, hooks.len() as u64);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
+    let hooks = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/test-hooks");
+    let builder = Envoy::builder().native(true).env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", hooks);
+    let ((envoy, origin), (key, request)) = (builder.with_origin().await, new_payment("/shop.Payments/Pay"));
+    let call = request.header("content-type", "application/grpc").header("x-test-panic", "request_headers");
+    let response = ask(&envoy, Protocol::Http2, &call).await;
+    assert_eq!((response.header("grpc-status"), origin.executions_of(&key)), (Some("14"), 0), "{response:?}");
+}
+
 /// Redis and the clock wake streams from other threads while clients disconnect. `IDEMPOTENCY_ABORTS=100000` sets the count.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_leave_while_they_are_woken_break_nothing() {

@@ -14,7 +14,7 @@ mod logging;
 mod metrics;
 #[path = "../src/panics.rs"]
 mod panics;
-#[path = "../src/redis.rs"]
+#[path = "../src/redis/mod.rs"]
 mod redis;
 #[path = "../src/seat.rs"]
 mod seat;
@@ -347,6 +347,40 @@ fn a_detached_request_is_sent_by_the_main_thread() {
     let envoy = Envoy::start("detached", r#", "execution": "detached""#);
     assert_eq!([(); 2].map(|()| envoy.ask("a", &["1"])), ["201 paid"; 2]);
     assert_eq!(envoy.runs.get(), 1);
+}
+
+#[test]
+fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
+    for (table, do_clients_leave) in [("bounded", false), ("bounded_without_clients", true)] {
+        let envoy = Envoy::start(table, r#", "execution": "detached", "max_response_body_bytes": 1024"#);
+        let keys: Vec<&str> = (0..140).map(|number| &*number.to_string().leak()).collect();
+        let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
+        assert!(streams.iter().all(|http| !http.send(&["1"])));
+        let open = || streams.iter().filter(|http| !http.is_over.get());
+        while open().count() > 0 {
+            let (runs, waiting) = (envoy.runs.get(), open().count());
+            match envoy.calls.1.recv_timeout(Duration::from_secs(20)).unwrap() {
+                Call::Stream(event) => {
+                    let (filter, module) = open().next_back().unwrap().sides();
+                    unsafe { envoy_dynamic_module_on_http_filter_scheduled(filter, module, event) };
+                }
+                Call::Config(event) => envoy.execute(event),
+            }
+            assert!(envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64, "{table}");
+            if do_clients_leave && envoy.runs.get() == 140 {
+                open().for_each(|http| http.end("left"));
+            }
+        }
+        while let Ok(call) = envoy.calls.1.try_recv() {
+            if let Call::Config(event) = call {
+                envoy.execute(event);
+            }
+        }
+        assert!(do_clients_leave || streams.iter().all(|http| *http.reply.borrow() == "201 paid"));
+        // The last answers were the last to be delivered.
+        assert!(keys.iter().rev().all(|key| envoy.ask(key, &["1"]) == "201 paid"), "{table}");
+        assert_eq!(envoy.runs.get(), 140, "{table}");
+    }
 }
 
 #[test]

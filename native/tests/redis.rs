@@ -17,7 +17,7 @@ mod faults;
 #[path = "../../tests/redis_store/fixture.rs"]
 #[allow(unused_imports, reason = "for the tests of the library")]
 mod fixture;
-#[path = "../src/redis.rs"]
+#[path = "../src/redis/mod.rs"]
 mod redis;
 #[path = "../../tests/store_contract/suite.rs"]
 mod suite;
@@ -37,7 +37,7 @@ use testkit::{RedisServer, Relay, all_at_once, poll_until};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{Receiver, channel};
 
-use self::redis::Redis;
+use self::redis::{Outcome, Redis};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -46,7 +46,7 @@ fn open(urls: &[String], sentinel: Option<&str>) -> Redis {
     Redis::open(&ServerConfig { urls: urls.to_vec(), sentinel, password_env: None }).unwrap()
 }
 
-fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Option<Vec<u8>>> {
+fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Outcome> {
     let (answer, answered) = channel();
     client.send(words, timeout, Box::new(move |reply| drop(answer.send(reply))));
     answered
@@ -69,12 +69,20 @@ fn call(redis: &RedisServer, commands: &[u8]) -> Vec<u8> {
         });
         replies.push(send(&client, &words.collect::<Vec<_>>(), PATIENCE));
     }
-    replies.into_iter().flat_map(|reply| reply.blocking_recv().unwrap().expect("a reply")).collect()
+    replies.into_iter().flat_map(|reply| bytes_of(reply.blocking_recv().unwrap()).expect("a reply")).collect()
+}
+
+fn bytes_of(outcome: Outcome) -> Option<Vec<u8>> {
+    if let Outcome::Reply(reply) = outcome { Some(reply) } else { None }
+}
+
+async fn outcome(client: &Redis, words: &[&str], timeout: Duration) -> Outcome {
+    let words: Vec<_> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
+    send(client, &words, timeout).await.unwrap()
 }
 
 async fn reply(client: &Redis, words: &[&str], timeout: Duration) -> Option<String> {
-    let words: Vec<_> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-    send(client, &words, timeout).await.unwrap().map(|reply| String::from_utf8(reply).unwrap())
+    bytes_of(outcome(client, words, timeout).await).map(|reply| String::from_utf8(reply).unwrap())
 }
 
 /// Retries until the command succeeds. Returns the elapsed time.
@@ -121,6 +129,71 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
         // A hung connection attempt times out after two seconds.
         assert!(found < Duration::from_secs(5), "{fault}: {found:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_is_unsent_only_if_it_never_runs() {
+    let server = testkit::Redis::start().await;
+    let relay = Relay::to(server.addr()).await;
+    let client = open(&[format!("redis://{}", relay.addr())], None);
+    until_done(&client, &["SET", "runs", "0"]).await;
+    relay.mute(server.addr());
+    assert_eq!(outcome(&client, &["INCR", "runs"], IN_TIME).await, Outcome::Missing);
+    // The next connection gets no reply to its handshake.
+    poll_until(PATIENCE, "the client has no connection", async || {
+        (outcome(&client, &["GET", "runs"], TRY).await == Outcome::Unsent).then_some(())
+    })
+    .await;
+    let outcomes = all_at_once((0..50).map(|_| outcome(&client, &["INCR", "runs"], TRY))).await;
+    assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Unsent), "{outcomes:?}");
+    relay.lead_to(server.addr());
+    until_done(&client, &["GET", "runs"]).await;
+    assert_eq!(server.ask(&["GET", "runs"]).await, "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_time_out_while_redis_stands_still_are_not_written_later() {
+    let server = testkit::Redis::start().await;
+    let client = open(&[format!("redis://{}", server.addr())], None);
+    until_done(&client, &["SET", "runs", "0"]).await;
+    let (script, value) = ("return redis.call('INCR', KEYS[1])", "v".repeat(256 << 10));
+    let count = ["EVAL", script, "1", "runs", &value];
+    server.pause();
+    for _ in 0..3 {
+        let replies = all_at_once((0..50).map(|_| reply(&client, &count, TRY))).await;
+        assert!(replies.iter().all(Option::is_none), "{replies:?}");
+    }
+    server.resume();
+    until_done(&client, &["GET", "runs"]).await;
+    poll_until(PATIENCE, "Redis has read the old connection to its end", async || {
+        (!server.ask(&["CLIENT", "LIST"]).await.contains("cmd=eval")).then_some(())
+    })
+    .await;
+    // Only what the receive buffer of Redis had taken can run: less than 1 MiB.
+    let runs: usize = server.ask(&["GET", "runs"]).await.parse().unwrap();
+    assert!(runs < 4, "{runs} commands ran");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
+    let cluster = testkit::RedisCluster::start(&[]).await;
+    let client =
+        open(&cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect::<Vec<_>>(), None);
+    let value = "v".repeat(256 << 10);
+    let set = ["SET", "a", &value];
+    until_done(&client, &set).await;
+    cluster.nodes.iter().for_each(testkit::Redis::pause);
+    let mut taken = 0;
+    loop {
+        let outcomes = all_at_once((0..8).map(|_| outcome(&client, &set, TRY))).await;
+        taken += outcomes.iter().filter(|outcome| **outcome != Outcome::Unsent).count();
+        assert!(taken <= 32, "the client has taken more than 8 MiB");
+        if outcomes.iter().all(|outcome| *outcome == Outcome::Unsent) {
+            break;
+        }
+    }
+    cluster.nodes.iter().for_each(testkit::Redis::resume);
+    until_done(&client, &set).await;
 }
 
 /// Forwards each new connection to the current target.
@@ -201,7 +274,9 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
     poll_until(testkit::PATIENCE, "the replica is promoted", async || {
-        if new.ask(&["ROLE"]).await.starts_with("master") {
+        // The promotion closes the replica's connections, so only the Sentinel can be asked.
+        let primary = leader.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", PRIMARY]).await;
+        if primary.contains(&new.addr().port().to_string()) {
             return Some(());
         }
         leader.command(&["SENTINEL", "FAILOVER", PRIMARY]).await;
@@ -211,6 +286,17 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     new.ask(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]).await;
     until_written_to(&client, &new).await;
     assert_eq!(old.ask(&["SET", "a", "2"]).await, "OK");
+    // Without a connection, the client would rather wait for the hung Sentinel than follow the stale one.
+    leader.pause();
+    new.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
+    poll_until(PATIENCE, "the client has no connection", async || {
+        (outcome(&client, &["SET", "c", "1"], TRY).await == Outcome::Unsent).then_some(())
+    })
+    .await;
+    assert_eq!(outcome(&client, &["SET", "c", "1"], Duration::from_millis(2_200)).await, Outcome::Unsent);
+    leader.resume();
+    until_done(&client, &["SET", "c", "1"]).await;
+    assert_eq!((old.ask(&["EXISTS", "c"]).await, new.ask(&["EXISTS", "c"]).await), ("0".into(), "1".into()));
     drop(leader);
     let asked = async || stale.command(&["INFO", "stats"]).await;
     let commands = |info: String| -> u64 {

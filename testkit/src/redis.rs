@@ -158,7 +158,7 @@ pub const PRIMARY: &str = "idem";
 /// A Sentinel with a quorum of one that reacts within a second.
 pub struct Sentinel {
     port: Port,
-    _process: Process,
+    process: Process,
     _directory: TempDir,
 }
 
@@ -178,11 +178,21 @@ impl Sentinel {
         command.args(["sentinel.conf", "--sentinel"]).current_dir(directory.path());
         let process = Process::serving(command, directory.path().join("log"), port.addr()).await;
         let process = process.unwrap_or_else(|why| panic!("{why}"));
-        Sentinel { port, _process: process, _directory: directory }
+        Sentinel { port, process, _directory: directory }
     }
 
     pub fn addr(&self) -> SocketAddr {
         self.port.addr()
+    }
+
+    /// Sends SIGSTOP. Connections stay open.
+    pub fn pause(&self) {
+        self.process.pause();
+    }
+
+    /// Sends SIGCONT.
+    pub fn resume(&self) {
+        self.process.resume();
     }
 
     /// Runs a command and returns the raw reply.

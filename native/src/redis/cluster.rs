@@ -1,0 +1,70 @@
+//! Learns which shard of a Redis Cluster has which slots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use redis::{ConnectionInfo, Value};
+use tokio::sync::watch;
+
+use super::place::{Connection, moved_to};
+
+const SLOTS: usize = 16_384;
+
+/// What the connections have learnt about a cluster.
+pub struct Cluster {
+    pub seeds: Vec<ConnectionInfo>,
+    /// In the order of their first slots, which a failover doesn't change.
+    pub primaries: Vec<ConnectionInfo>,
+    pub shards: Shards,
+}
+
+/// Each slot's index in [`Cluster::primaries`]. It selects connections, not nodes. Workers read it for every operation, without a lock.
+#[derive(Clone)]
+pub struct Shards(Arc<[AtomicU16]>);
+
+impl Default for Shards {
+    fn default() -> Self {
+        Self((0..SLOTS).map(|_| AtomicU16::new(0)).collect())
+    }
+}
+
+impl Shards {
+    pub fn of(&self, slot: u16) -> usize {
+        self.0.get(usize::from(slot)).map_or(0, |shard| shard.load(Ordering::Relaxed).into())
+    }
+
+    /// `ranges` maps the first slot of each range to its shard.
+    fn set(&self, ranges: &BTreeMap<u16, usize>) {
+        for (slot, shard) in (0..).zip(self.0.iter()) {
+            let index = ranges.range(..=slot).next_back().map_or(0, |(_, index)| *index);
+            shard.store(u16::try_from(index).unwrap_or(u16::MAX), Ordering::Relaxed);
+        }
+    }
+}
+
+/// After a failure, the next connection asks again.
+pub async fn learn(
+    seeds: Vec<ConnectionInfo>,
+    mut from: Connection,
+    to: watch::Sender<Cluster>,
+) -> Option<()> {
+    let reply = from.ask(redis::cmd("CLUSTER").arg("SLOTS")).await.ok()?;
+    let (mut ranges, mut primaries, mut shards) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
+    for range in reply.as_sequence()? {
+        let [Value::Int(first), _, primary, ..] = range.as_sequence()? else { return None };
+        let [host, Value::Int(port), ..] = primary.as_sequence()? else { return None };
+        let place = (redis::from_redis_value_ref(host).unwrap_or_default(), u16::try_from(*port).ok()?);
+        ranges.insert(u16::try_from(*first).ok()?, moved_to(seeds.first()?, place));
+    }
+    for (first, primary) in ranges {
+        let known = primaries.iter().position(|known: &ConnectionInfo| known.addr() == primary.addr());
+        shards.insert(first, known.unwrap_or(primaries.len()));
+        primaries.extend(known.is_none().then_some(primary));
+    }
+    to.send_modify(|cluster| {
+        cluster.shards.set(&shards);
+        (cluster.seeds, cluster.primaries) = (seeds, primaries);
+    });
+    Some(())
+}

@@ -1,0 +1,207 @@
+//! One connection to one server: a single Redis, a Sentinel or a node of a cluster.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::{FutureExt as _, select_ok};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use redis::ConnectionAddr::{Tcp, TcpTls, Unix};
+use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::cluster_async::Connect;
+use redis::{
+    Arg, AsyncConnectionConfig, Cmd, ConnectionInfo, ErrorKind, IntoConnectionInfo, Pipeline, RedisFuture,
+    RedisResult, Value,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
+
+use super::lookup::look_up;
+use super::warnings::{Topic, warn};
+use super::{NONCE_WORD, PATIENCE, PAUSE, tls};
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// The connection closes when the last clone is dropped.
+#[derive(Clone)]
+pub struct Node {
+    connection: MultiplexedConnection,
+    driver: Arc<Driver>,
+}
+
+/// The task that owns the socket.
+struct Driver {
+    task: AbortHandle,
+    is_closed: watch::Sender<bool>,
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Node {
+    /// Connects. The caller sets the timeouts, also those of the commands.
+    pub async fn open(info: &ConnectionInfo) -> RedisResult<Self> {
+        Self::open_with(info, &AsyncConnectionConfig::new().set_response_timeout(None)).await
+    }
+
+    /// Starts an attempt every [`PAUSE`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
+    /// an attempt early would never let a slow one succeed.
+    async fn open_with(info: &ConnectionInfo, config: &AsyncConnectionConfig) -> RedisResult<Self> {
+        let addresses = match info.addr() {
+            Tcp(host, port) | TcpTls { host, port, .. } => {
+                Vec::from_iter(look_up((host.clone(), *port)).await?)
+            }
+            _ => Vec::new(),
+        };
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            attempts.push(Self::attempt(info, &addresses, config));
+            if let Ok(Some(result)) = timeout(PAUSE, attempts.next()).await {
+                return result;
+            }
+        }
+    }
+
+    async fn attempt(
+        info: &ConnectionInfo,
+        addresses: &[SocketAddr],
+        config: &AsyncConnectionConfig,
+    ) -> RedisResult<Self> {
+        let socket: Box<dyn Socket> = match info.addr() {
+            Unix(path) => Box::new(UnixStream::connect(path).await?),
+            _ if addresses.is_empty() => return Err(io::Error::other("the host has no address").into()),
+            _ => select_ok(addresses.iter().map(|address| open_socket(info, *address).boxed())).await?.0,
+        };
+        let opened =
+            MultiplexedConnection::new_with_config(info.redis_settings(), socket, config.clone()).await;
+        let (connection, driver) = opened.inspect_err(|error| {
+            if error.kind() == ErrorKind::AuthenticationFailed {
+                const ADVICE: &str = "check the user in the URL, and the password that password_env names";
+                let server = info.addr();
+                warn(
+                    Topic::Authentication,
+                    format_args!("no connection to {server}: authentication failed: {ADVICE}"),
+                );
+            }
+        })?;
+        let is_closed = watch::Sender::new(false);
+        let closing = is_closed.clone();
+        let task = tokio::spawn(driver.map(move |()| closing.send_replace(true))).abort_handle();
+        Ok(Self { connection, driver: Arc::new(Driver { task, is_closed }) })
+    }
+
+    pub fn is_closed(&self) -> bool {
+        *self.driver.is_closed.borrow()
+    }
+
+    /// Waits until either side has closed the connection.
+    pub async fn closed(&self) {
+        let _ = self.driver.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+    }
+
+    /// Replies are matched to commands by their order, so after a stray reply all later ones are wrong too.
+    async fn request(&mut self, command: &Cmd) -> RedisResult<Value> {
+        let reply = self.connection.req_packed_command(command).await?;
+        if is_stray(command, &reply) {
+            self.driver.task.abort();
+            self.driver.is_closed.send_replace(true);
+        }
+        Ok(reply)
+    }
+}
+
+async fn open_socket(info: &ConnectionInfo, address: SocketAddr) -> io::Result<Box<dyn Socket>> {
+    let server @ TcpTls { host, .. } = info.addr() else { return Ok(Box::new(open_tcp(address).await?)) };
+    let mut errors = Vec::new();
+    for name in tls::names_of(host) {
+        match tls::handshake(open_tcp(address).await?, name).await {
+            Ok(socket) => return Ok(Box::new(socket)),
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    errors.dedup();
+    let error = format!("TLS failed: {}", errors.join("; "));
+    warn(Topic::Tls, format_args!("no connection to {server}: {error}"));
+    Err(io::Error::other(error))
+}
+
+async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = TcpStream::connect(address).await?;
+    // With Nagle's algorithm, a command would wait for the reply to the one before it.
+    socket.set_nodelay(true)?;
+    // Otherwise the kernel would keep sending the commands of a closed connection, and delay those of the next one.
+    socket.set_zero_linger()?;
+    Ok(socket)
+}
+
+/// Whether the command has a nonce, and the reply is neither an error nor an array that begins with that nonce.
+fn is_stray(command: &Cmd, reply: &Value) -> bool {
+    let word = |index| match command.args_iter().nth(index)? {
+        Arg::Simple(word) => str::from_utf8(word).ok(),
+        _ => None,
+    };
+    let is_script = word(0).is_some_and(|name| name.starts_with("EVAL"));
+    let Some(nonce) = word(NONCE_WORD).and_then(|word| word.parse::<u64>().ok()).filter(|_| is_script) else {
+        return false;
+    };
+    let first = reply.as_sequence().and_then(<[Value]>::first);
+    !matches!(reply, Value::ServerError(_))
+        && first.and_then(|first| redis::from_redis_value_ref(first).ok()) != Some(nonce)
+}
+
+/// Delays an error, because the cluster client retries without a pause. The delay is short, because that client sends no commands
+/// during it.
+async fn fail_slowly<T>(result: RedisResult<T>) -> RedisResult<T> {
+    if result.is_err() {
+        sleep(PAUSE / 5).await;
+    }
+    result
+}
+
+impl Connect for Node {
+    fn connect_with_config<'a, T>(info: T, config: AsyncConnectionConfig) -> RedisFuture<'a, Self>
+    where
+        T: IntoConnectionInfo + Send + 'a,
+    {
+        let open = async move {
+            let info = info.into_connection_info()?;
+            timeout(PATIENCE / 2, Self::open_with(&info, &config)).await.map_err(io::Error::from)?
+        };
+        Box::pin(open.then(fail_slowly))
+    }
+}
+
+impl ConnectionLike for Node {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        let reply = self.request(command);
+        // The client itself asks for the slots, and a reply without any is a failure too.
+        if !matches!(command.args_iter().next(), Some(Arg::Simple(b"CLUSTER"))) {
+            return Box::pin(reply);
+        }
+        let check = |reply: RedisResult<Value>| {
+            let ranges = Some(reply?.extract_error()?).filter(|ranges| *ranges != Value::Array(Vec::new()));
+            ranges.ok_or_else(|| io::Error::other("the cluster has no slots").into())
+        };
+        Box::pin(reply.map(check).then(fail_slowly))
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        all: &'a Pipeline,
+        skip: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        self.connection.req_packed_commands(all, skip, count)
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds the configured Redis, and connects to it.
+
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use idempotency::config::ServerConfig;
+use redis::ConnectionAddr::{Tcp, TcpTls};
+use redis::aio::ConnectionLike as _;
+use redis::cluster::ClusterClientBuilder;
+use redis::cluster_async::ClusterConnection;
+use redis::{Cmd, ConnectionInfo, IntoConnectionInfo as _, RedisResult, Value};
+use tokio::time::{sleep, timeout};
+
+use super::PATIENCE;
+use super::lookup::{Addresses, Endpoint, look_up};
+use super::node::Node;
+use super::sentinel::{Sentinels, WaitFor};
+
+/// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The Redis topology.
+pub enum Place {
+    Server(ConnectionInfo),
+    /// The seed nodes of a cluster.
+    Cluster(Vec<ConnectionInfo>),
+    Primary(Sentinels),
+}
+
+impl Place {
+    /// Also returns the hosts of the URLs. An error is a message for the operator.
+    pub fn of(server: &ServerConfig) -> Result<(Self, Vec<String>), String> {
+        let password = server.password_env.as_deref().map(password).transpose()?;
+        let infos = server.urls.iter().map(|url| connection_info(url, password.as_deref()));
+        let mut infos = infos.collect::<Result<Vec<_>, _>>()?;
+        let hosts = infos.iter().filter_map(endpoint_of).map(|(host, _)| host).collect();
+        let place = match &server.sentinel {
+            Some(name) => Self::Primary(Sentinels::new(name.clone(), infos)),
+            None if infos.len() > 1 => Self::Cluster(infos),
+            None => Self::Server(infos.pop().ok_or("store.redis.url is missing")?),
+        };
+        Ok((place, hosts))
+    }
+
+    /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
+    async fn find(&mut self, wait_for: WaitFor) -> RedisResult<(ConnectionInfo, Addresses)> {
+        let server = match self {
+            Self::Server(info) => info.clone(),
+            Self::Primary(sentinels) => sentinels.primary(wait_for).await?,
+            Self::Cluster(_) => std::future::pending().await,
+        };
+        let addresses = match endpoint_of(&server) {
+            Some(endpoint) => look_up(endpoint).await?,
+            None => Addresses::new(),
+        };
+        Ok((server, addresses))
+    }
+
+    /// Connects, and also returns the server's resolved addresses. `primaries` stand in for lost seeds.
+    pub async fn connect(&mut self, primaries: Vec<ConnectionInfo>) -> RedisResult<(Connection, Addresses)> {
+        if let Self::Cluster(nodes) = self {
+            let builder = ClusterClientBuilder::new(nodes.iter().cloned().chain(primaries));
+            let cluster =
+                builder.response_timeout(PATIENCE / 2).build()?.get_async_generic_connection().await?;
+            return Ok((Connection::Cluster(cluster), Addresses::new()));
+        }
+        let (server, addresses) = self.find(WaitFor::Responsive).await?;
+        Ok((Connection::Server(Node::open(&server).await?), addresses))
+    }
+
+    /// Waits until the server loses one of these addresses. Failed lookups are ignored.
+    pub async fn moved_from(&mut self, addresses: &Addresses) {
+        loop {
+            sleep(LOOK_AGAIN).await;
+            if self.find(WaitFor::All).await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
+                return;
+            }
+        }
+    }
+}
+
+/// A connection that many commands share.
+#[derive(Clone)]
+pub enum Connection {
+    Server(Node),
+    Cluster(ClusterConnection<Node>),
+}
+
+impl Connection {
+    pub async fn ask(&mut self, command: &Cmd) -> RedisResult<Value> {
+        let reply = match self {
+            Self::Server(server) => server.req_packed_command(command).await,
+            Self::Cluster(cluster) => cluster.req_packed_command(command).await,
+        };
+        reply.and_then(Value::extract_error)
+    }
+
+    pub fn is_closed(&self) -> bool {
+        matches!(self, Self::Server(server) if server.is_closed())
+    }
+
+    /// Waits until a single server's connection has closed. The cluster client reopens its connections itself.
+    pub async fn closed(&self) {
+        match self {
+            Self::Server(server) => server.closed().await,
+            Self::Cluster(_) => std::future::pending().await,
+        }
+    }
+
+    /// Whether any node runs a script. One without keys goes to a random node.
+    pub async fn is_alive(&self) -> bool {
+        let probe = async || self.clone().ask(redis::cmd("EVAL").arg("return 1").arg(0)).await;
+        matches!(timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await, Ok(Ok(_)))
+    }
+}
+
+/// Returns the same settings for another host and port.
+pub fn moved_to(info: &ConnectionInfo, place: Endpoint) -> ConnectionInfo {
+    let mut address = info.addr().clone();
+    if let Tcp(host, port) | TcpTls { host, port, .. } = &mut address {
+        (*host, *port) = place;
+    }
+    info.clone().set_addr(address)
+}
+
+fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
+    let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else { return None };
+    Some((host.clone(), *port))
+}
+
+fn password(variable: &str) -> Result<String, String> {
+    std::env::var(variable)
+        .ok()
+        .filter(|password| !password.is_empty())
+        .ok_or_else(|| format!("store.redis.password_env: Envoy's environment has no password in {variable}"))
+}
+
+fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
+    let info = url.into_connection_info().map_err(|error| format!("store.redis.url: {error}"))?;
+    let settings = info.redis_settings().clone();
+    if settings.password().is_some() {
+        return Err("store.redis.url: the password belongs in the variable that password_env names".into());
+    }
+    let Some(password) = password else { return Ok(info) };
+    Ok(info.set_redis_settings(settings.set_password(password)))
+}
