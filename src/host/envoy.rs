@@ -69,6 +69,13 @@ impl Envoy {
         self.current.set(context);
     }
 
+    /// Makes host calls act on the root, also in the callback of another root.
+    pub fn enter_root(&self) {
+        if sdk::set_effective_context(self.root).is_ok() {
+            self.current.set(self.root);
+        }
+    }
+
     /// Drains the queue; returns `false` if it belongs to another root.
     pub fn on_queue(&mut self, queue: u32) -> bool {
         if queue != self.queue {

@@ -123,7 +123,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
 }
 
 /// A client has left, and its execution waits at the barrier.
-async fn leave_during_execution(
+pub async fn leave_during_execution(
     envoy: &Envoy,
     origin: &Origin,
     proto: Protocol,
@@ -211,8 +211,8 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     assert!(grown < 250, "{grown} MiB more than before");
 }
 
-/// A listener update lets running executions end while the old one drains, and cuts what takes longer: that outcome
-/// is unknown.
+/// A listener update lets running executions end. The native module loses those that outlast the drain time: their outcome is
+/// unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
     let origin = Origin::start().await;
@@ -227,7 +227,10 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
                 changed = on_redis(changed, Pace::PATIENT);
             }
             envoy.reload_listener(changed).await.unwrap();
-            if ends_in_time {
+            if !ends_in_time {
+                envoy.wait_drained(PATIENCE).await;
+            }
+            if ends_in_time || !native::is_asked_for(0) {
                 barrier.open();
                 let replay = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
                 assert_eq!(
@@ -236,7 +239,6 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
                     "{what}: {replay:?}"
                 );
             } else {
-                envoy.wait_drained(PATIENCE).await;
                 let failed = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
                 assert_eq!(failed.kind(), refusal(424, "failed"), "{what}");
                 assert_eq!(failed.json()["reason"], "reset", "{what}");

@@ -1,0 +1,94 @@
+//! The role `request_end_hold`, which the Redis link of version 0.1 gives to two filters in a row.
+//!
+//! The filter's stream to Redis is a gRPC stream. The first of the two filters converts between its messages and plain bytes, as
+//! `framing.wat` does in the link of later versions. Both also still serve a filter of version 0.1, which sends plain requests.
+
+use proxy_wasm::types::Action;
+
+use super::hostcalls::{self, Buffer, Map};
+use crate::worker::host::HostError;
+
+pub const WARNING: &str = "the role request_end_hold is deprecated: replace the link to Redis with the one in envoy/redis.yaml, which \
+    `idempotency envoy-snippet` prints";
+/// The filter state by which the first filter tells the second that it converts the stream.
+const IS_CONVERTED: &str = "idempotency_link_framing";
+/// A gRPC message begins with a flag byte, and its length in four bytes.
+const PREFIX_BYTES: usize = 5;
+
+/// Whether the plugin configuration is this role, which has no other field.
+pub fn is_asked_for(json: &[u8]) -> bool {
+    json.iter().filter(|byte| !byte.is_ascii_whitespace()).eq(br#"{"role":"request_end_hold"}"#)
+}
+
+/// One stream in one of the two filters.
+#[derive(Clone, Default)]
+pub struct Hold {
+    converts: bool,
+    /// The received part of the next message's prefix. The link is an HTTP/1.1 connection, which may cut a message anywhere.
+    prefix: Vec<u8>,
+    /// The bytes that the current message still lacks.
+    missing: usize,
+}
+
+impl Hold {
+    pub fn on_request_headers(&mut self) -> Action {
+        let is_grpc =
+            hostcalls::header(Map::Request, "content-type").is_some_and(|kind| kind == b"application/grpc");
+        self.converts = is_grpc
+            && hostcalls::property(IS_CONVERTED) == Ok(None)
+            && hostcalls::set_filter_state(IS_CONVERTED, b"1").is_ok();
+        Action::Continue
+    }
+
+    /// The end of a request would reach `redis_proxy` as a half-close, on which it drops its replies. A trailer moves the end behind
+    /// the body, and the next filter holds the trailer.
+    pub fn on_request_body(&mut self, size: usize, end: bool) -> Action {
+        if self.converts {
+            let messages = hostcalls::buffer(Buffer::RequestBody, 0, size);
+            check(
+                messages
+                    .and_then(|bytes| hostcalls::splice(Buffer::RequestBody, size, &self.unframe(&bytes))),
+            );
+        } else if end {
+            check(hostcalls::add_header(Map::RequestTrailers, "x-end", b"held"));
+        }
+        Action::Continue
+    }
+
+    /// Makes a message of each piece of the replies.
+    pub fn on_response_body(&self, size: usize) -> Action {
+        if self.converts && size > 0 {
+            let [a, b, c, d] = u32::try_from(size).unwrap_or(u32::MAX).to_be_bytes();
+            check(hostcalls::splice(Buffer::ResponseBody, 0, &[0, a, b, c, d]));
+        }
+        Action::Continue
+    }
+
+    /// Returns the bytes without the prefixes of their messages.
+    fn unframe(&mut self, mut bytes: &[u8]) -> Vec<u8> {
+        let mut plain = Vec::with_capacity(bytes.len());
+        while !bytes.is_empty() {
+            let wanted =
+                if self.missing > 0 { self.missing } else { PREFIX_BYTES.saturating_sub(self.prefix.len()) };
+            let (taken, rest) = bytes.split_at_checked(wanted).unwrap_or((bytes, &[]));
+            bytes = rest;
+            if self.missing > 0 {
+                plain.extend_from_slice(taken);
+                self.missing = self.missing.saturating_sub(taken.len());
+            } else {
+                self.prefix.extend_from_slice(taken);
+                if let [_, a, b, c, d] = *self.prefix {
+                    self.missing = u32::from_be_bytes([a, b, c, d]) as usize;
+                    self.prefix.clear();
+                }
+            }
+        }
+        plain
+    }
+}
+
+fn check(result: Result<(), HostError>) {
+    if let Err(HostError(status)) = result {
+        log::error!("request_end_hold: Envoy refuses a change to the stream to Redis (status {status})");
+    }
+}
