@@ -88,7 +88,7 @@ static_resources:
                       proxy_set_header_map_pairs: {}, proxy_set_property: {}, proxy_set_shared_data: {},
                       proxy_set_tick_period_milliseconds: {}, random_get: {},
                       # What Envoy calls in the module.
-                      proxy_on_configure: {}, proxy_on_context_create: {}, proxy_on_delete: {},
+                      proxy_on_configure: {}, proxy_on_context_create: {}, proxy_on_delete: {}, proxy_on_done: {},
                       proxy_on_downstream_connection_close: {}, proxy_on_downstream_data: {}, proxy_on_foreign_function: {},
                       proxy_on_grpc_close: {}, proxy_on_grpc_receive: {}, proxy_on_grpc_receive_initial_metadata: {},
                       proxy_on_grpc_receive_trailing_metadata: {}, proxy_on_http_call_response: {}, proxy_on_log: {},
