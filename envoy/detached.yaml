@@ -198,6 +198,11 @@ static_resources:
   - name: payments
     type: STATIC
     connect_timeout: 1s
+    # One caller can have about 1,100 detached requests running on each worker. With the default of 1,024 for all workers,
+    # it would keep the other callers from the service.
+    circuit_breakers:
+      thresholds:
+      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions

@@ -194,6 +194,7 @@ retry_policy:
 name: payments
 type: {{upstream_type}}
 connect_timeout: 1s
+{{upstream_limits}}
 typed_extension_protocol_options:
   envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
     "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
@@ -207,6 +208,7 @@ load_assignment:
     - endpoint:
         address:
           socket_address: { address: {{upstream_host}}, port_value: {{upstream_port}} }
+--- # upstream_limits
 --- # upstream_type
 STATIC
 --- # upstream_host
