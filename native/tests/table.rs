@@ -22,13 +22,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull};
+use idempotency::config::{LEAST_BYTES_PER_RECORD, OnAbandoned, SharedDataConfig, WhenFull};
 use idempotency::fingerprint::Fingerprint;
 use idempotency::key::StoreKey;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
+use self::operation::{Reply, at, claim, complete, response};
 use self::suite::Subject;
 use self::table::TableStore;
 
@@ -197,6 +198,25 @@ fn a_flood_of_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
 fn large_answers_of_one_caller_leave_room_for_the_others() {
     for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
         callers::flood_with_answers(&mut open(2_000, 8 << 20, when_full));
+    }
+}
+
+#[test]
+fn many_callers_together_get_what_the_limits_say() {
+    for (max_records, max_bytes, length) in [(10, 1 << 20, 100_000), (4_096, 4 << 20, 2_048)] {
+        let mut store = open(max_records, max_bytes, WhenFull::Reject);
+        let (mut ran, mut kept) = (0, 0);
+        for number in 0..u64::from(max_records) + 10 {
+            let mut run = |operation| callers::by(1 + number % 100, operation).run(&mut store, at(0));
+            if run(claim(number, number)) == Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })) {
+                let saved = run(complete(number, number, &response(1, length)));
+                ran += 1;
+                kept += if saved == Reply::Write(Ok(WriteReply::Applied)) { length as u64 } else { 0 };
+            }
+        }
+        let room = max_bytes - u64::from(max_records) * LEAST_BYTES_PER_RECORD;
+        assert!((max_records / 10 * 9..=max_records).contains(&ran), "{ran} of {max_records}");
+        assert!((room / 10 * 9..=room).contains(&kept), "{kept} of {room}");
     }
 }
 

@@ -1,11 +1,15 @@
-//! The count of the bytes that callers have in Redis.
+//! The count of the records and bytes that callers have in Redis.
 
 use std::time::Duration;
 
+use idempotency::budget::NoRoom;
 use idempotency::clock::Timestamp;
 use idempotency::share::Caller;
-use idempotency::store::usage::Usage;
+use idempotency::store::Write;
+use idempotency::store::usage::{Charge, Usage};
 use testkit::fake_cas::FakeCas;
+
+use crate::operation::{LIFE, Operation, write};
 
 #[test]
 fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
@@ -29,4 +33,35 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
         workers.map(|mut worker| worker.take(heavy, LIMIT / 3, ttl, later)),
         [true, true, false, false]
     );
+}
+
+#[test]
+fn the_bytes_that_version_0_2_counted_still_count() {
+    let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
+    // One period that ends after a minute, with 900 bytes of one caller.
+    shared.overwrite("idem:usage:redis", [60_000_u64, 900, 1, 7, 900].map(u64::to_le_bytes).as_flattened());
+    let take = |bytes| {
+        let mut usage = Usage::new(Box::new(shared.another_worker()), "redis", 1_000);
+        usage.take(Caller::UNKNOWN, bytes, Duration::from_secs(60), now)
+    };
+    assert_eq!([101, 100, 1].map(take), [false, true, false]);
+}
+
+#[test]
+fn a_loss_that_one_worker_finds_makes_room_for_all() {
+    let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
+    let [mut one, mut other] =
+        [(); 2].map(|()| Usage::of("records", Box::new(shared.another_worker()), "redis", 4));
+    let charge = |number| {
+        let Operation::Write(claim, _) = write(number, number, Write::Release) else { unreachable!() };
+        Charge::of_ended(&claim, 1, LIFE, now)
+    };
+    assert!((0..4).all(|number| one.admit(charge(number), now).is_ok()));
+    assert_eq!(other.admit(charge(4), now), Err(NoRoom::Full));
+    let oldest = other.due_witnesses(now)[0];
+    assert!(other.due_witnesses(now).is_empty(), "a search follows a pause");
+    other.lose(oldest.owner);
+    other.flush(now);
+    assert_eq!(other.due_witnesses(now).len(), 3, "after a loss, all others are doubted");
+    assert_eq!([5, 6].map(|number| one.admit(charge(number), now)), [Ok(()), Err(NoRoom::Full)]);
 }

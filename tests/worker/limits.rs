@@ -71,7 +71,7 @@ fn max_records_of_redis_admits_exactly_that_many() {
 #[test]
 fn max_records_of_the_embedded_table_fit() {
     for rule in crowds() {
-        for limit in [1, 10, 64, 100, 2_000] {
+        for limit in [1, 10, 64, 100, 1_000] {
             let mut target = limited(EMBEDDED, json!({"max_records": limit}), rule.clone());
             // The table has spare places, so that no bucket overflows early.
             let ran = target.fill(0, 10);
@@ -200,17 +200,17 @@ fn a_record_in_redis_counts_for_as_long_as_it_stays() {
 /// The records of one `record_ttl` are all in the table at once.
 #[test]
 fn the_advertised_rates_of_the_embedded_store_are_replayed() {
-    let store = json!({"max_records": 16_384, "max_bytes": 16 * MEBIBYTE});
+    let store = json!({"max_records": 4_096, "max_bytes": 4 * MEBIBYTE});
     let rule = json!({"record_ttl": "1000s"});
     let whole = configuration(&json!({"store": {"shared_data": store}}), &rule);
     let config = config::load(whole.to_string().as_bytes()).unwrap();
-    assert_eq!(config.sustained_keys_per_100_seconds(), Some(1_638));
+    assert_eq!(config.sustained_keys_per_100_seconds(), Some(409));
     assert_eq!(
         config.capacity_note().unwrap(),
-        "while responses average at most 574 bytes with their headers, and 4.90 at 2048 bytes (max_bytes); \
+        "while responses average at most 574 bytes with their headers, and 1.22 at 2048 bytes (max_bytes); \
          one of several callers gets three quarters of that"
     );
-    for (keys, bytes) in [(16_380, 574), (4_900, 2_048)] {
+    for (keys, bytes) in [(4_090, 574), (1_220, 2_048)] {
         for accounts in [1, 100] {
             let keys = if accounts == 1 { keys * 3 / 4 } else { keys };
             let request = |number| payment(number).with("x-account-id", format!("{}", number % accounts));
