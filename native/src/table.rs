@@ -117,7 +117,7 @@ impl TableStore {
     /// Opens the namespace's table, and creates it if it is missing.
     pub fn open(namespace: &str, settings: &SharedDataConfig) -> Self {
         let table = Arc::clone(lock(&TABLES).entry(namespace.to_owned()).or_insert_with(|| {
-            log::info!("a table begins empty, as after each restart and each new module file: {namespace}");
+            log::warn!("a table begins empty, as after each restart and each new module file: {namespace}");
             Arc::new(Table::for_records(settings.max_records))
         }));
         let records = u64::from(settings.max_records);
