@@ -80,7 +80,9 @@ impl Target {
                         redis.0.iter().any(|(found, record)| found == key && record.owner == *owner);
                     StoreAnswer::Write(Ok(if is_there { WriteReply::Applied } else { WriteReply::Stale }))
                 }
-                operation => carry_out(redis, operation, self.proxy.memory.now()),
+                operation @ (Operation::Claim(_) | Operation::Write(..)) => {
+                    carry_out(redis, operation, self.proxy.memory.now())
+                }
             };
             self.proxy.answer(request.ticket, answer);
         }

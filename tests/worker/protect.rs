@@ -175,7 +175,7 @@ fn no_changed_bit_of_a_sealed_response_is_replayed() {
     for (at, bit) in (0..sealed.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut changed = sealed.to_vec();
         changed[at] ^= 1 << bit;
-        store.0.values_mut().next().unwrap().state = RecordState::Completed { response: changed.into() };
+        store.0.values_mut().next().unwrap().state = RecordState::Completed { response: changed };
         let retry = proxy.claim_from(&mut store, "amount=1");
         // The first byte is the version, and a later version may be able to read the record.
         let expected = if at == 0 { "503 store-unavailable" } else { "409 response-not-kept" };
