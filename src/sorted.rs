@@ -87,6 +87,12 @@ impl<K: Into<u64>, V> IdMap<K, V> {
         self.values.iter_mut().flatten()
     }
 
+    /// Returns the first value at or after a position, and the position after it. Values keep their positions.
+    pub fn next_mut(&mut self, position: usize) -> Option<(&mut V, usize)> {
+        let mut rest = self.values.get_mut(position..)?.iter_mut().zip(position + 1..);
+        rest.find_map(|(value, next)| Some((value.as_mut()?, next)))
+    }
+
     #[must_use]
     pub fn len(&self) -> usize {
         self.places.len()

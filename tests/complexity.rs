@@ -222,7 +222,7 @@ fn redis_answers() {
         |reply| {
             let mut context = Context::new(String::new(), SCRIPTS, Duration::from_secs(1));
             let (mut lane, now) = (Lane::default(), Timestamp::from_millis(1_000));
-            lane.submit(Job::new(Errand::Eviction, now, &context));
+            lane.submit(Job::new(Errand::Eviction(0), now, &context));
             assert!(!lane.next_message(&mut context, now).is_empty());
             for piece in reply.chunks(1_000) {
                 assert!(lane.on_data(piece.to_vec(), &mut context, now, &mut Vec::new()));

@@ -108,7 +108,7 @@ pub fn redis_reply(data: &[u8]) {
                 lane.on_end(cause, &mut context, now, &mut settled);
             }
             now = now.after(TIMEOUT / 10);
-            let _ = lane.on_tick(now, &mut settled);
+            let _ = lane.on_tick(&context, now, &mut settled);
             for settled in settled {
                 match settled {
                     Settled::Answered(ticket, answer, _) => {

@@ -15,7 +15,7 @@ use crate::key::{IdempotencyKey, StoreKey};
 use crate::metrics::Counter;
 use crate::protect::OpenError;
 use crate::record::codec::StoredResponse;
-use crate::record::{ClaimTerms, Owner, Provenance};
+use crate::record::{ClaimTerms, Owner, Provenance, in_flight_ttl};
 use crate::reply::problem::{Problem, retry_after_seconds};
 use crate::reply::replay::{FIRST_TIME, FIRST_TRACE, replay};
 use crate::share::Caller;
@@ -87,6 +87,8 @@ pub(super) struct Claiming {
     wait: Option<Wait>,
     /// The request's own key, while its stored redirect is being fetched.
     redirect_of: Option<StoreKey>,
+    /// The store has shown another request's record, so this one must not run unprotected.
+    has_seen_record: bool,
 }
 
 /// A duplicate that polls while the first execution runs, and may acquire the claim.
@@ -132,7 +134,7 @@ fn ask_as(
         owner: request.owner,
         fingerprint,
         lock_ttl: rule.lock_ttl,
-        record_ttl: rule.record_ttl,
+        record_ttl: in_flight_ttl(rule),
         on_abandoned: rule.on_abandoned,
     };
     cx.push(Effect::Store(StoreOp::Claim(Claim {
@@ -162,7 +164,8 @@ impl Claiming {
         cx: &Cx<'_>,
     ) -> Self {
         let (asked_at, is_closed, redirect_of) = (cx.now, false, None);
-        Self { request, taken, fingerprint, asked_at, is_closed, wait, redirect_of }
+        let has_seen_record = wait.is_some();
+        Self { request, taken, fingerprint, asked_at, is_closed, wait, redirect_of, has_seen_record }
     }
 
     /// Handles the result of the redirect lookup.
@@ -185,7 +188,11 @@ impl Claiming {
         if self.is_closed {
             return self.give_back(&answer, cx);
         }
-        let Self { request, taken, fingerprint: asked_as, asked_at, wait, redirect_of, .. } = self;
+        let Self {
+            request, taken, fingerprint: asked_as, asked_at, wait, redirect_of, has_seen_record, ..
+        } = self;
+        // A claim that was granted too late may have been taken over.
+        let is_known = has_seen_record || answer.is_ok();
         let answer = match answer {
             // Another request may have taken over by now.
             Ok(ClaimReply::Claimed { .. }) if cx.now >= lease::end(asked_at, &request.rule) => {
@@ -203,16 +210,23 @@ impl Claiming {
             && request.rule.on_abandoned == OnAbandoned::Takeover
         {
             // It was claimed under other settings. The store lets only the same fingerprint take it over.
-            return State::Claiming(ask_as(request, taken, fingerprint, wait, cx));
+            let mut claiming = ask_as(request, taken, fingerprint, wait, cx);
+            claiming.has_seen_record = true;
+            return State::Claiming(claiming);
         }
         let claim = |attempt| ClaimRef { key: request.key, owner: request.owner, fingerprint, attempt };
         if let Some(key) = redirect_of {
             if let Ok(ClaimReply::Completed { response, .. }) = answer {
                 return request.answer_completed(&fingerprint, response, cx);
             }
-            // The redirect has just expired.
+            // The redirect has just expired, or can't be read yet.
             cx.push(Effect::Outbox { claim: claim(1), write: Write::Release, rule: request.rule.clone() });
-            return request.refuse_mismatch(&key, answer.err(), cx);
+            let is_pending = matches!(answer, Ok(ClaimReply::InFlight { .. }));
+            return request.refuse_mismatch(
+                &key,
+                answer.err().or(is_pending.then_some(StoreError::Unavailable)),
+                cx,
+            );
         }
         let (outcome, problem, counter) = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
@@ -227,7 +241,9 @@ impl Claiming {
                     NoRoom::OverShare => ("over_share", Problem::OverShare, Counter::OverShare),
                 }
             }
-            Err(StoreError::Unavailable) if cx.common.config.on_store_error == OnStoreError::Allow => {
+            Err(StoreError::Unavailable)
+                if cx.common.config.on_store_error == OnStoreError::Allow && !is_known =>
+            {
                 cx.count(Counter::StoreErrors);
                 cx.count(Counter::Unprotected);
                 let claim = claim(1);
@@ -280,7 +296,12 @@ impl Claiming {
                     write: Write::Release,
                     rule: request.rule.clone(),
                 });
-                ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
+                if has_seen_record && cx.common.config.on_store_error == OnStoreError::Allow {
+                    cx.count(Counter::StoreErrors);
+                    ("in_flight", Problem::InFlight { retry_after: 1 }, Counter::Conflicts)
+                } else {
+                    ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
+                }
             }
         };
         cx.count(counter);

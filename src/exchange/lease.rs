@@ -13,7 +13,7 @@ use crate::config::Rule;
 use crate::key::IdempotencyKey;
 use crate::metrics::Counter;
 use crate::outcome::{ClaimEnd, Outcome, claim_end};
-use crate::record::{Provenance, Reason};
+use crate::record::{Provenance, Reason, in_flight_ttl};
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
 /// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`LONGEST_PAUSE`].
@@ -75,7 +75,7 @@ impl Lease {
             return;
         }
         self.renewal = Some(cx.now);
-        let write = Write::Renew { lock_ttl: self.rule.lock_ttl, record_ttl: self.rule.record_ttl };
+        let write = Write::Renew { lock_ttl: self.rule.lock_ttl, record_ttl: in_flight_ttl(&self.rule) };
         cx.push(Effect::Store(StoreOp::Renew(self.claim, write)));
     }
 

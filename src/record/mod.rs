@@ -19,7 +19,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::clock::Timestamp;
-use crate::config::OnAbandoned;
+use crate::config::{OnAbandoned, Rule};
 use crate::fingerprint::Fingerprint;
 
 pub use provenance::Provenance;
@@ -224,6 +224,15 @@ pub fn decide_claim<R>(found: Option<&Record<R>>, terms: &ClaimTerms, now: Times
         RecordState::InFlight { .. } => ClaimDecision::Abandoned,
         RecordState::Completed { .. } => ClaimDecision::Completed,
         RecordState::Failed { reason } => ClaimDecision::Failed { reason: *reason },
+    }
+}
+
+/// How long a record in flight lives after its latest write. One that is retained stands for a failure once its lease has ended.
+#[must_use]
+pub fn in_flight_ttl(rule: &Rule) -> Duration {
+    match rule.on_abandoned {
+        OnAbandoned::Takeover => rule.record_ttl,
+        OnAbandoned::Retain => rule.record_ttl.max(rule.lock_ttl.saturating_add(rule.failed_ttl)),
     }
 }
 

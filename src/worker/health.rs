@@ -6,45 +6,38 @@
 //!
 //! A worker with no reply yet can't rule out a recent outage. It allows no takeover unless another worker in the process has shared
 //! a period of availability.
+//!
+//! On a Redis Cluster, no reply shows which shard gave it. There `claim.lua` keeps the grace in the record itself, and ignores this module.
 
 use std::time::Duration;
 
 use crate::clock::Timestamp;
 use crate::config::{Config, Mode, StoreConfig};
 use crate::key::StoreKey;
-use crate::store::redis::slot::{part_of, range_of};
+pub use crate::store::redis::context::GRACE;
+use crate::store::redis::context::grace_for;
 use crate::store::shared_data::cas::Cas;
 
-/// The minimum time for flushing writes after an outage. An outbox retries at least every second.
-pub const GRACE: Duration = Duration::from_secs(3);
 /// The minimum tolerance for a late probe. An idle worker ticks twice a second.
 const SHORTEST_MARGIN: Duration = Duration::from_secs(1);
-/// Time for retry delays, added to the half timeout that a failing attempt can take.
-const PAUSES: Duration = Duration::from_millis(1500);
 /// How often a worker shares store health.
 const SHARE_PAUSE: Duration = Duration::from_millis(500);
 
-/// The health of each independently failing part of the store.
+/// The health of a store that is one server.
 #[derive(Debug)]
 pub struct Health {
-    parts: Vec<Part>,
-    key_prefix: String,
+    answers: Answers,
+    /// The key of the next probe, and when it is due; absent until the first reply.
+    probe: Option<(StoreKey, Timestamp)>,
     /// [`GRACE`], extended for long store timeouts.
     grace: Duration,
-    /// The idle time after which a part is probed.
+    /// The idle time after which the store is probed.
     silence: Duration,
     /// The idle time after which an outage can't be ruled out.
     gap: Duration,
     /// The shared-data key for store health.
     name: String,
     next_share: Timestamp,
-}
-
-#[derive(Debug)]
-struct Part {
-    answers: Answers,
-    /// The key of the next probe, and when it is due; absent until the first reply.
-    probe: Option<(StoreKey, Timestamp)>,
 }
 
 /// What a reply shows about store health.
@@ -67,18 +60,17 @@ struct Answers {
 impl Health {
     /// `store_name` must match across workers on the same store.
     pub fn of(config: &Config, store_name: &str) -> Self {
-        // Each stream serves an independent part of a Redis Cluster.
-        let (parts, key_prefix, timeout) = match &config.store {
-            StoreConfig::Redis(redis) => (redis.streams.max(1), redis.key_prefix.clone(), redis.timeout),
-            StoreConfig::SharedData(_) => (1, String::new(), Duration::ZERO),
+        let timeout = match &config.store {
+            StoreConfig::Redis(redis) => redis.timeout,
+            StoreConfig::SharedData(_) => Duration::ZERO,
         };
         let leases = config.rules.iter().filter(|rule| rule.mode != Mode::Off).map(|rule| rule.lock_ttl);
         // An active lease would have been renewed by then.
         let silence = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
         Self {
-            parts: (0..parts).map(|_| Part { answers: Answers::NONE, probe: None }).collect(),
-            key_prefix,
-            grace: GRACE.max((timeout / 2).saturating_add(PAUSES)),
+            answers: Answers::NONE,
+            probe: None,
+            grace: grace_for(timeout),
             silence,
             gap: silence.saturating_add((silence / 4).max(SHORTEST_MARGIN)),
             name: format!("idem:answers:{store_name}"),
@@ -86,33 +78,21 @@ impl Health {
         }
     }
 
-    fn part(&mut self, key: &StoreKey) -> Option<&mut Part> {
-        let at = match self.parts.len() {
-            1 => 0,
-            parts => part_of(range_of([self.key_prefix.as_str(), &key.hex()].concat().as_bytes()), parts),
-        };
-        self.parts.get_mut(at)
-    }
-
     /// Whether an expired lease shows that its owner has crashed.
-    pub fn may_take_over(&mut self, key: &StoreKey, now: Timestamp) -> bool {
-        let Self { gap, grace, .. } = *self;
-        self.part(key).is_some_and(|Part { answers, .. }| {
-            now.since(answers.until) <= gap && now >= answers.from.after(grace)
-        })
+    pub fn may_take_over(&self, now: Timestamp) -> bool {
+        now.since(self.answers.until) <= self.gap && now >= self.answers.from.after(self.grace)
     }
 
     /// Records an operation's result.
     pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
-        let Self { gap, silence, .. } = *self;
-        let Some(Part { answers, probe }) = self.part(key) else { return };
-        let is_current = answers.from <= now && now.since(answers.until) <= gap;
+        let Self { answers, probe, gap, silence, .. } = self;
+        let is_current = answers.from <= now && now.since(answers.until) <= *gap;
         match sign {
             Sign::Wrote => {
                 *answers = Answers { from: if is_current { answers.from } else { now }, until: now };
-                *probe = Some((*key, now.after(silence)));
+                *probe = Some((*key, now.after(*silence)));
             }
-            Sign::Read if is_current => *probe = probe.or(Some((*key, answers.until.after(silence)))),
+            Sign::Read if is_current => *probe = probe.or(Some((*key, answers.until.after(*silence)))),
             // A retry may wait for its takeover, so the grace period has to begin soon.
             Sign::Read => *probe = Some((*key, now)),
             Sign::Failed => *answers = Answers::NONE,
@@ -120,10 +100,9 @@ impl Health {
         }
     }
 
-    /// Returns the key for the next due probe.
+    /// Returns the key for a probe if one is due.
     pub fn next_silent(&mut self, now: Timestamp) -> Option<StoreKey> {
-        let mut probes = self.parts.iter_mut().filter_map(|part| part.probe.as_mut());
-        let (key, due) = probes.find(|(_, due)| now >= *due)?;
+        let (key, due) = self.probe.as_mut().filter(|(_, due)| now >= *due)?;
         *due = now.after(self.silence);
         Some(*key)
     }
@@ -135,20 +114,16 @@ impl Health {
         }
         self.next_share = now.after(SHARE_PAUSE);
         let Ok(slot) = shared.load(&self.name) else { return };
-        let found = slot.bytes().as_chunks::<8>().0.as_chunks::<2>().0;
-        let mut all = Vec::new();
-        for (at, Part { answers, probe }) in self.parts.iter_mut().enumerate() {
-            let theirs = found.get(at).map_or(Answers::NONE, |moments| Answers::decode(*moments));
-            let theirs = if now.since(theirs.until) <= self.gap { theirs } else { Answers::NONE };
-            if probe.is_none() {
-                *answers = theirs;
-            }
-            let (from, until) = (answers.from.min(theirs.from), answers.until.max(theirs.until));
-            all.extend([from, until].map(|moment| moment.as_millis().to_le_bytes()).as_flattened());
+        let theirs = slot.bytes().as_chunks::<8>().0.first_chunk().map(|moments| Answers::decode(*moments));
+        let theirs = theirs.filter(|theirs| now.since(theirs.until) <= self.gap).unwrap_or(Answers::NONE);
+        if self.probe.is_none() {
+            self.answers = theirs;
         }
-        if all != slot.bytes() {
+        let all = [self.answers.from.min(theirs.from), self.answers.until.max(theirs.until)];
+        let all = all.map(|moment| moment.as_millis().to_le_bytes());
+        if all.as_flattened() != slot.bytes() {
             // After a conflict, the next round shares it.
-            let _ = shared.swap(&self.name, slot.seen(), &all);
+            let _ = shared.swap(&self.name, slot.seen(), all.as_flattened());
         }
     }
 }

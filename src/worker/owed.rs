@@ -1,5 +1,6 @@
 //! Store work that outlives its exchange: failed final writes, and claims between passes of an internal redirect.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,12 +12,10 @@ use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::exchange::Handover;
 use crate::metrics::{Counter, Gauge};
-use crate::store::outbox::{EntryId, Outbox};
+use crate::store::outbox::{EntryId, MAX_AT_ONCE, Outbox};
 use crate::store::shared_data::cas::Cas;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
-/// The maximum writes per callback.
-const MOST_AT_ONCE: usize = 1000;
 /// How long a claim waits for the pass that adopts it.
 const HANDOVER_WAIT: Duration = Duration::from_secs(2);
 /// The limit on spilled response bytes per store. Writes beyond it are degraded, never dropped.
@@ -30,7 +29,10 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Owed {
     outbox: Outbox,
-    handovers: Vec<Waiting>,
+    /// By the bytes of their owners.
+    handovers: BTreeMap<[u8; 16], Waiting>,
+    /// Spills that this worker has taken, and the offsets of the writes that are not in its outbox yet.
+    adopted: Vec<(Vec<u8>, usize)>,
     /// The shared-data key for writes spilled at shutdown.
     spill_name: String,
     aliases: Option<Aliases>,
@@ -51,7 +53,8 @@ impl Owed {
         let spill_name = format!("idem:outbox:{store_name}");
         Self {
             outbox: Outbox::new(max_bytes),
-            handovers: Vec::new(),
+            handovers: BTreeMap::new(),
+            adopted: Vec::new(),
             aliases: None,
             spill_name,
             next_look: Timestamp::default(),
@@ -65,7 +68,7 @@ impl Owed {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.outbox.is_empty() && self.handovers.is_empty()
+        self.outbox.is_empty() && self.handovers.is_empty() && self.adopted.is_empty()
     }
 
     /// Changes the outbox and updates its metrics.
@@ -97,23 +100,22 @@ impl Owed {
     pub fn hand_over(&mut self, handover: Handover, now: Timestamp) {
         // The lease is not renewed meanwhile.
         let wait = HANDOVER_WAIT.min(handover.rule().lock_ttl / 3);
-        self.handovers.push(Waiting { handover, until: now.after(wait) });
+        self.handovers.insert(*handover.claim().owner.bytes(), Waiting { handover, until: now.after(wait) });
     }
 
-    pub const fn has_handovers(&self) -> bool {
+    pub fn has_handovers(&self) -> bool {
         !self.handovers.is_empty()
     }
 
     /// The claim that an earlier pass left under this owner.
     pub fn adopt(&mut self, owner: &[u8]) -> Option<Handover> {
-        let is_it = |waiting: &Waiting| waiting.handover.claim().owner.bytes() == owner;
-        Some(self.handovers.swap_remove(self.handovers.iter().position(is_it)?).handover)
+        Some(self.handovers.remove(<&[u8; 16]>::try_from(owner).ok()?)?.handover)
     }
 
-    /// Ends the claims that no pass adopted in time.
-    pub fn expire_handovers<H: Host>(&mut self, host: &mut H, now: Timestamp) {
-        while let Some(index) = self.handovers.iter().position(|waiting| waiting.until <= now) {
-            let Waiting { handover, .. } = self.handovers.swap_remove(index);
+    /// Ends up to `limit` claims that no pass adopted in time.
+    pub fn expire_handovers<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
+        let expired = self.handovers.extract_if(.., |_, waiting| waiting.until <= now);
+        for (_, Waiting { handover, .. }) in expired.take(limit).collect::<Vec<_>>() {
             let (write, counter) = handover.end_unadopted();
             host.count(counter, 1);
             host.shift(Gauge::InFlight, -1);
@@ -121,18 +123,40 @@ impl Owed {
         }
     }
 
-    /// Sends the due writes.
-    pub fn flush<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
+    /// Sends as many due writes as one callback may. `is_reachable`: the store has just answered.
+    pub fn flush<H: Host>(
+        &mut self,
+        host: &mut H,
+        store: &mut Backend<H::Table>,
+        is_reachable: bool,
+        now: Timestamp,
+    ) {
+        self.adopt_writes(host, MAX_AT_ONCE, now);
+        if self.outbox.is_empty() {
+            return;
+        }
+        if is_reachable {
+            self.outbox.on_store_reachable();
+        }
         self.change(host, |outbox, count| match store {
-            Backend::Embedded(store) => outbox.flush(store, now, count),
+            Backend::Embedded(store) => outbox.flush(store, MAX_AT_ONCE, now, count),
             Backend::Remote(remote) => {
-                // After an outage there may be thousands.
-                for _ in 0..MOST_AT_ONCE {
+                for _ in 0..MAX_AT_ONCE {
                     let Some((entry, claim, write)) = outbox.take_due(now) else { break };
-                    remote.retry(entry, claim, write, now);
+                    remote.retry(entry, claim, write, outbox.renewal_of(entry).unwrap_or(now), now);
                 }
             }
         });
+    }
+
+    /// Moves up to `limit` writes of a spill to the outbox.
+    fn adopt_writes<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
+        let Some((spill, offset)) = self.adopted.pop() else { return };
+        let next = self.change(host, |outbox, count| outbox.adopt_part(&spill, offset, limit, now, count));
+        if let Some(next) = next {
+            self.adopted.push((spill, next));
+            host.wake();
+        }
     }
 
     /// The remote store answered a write that [`Self::flush`] sent.
@@ -188,7 +212,7 @@ impl Owed {
         let Ok(slot) = shared.load(name) else { return };
         // Of two workers that see it, one empties it.
         if !slot.bytes().is_empty() && can_reach(host) && shared.swap(name, slot.seen(), &[]).is_ok() {
-            self.change(host, |outbox, count| outbox.adopt(slot.bytes(), now, count));
+            self.adopted.push((slot.bytes().to_vec(), 0));
             self.announce(&shared, name, now);
         }
     }
@@ -201,7 +225,10 @@ impl Owed {
 
     /// Shuts down: flushes the writes it can, and spills the rest for another worker on the same store.
     pub fn leave<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
-        self.expire_handovers(host, now.after(HANDOVER_WAIT));
+        self.expire_handovers(host, usize::MAX, now.after(HANDOVER_WAIT));
+        while !self.adopted.is_empty() {
+            self.adopt_writes(host, usize::MAX, now);
+        }
         // Delay releases: an in-flight claim that arrived after its release would block the key.
         let quiet_at = match store {
             Backend::Embedded(_) => now,
@@ -209,7 +236,7 @@ impl Owed {
         };
         self.outbox.hurry(now, quiet_at);
         if let Backend::Embedded(_) = store {
-            self.flush(host, store, now);
+            self.flush(host, store, true, now);
         }
         if self.outbox.is_empty() {
             return;

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::ExchangeId;
+use super::effort::Effort;
 use super::executions::{Executions, HeldRequest};
 use super::host::{HeaderMap, Host, HostError, LOG_LINE, StreamId};
 use super::owed::Owed;
@@ -14,8 +15,8 @@ use crate::clock::Timestamp;
 use crate::exchange::{Common, Effect, Handover, Io, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge, Histogram};
 use crate::record::Owner;
-use crate::store::Store as _;
 use crate::store::redis::Answer;
+use crate::store::{Store as _, Write};
 
 /// Random owner tokens fetched per host call. One call each would cost more than hashing a key.
 const OWNERS: usize = 16;
@@ -33,6 +34,9 @@ pub struct Shared<H: Host> {
     pub owed: Owed,
     pub executions: Executions,
     pub ticker: Ticker,
+    pub effort: Effort,
+    /// The outbox may have due writes, or room for more of them.
+    pub is_flush_due: bool,
     warnings: Warnings,
     log_fields: bool,
     owners: Vec<[u8; 16]>,
@@ -49,6 +53,8 @@ impl<H: Host> Shared<H> {
             owed,
             executions: Executions::through(common.config.execute_cluster.as_deref()),
             ticker,
+            effort: Effort::default(),
+            is_flush_due: false,
             warnings: Warnings::default(),
             log_fields: common.config.log_fields,
             owners: Vec::new(),
@@ -116,8 +122,8 @@ impl<H: Host> Shared<H> {
         self.owed.adopt(&self.host.offered(stream)?)
     }
 
-    pub fn flush_owed(&mut self, now: Timestamp) {
-        self.owed.flush(&mut self.host, &mut self.store, now);
+    pub fn flush_owed(&mut self, is_reachable: bool, now: Timestamp) {
+        self.owed.flush(&mut self.host, &mut self.store, is_reachable, now);
     }
 
     /// Routes a store reply. Returns it with its exchange, if one is waiting.
@@ -133,6 +139,7 @@ impl<H: Host> Shared<H> {
         match by {
             By::Outbox(entry) => {
                 owed.settle(host, entry, write_answer(answer), now);
+                self.is_flush_due = true;
                 None
             }
             By::Alias(index) => {
@@ -203,9 +210,15 @@ impl<H: Host> Io for Effects<'_, H> {
                 self.sent = self.sent.saturating_add(1);
                 self.shared.host.wake();
             }
+            Effect::Outbox { claim, write: Write::Release, .. } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
+                {}
             Effect::Outbox { claim, write, rule } => {
                 let Shared { owed, host, .. } = &mut *self.shared;
                 owed.add(host, claim, write, &rule, self.now);
+                // The client follows a redirect at once, and may repeat it at once.
+                if claim.is_of_redirect() {
+                    self.shared.flush_owed(false, self.now);
+                }
                 self.shared.speed_up();
             }
             Effect::HandOver(handover) => {
@@ -217,6 +230,7 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::Reply(reply) => {
                 if !self.replied && self.stream.is_some() {
                     self.replied = true;
+                    self.shared.effort.add_action(reply.body().len());
                     self.on_stream(|host, stream| host.reply(stream, reply));
                 }
             }

@@ -45,6 +45,20 @@ pub struct Request {
     pub ticket: Ticket,
     pub operation: Operation,
     pub asked_at: Timestamp,
+    /// It may wait for its turn at least until then.
+    pub(super) wait_until: Timestamp,
+    /// It is a claim that must not take an expired lease for a crash: see [`Health`].
+    pub(super) suspects_outage: bool,
+}
+
+impl Request {
+    /// Adapts the request to a store that knows only the contract.
+    pub(super) fn for_any_store(mut self) -> Self {
+        if let (Operation::Claim(claim), true) = (&mut self.operation, self.suspects_outage) {
+            claim.terms.on_abandoned = OnAbandoned::Retain;
+        }
+        self
+    }
 }
 
 /// A pending operation's requester and start time.
@@ -94,6 +108,8 @@ pub struct Remote {
     waiting: IdMap<Ticket, Waiting>,
     /// The operations queued behind each owner's in-flight one. See [`queue_of`].
     queues: IdMap<u64, VecDeque<Request>>,
+    /// The owner of the latest operation that ended, if that was a claim and never reached the store.
+    unclaimed: Option<Owner>,
 }
 
 impl Remote {
@@ -110,6 +126,7 @@ impl Remote {
             requests: VecDeque::new(),
             waiting: IdMap::default(),
             queues: IdMap::default(),
+            unclaimed: None,
         }
     }
 
@@ -120,46 +137,57 @@ impl Remote {
 
     pub fn ask(&mut self, op: StoreOp, id: ExchangeId, now: Timestamp) {
         let (operation, asked) = match op {
-            StoreOp::Claim(mut claim)
-                if claim.terms.on_abandoned == OnAbandoned::Takeover
-                    && !self.health.may_take_over(&claim.key, now) =>
+            StoreOp::Claim(claim)
+                if claim.terms.on_abandoned == OnAbandoned::Takeover && !self.health.may_take_over(now) =>
             {
-                claim.terms.on_abandoned = OnAbandoned::Retain;
                 (Operation::Claim(claim), Asked::PatientClaim)
             }
             StoreOp::Claim(claim) => (Operation::Claim(claim), Asked::Claim),
             StoreOp::Renew(claim, write) => (Operation::Write(claim, write), Asked::Renewal),
             StoreOp::End(claim, write) => (Operation::Write(claim, write), Asked::End),
         };
-        self.submit(operation, By::Exchange { id, asked }, now);
+        self.submit(operation, By::Exchange { id, asked }, now, now);
     }
 
-    /// Tries a write of the outbox.
-    pub fn retry(&mut self, entry: EntryId, claim: ClaimRef, write: Write, now: Timestamp) {
-        self.submit(Operation::Write(claim, write), By::Outbox(entry), now);
+    /// Tries a write of the outbox. It may wait for its turn until `wait_until`.
+    pub fn retry(
+        &mut self,
+        entry: EntryId,
+        claim: ClaimRef,
+        write: Write,
+        wait_until: Timestamp,
+        now: Timestamp,
+    ) {
+        self.submit(Operation::Write(claim, write), By::Outbox(entry), wait_until, now);
     }
 
-    /// Probes each part of the store that has accepted no write for too long.
-    pub fn probe(&mut self, now: Timestamp, mut owner: impl FnMut() -> Option<Owner>) {
-        while let Some(key) = self.health.next_silent(now)
+    /// Probes the store if it has accepted no write for too long.
+    pub fn probe(&mut self, now: Timestamp, owner: impl FnOnce() -> Option<Owner>) {
+        if let Some(key) = self.health.next_silent(now)
             && let Some(owner) = owner()
         {
-            self.submit(Operation::Probe(key, owner), By::Probe, now);
+            self.submit(Operation::Probe(key, owner), By::Probe, now, now);
         }
+    }
+
+    /// Whether this owner's claim has just failed without reaching the store, so that there is nothing to release.
+    pub fn is_unclaimed(&self, owner: &Owner) -> bool {
+        self.unclaimed == Some(*owner)
     }
 
     /// Asks whether the store has a claim that a worker left under another name.
     pub fn look_for(&mut self, key: StoreKey, owner: Owner, alias: usize, now: Timestamp) {
-        self.submit(Operation::Probe(key, owner), By::Alias(alias), now);
+        self.submit(Operation::Probe(key, owner), By::Alias(alias), now, now);
     }
 
-    fn submit(&mut self, operation: Operation, by: By, now: Timestamp) {
+    fn submit(&mut self, operation: Operation, by: By, wait_until: Timestamp, now: Timestamp) {
         self.last_ticket = self.last_ticket.wrapping_add(1);
         let ticket = Ticket(self.last_ticket);
         let (key, owner) = (*operation.store_key(), *operation.owner());
         let is_release = matches!(operation, Operation::Write(_, Write::Release));
+        let suspects_outage = matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
         self.waiting.insert(ticket, Waiting { key, owner, is_release, since: now, by });
-        let request = Request { ticket, operation, asked_at: now };
+        let request = Request { ticket, operation, asked_at: now, wait_until, suspects_outage };
         match self.queues.get_mut(queue_of(&owner)) {
             Some(queue) => queue.push_back(request),
             None => {
@@ -181,6 +209,8 @@ impl Remote {
     /// Finishes an operation, returns its requester and unblocks the owner's next one.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(ticket)?;
+        let is_claim = matches!(waiting.by, By::Exchange { asked: Asked::Claim | Asked::PatientClaim, .. });
+        self.unclaimed = (is_claim && *answer == Answer::NotSent).then_some(waiting.owner);
         let sign = match answer {
             Answer::NotSent
             | Answer::Claim(Err(StoreError::Unavailable))

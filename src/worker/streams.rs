@@ -59,6 +59,7 @@ impl Entry {
 
     /// Feeds an event in any other callback, and resumes what is no longer held.
     pub fn feed_outside<H: Host>(&mut self, event: Event<'_>, now: Timestamp, ground: &mut Ground<'_, H>) {
+        ground.shared.effort.add_step();
         let before = self.exchange.needs().gate;
         self.feed(event, now, ground);
         let held = match before {
@@ -70,6 +71,7 @@ impl Entry {
             && before != self.exchange.needs().gate
             && !self.replied
         {
+            ground.shared.effort.add_action(0);
             let resumed = ground.shared.host.resume(stream, held);
             ground.shared.note(resumed);
         }

@@ -18,9 +18,10 @@ fn on_virtual_time(redis: &RedisServer) -> Scripts {
         let sha1: &'static str = Box::leak(redis.command(&["SCRIPT", "LOAD", source]).into_boxed_str());
         Script { source, sha1 }
     };
-    let Scripts { claim, renew, complete, fail, release } = SCRIPTS;
-    let [claim, renew, complete, fail, release] = [claim, renew, complete, fail, release].map(virtual_time);
-    Scripts { claim, renew, complete, fail, release }
+    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let [claim, renew, complete, fail, release, upload, download] =
+        [claim, renew, complete, fail, release, upload, download].map(virtual_time);
+    Scripts { claim, renew, complete, fail, release, upload, download }
 }
 
 /// The fault injected into each operation.

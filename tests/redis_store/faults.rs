@@ -162,7 +162,7 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let mut settled = Vec::new();
     worker.now = worker.now.after(TIMEOUT);
-    assert!(worker.lane.on_tick(worker.now, &mut settled));
+    assert!(worker.lane.on_tick(&worker.context, worker.now, &mut settled));
     assert_eq!(only(answers(settled), ticket), Answer::NotSent);
 
     let ticket = worker.submit(claim(&claim_ref(2, 1)));
@@ -170,9 +170,9 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
     worker.now = worker.now.after(TIMEOUT / 2);
     let mut settled = Vec::new();
     // A tick may run before replies that have already arrived.
-    assert!(worker.lane.on_tick(worker.now, &mut settled));
+    assert!(worker.lane.on_tick(&worker.context, worker.now, &mut settled));
     worker.now = worker.now.after(Duration::from_millis(10));
-    assert!(!worker.lane.on_tick(worker.now, &mut settled));
+    assert!(!worker.lane.on_tick(&worker.context, worker.now, &mut settled));
     assert_eq!(worker.lose(), []);
     assert_eq!(claim_reply(only(worker.run_all(), ticket)), CLAIMED);
 }

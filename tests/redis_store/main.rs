@@ -13,10 +13,12 @@
 mod contract;
 mod faults;
 mod fixture;
+mod grace;
 mod scripts;
 mod strays;
 #[path = "../store_contract/suite.rs"]
 mod suite;
+mod transfers;
 
 /// Sends commands and returns the replies. The native module runs these tests with its own `call`.
 fn call(redis: &testkit::RedisServer, commands: &[u8]) -> Vec<u8> {

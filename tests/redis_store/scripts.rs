@@ -13,9 +13,9 @@ use testkit::RedisServer;
 #[test]
 fn each_script_has_the_name_that_redis_gives_it() {
     let redis = RedisServer::start();
-    let Scripts { claim, renew, complete, fail, release } = SCRIPTS;
-    let named = [claim, renew, complete, fail, release].map(|script| script.sha1);
-    let right = [claim, renew, complete, fail, release]
+    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let named = [claim, renew, complete, fail, release, upload, download].map(|script| script.sha1);
+    let right = [claim, renew, complete, fail, release, upload, download]
         .map(|Script { source, .. }| redis.command(&["SCRIPT", "LOAD", source]));
     assert_eq!(named.as_slice(), right.as_slice(), "put the right ones into src/store/redis/script.rs");
 }

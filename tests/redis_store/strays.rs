@@ -1,5 +1,5 @@
 //! A stream whose replies are dropped, repeated, swapped, delayed, cut or made up: no operation ever gets another's answer, and each is
-//! answered once, in time.
+//! answered once, in time. The time that it waits for its turn while Redis answers others doesn't count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -77,7 +77,7 @@ proptest! {
         let mut answered: BTreeMap<u64, Answer> = BTreeMap::new();
         let mut fates = fates.into_iter().cycle();
         let mut pauses = pauses.into_iter();
-        let mut next_claim = now;
+        let (mut next_claim, mut replied_at) = (now, now);
         while asked.is_empty() || !lane.is_idle() || pauses.len() > 0 {
             let mut settled = Vec::new();
             if now >= next_claim && let Some(pause) = pauses.next() {
@@ -122,7 +122,7 @@ proptest! {
                 is_well = is_well && lane.on_data(piece.to_vec(), &mut context, now, &mut settled);
             }
             if now.as_millis().is_multiple_of(10) {
-                is_well &= lane.on_tick(now, &mut settled);
+                is_well &= lane.on_tick(&context, now, &mut settled);
             }
             if !is_well {
                 lane.on_end(Cause::NoAnswer, &mut context, now, &mut settled);
@@ -130,7 +130,9 @@ proptest! {
             }
             for settled in settled {
                 let Settled::Answered(ticket, answer, _) = settled else { panic!("{settled:?}") };
-                let in_time = now.since(asked[&ticket]) <= TIMEOUT + Duration::from_millis(30);
+                let is_within = |since, limit| now.since(since) <= limit + Duration::from_millis(30);
+                let in_time =
+                    is_within(asked[&ticket].max(replied_at), TIMEOUT) && is_within(asked[&ticket], 9 * TIMEOUT);
                 prop_assert!(in_time, "{ticket}: {:?}", now.since(asked[&ticket]));
                 match &answer {
                     Answer::Claim(Ok(claimed)) => {
@@ -141,6 +143,9 @@ proptest! {
                     Answer::Write(_) => prop_assert!(false, "no write was asked for"),
                 }
                 prop_assert!(answered.insert(ticket, answer).is_none(), "{} was answered twice", ticket);
+            }
+            if data.windows(7).any(|word| word == b"claimed" || word == b"NOSCRIP") {
+                replied_at = now;
             }
             now = now.after(Duration::from_millis(1));
         }

@@ -1,6 +1,6 @@
 //! A fake Redis that implements the scripts with the record rules in Rust.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
 use idempotency::fingerprint::Fingerprint;
 use idempotency::key::{StoreKey, hex};
-use idempotency::record::{ClaimTerms, Owner, Reason};
+use idempotency::record::{ClaimTerms, Owner, Reason, RecordState};
 use idempotency::store::redis::resp::{Value, decode, push_bulk, push_length};
-use idempotency::store::redis::script::Script;
+use idempotency::store::redis::script::{Script, Scripts};
 use idempotency::store::redis::{Operation, SCRIPTS};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store as _, Write, WriteReply};
 use idempotency::worker::host::PipeId;
@@ -21,6 +21,8 @@ use crate::proxy::{Memory, Proxy, carry_out};
 use testkit::reference::ReferenceStore;
 
 const PREFIX: &str = "idem:";
+const READ_ONLY: &str = "-NOREPLICAS Not enough good replicas to write.\r\n";
+const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
 
 pub struct Redis {
     pub store: ReferenceStore,
@@ -28,6 +30,8 @@ pub struct Redis {
     pub is_full: bool,
     /// It refuses every write, and still reads.
     pub is_read_only: bool,
+    /// `redis_proxy` answers every command with an error.
+    pub is_down: bool,
     /// Writes of longer responses time out.
     pub longest: usize,
     /// How far its clock is ahead of Envoy's.
@@ -38,6 +42,15 @@ pub struct Redis {
     pub policy: &'static str,
     /// The script cache.
     known: BTreeSet<&'static str>,
+    uploads: BTreeMap<StoreKey, Upload>,
+    /// How many commands it has received.
+    pub commands: usize,
+}
+
+/// A response that is on its way to a completed record.
+struct Upload {
+    until: Timestamp,
+    received: Vec<u8>,
 }
 
 impl Default for Redis {
@@ -47,11 +60,14 @@ impl Default for Redis {
             store,
             is_full: false,
             is_read_only: false,
+            is_down: false,
             longest: usize::MAX,
             ahead: Duration::ZERO,
             ignores_time: false,
             policy: "noeviction",
             known: BTreeSet::new(),
+            uploads: BTreeMap::new(),
+            commands: 0,
         }
     }
 }
@@ -111,8 +127,11 @@ impl Redis {
             let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice() else {
                 panic!("{words:?}")
             };
+            self.commands += 1;
             let not_after: u64 = std::str::from_utf8(not_after).unwrap().parse().unwrap();
-            let answer = if key.ends_with(b"eviction-check") {
+            let answer = if self.is_down {
+                Err("-upstream failure\r\n")
+            } else if key.ends_with(b"eviction-check") {
                 Ok(["memory", "1048576", self.policy].map(text).to_vec())
             } else {
                 self.call((call, script), &key[PREFIX.len()..], not_after, arguments, now)
@@ -145,19 +164,38 @@ impl Redis {
         if now.as_millis() > not_after && !self.ignores_time {
             return Ok(vec![text("late")]);
         }
-        let operation = operation(script, StoreKey::from_bytes(unhex(key)), arguments);
+        let key = StoreKey::from_bytes(unhex(key));
+        if *script == SCRIPTS.download {
+            let [offset, bytes] = [2, 3].map(|at| parse(arguments[at]));
+            return Ok(vec![text("part"), text(&self.response(&key)[offset..offset + bytes])]);
+        }
+        if *script == SCRIPTS.upload {
+            return self.upload(key, arguments, now);
+        }
+        let operation = operation(script, key, arguments);
         if self.is_read_only {
             let mut changed = self.store.clone();
             carry_out(&mut changed, &operation, now);
             if changed != self.store || matches!(operation, Operation::Probe(..)) {
-                return Err("-NOREPLICAS Not enough good replicas to write.\r\n");
+                return Err(READ_ONLY);
             }
         }
         Ok(match operation {
             Operation::Write(_, Write::Complete { response, .. })
                 if self.is_full || response.len() > self.longest =>
             {
-                return Err("-OOM command not allowed when used memory > 'maxmemory'.\r\n");
+                return Err(FULL);
+            }
+            Operation::Write(_, write) if write != Write::Release && self.uploads.contains_key(&key) => {
+                match write {
+                    Write::Renew { lock_ttl, .. } => {
+                        let upload = self.uploads.get_mut(&key).unwrap();
+                        upload.until = upload.until.max(now.after(lock_ttl));
+                    }
+                    Write::Complete { response, .. } => self.end_upload(&key, response.to_vec()),
+                    Write::Fail { .. } | Write::Release => drop(self.uploads.remove(&key)),
+                }
+                vec![text("applied")]
             }
             Operation::Write(claim_ref, write) => match self.store.write(&claim_ref, &write, now).unwrap() {
                 WriteReply::Stale => vec![text("stale")],
@@ -167,9 +205,95 @@ impl Redis {
                 let is_there = self.store.0.get(&key).is_some_and(|record| record.owner == owner);
                 vec![text(if is_there { "applied" } else { "stale" })]
             }
-            Operation::Claim(claim) => words_of(&self.store.claim(&claim, now).unwrap()),
+            Operation::Claim(claim) => match self.store.claim(&claim, now).unwrap() {
+                ClaimReply::Completed { fingerprint, .. }
+                    if self.uploads.get(&key).is_some_and(|upload| now < upload.until) =>
+                {
+                    let remaining = self.uploads[&key].until.since(now);
+                    words_of(&ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining })
+                }
+                ClaimReply::Completed { fingerprint, response } if response.len() > parse(arguments[9]) => {
+                    let owner = hex(self.store.0[&key].owner.bytes());
+                    vec![text("large"), text(hex(fingerprint.bytes())), text(owner), number(response.len())]
+                }
+                reply @ (ClaimReply::Claimed { .. }
+                | ClaimReply::InFlight { .. }
+                | ClaimReply::Abandoned { .. }
+                | ClaimReply::Completed { .. }
+                | ClaimReply::Failed { .. }) => words_of(&reply),
+            },
         })
     }
+
+    fn upload(
+        &mut self,
+        key: StoreKey,
+        arguments: &[&[u8]],
+        now: Timestamp,
+    ) -> Result<Vec<Vec<u8>>, &'static str> {
+        let [claim @ .., total, step, wait_or_offset, bytes] = arguments else { panic!("{arguments:?}") };
+        if self.is_read_only {
+            return Err(READ_ONLY);
+        }
+        if self.is_full || (*step == b"part" && parse(total) > self.longest) {
+            return Err(FULL);
+        }
+        let was_completed = self.is_completed(&key);
+        if *step == b"outcome" {
+            let Operation::Write(claim, tombstone) =
+                operation(&SCRIPTS.complete, key, &[claim, &[bytes]].concat())
+            else {
+                panic!("a completion")
+            };
+            if self.store.write(&claim, &tombstone, now) == Ok(WriteReply::Stale) {
+                return Ok(vec![text("stale")]);
+            }
+            if !was_completed {
+                self.uploads.insert(key, Upload { until: now, received: Vec::new() });
+            }
+        }
+        let Some(upload) = self.uploads.get_mut(&key) else {
+            return Ok(vec![text(if was_completed { "applied" } else { "no_outcome" })]);
+        };
+        if *step == b"outcome" {
+            upload.until = upload.until.max(now.after(Duration::from_millis(parse(wait_or_offset) as u64)));
+        } else if parse(wait_or_offset) == upload.received.len() {
+            upload.received.extend_from_slice(bytes);
+        }
+        if upload.received.len() < parse(total) {
+            return Ok(vec![text("received"), number(upload.received.len())]);
+        }
+        let response = std::mem::take(&mut upload.received);
+        self.end_upload(&key, response);
+        Ok(vec![text("applied")])
+    }
+
+    fn end_upload(&mut self, key: &StoreKey, response: Vec<u8>) {
+        self.uploads.remove(key);
+        self.store.0.get_mut(key).unwrap().state = RecordState::Completed { response };
+    }
+
+    fn response(&self, key: &StoreKey) -> &[u8] {
+        let RecordState::Completed { response } = &self.store.0[key].state else { panic!("no response") };
+        response
+    }
+
+    fn is_completed(&self, key: &StoreKey) -> bool {
+        self.store.0.get(key).is_some_and(|record| matches!(record.state, RecordState::Completed { .. }))
+    }
+
+    /// How many records are in flight, and how many completed ones wait for their responses.
+    pub fn unfinished(&self) -> (usize, usize) {
+        let records = self.store.0.values();
+        (
+            records.filter(|record| matches!(record.state, RecordState::InFlight { .. })).count(),
+            self.uploads.len(),
+        )
+    }
+}
+
+fn parse(digits: &[u8]) -> usize {
+    std::str::from_utf8(digits).unwrap().parse().unwrap()
 }
 
 fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
@@ -184,7 +308,8 @@ fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
 
 /// Looks up a script by hash or source.
 fn script_of(word: &[u8]) -> Option<Script> {
-    let all = [SCRIPTS.claim, SCRIPTS.renew, SCRIPTS.complete, SCRIPTS.fail, SCRIPTS.release];
+    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let all = [claim, renew, complete, fail, release, upload, download];
     all.into_iter().find(|script| [script.sha1, script.source].map(str::as_bytes).contains(&word))
 }
 
@@ -209,7 +334,8 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     let millis = |at: usize| Duration::from_millis(text(at).parse().unwrap());
     let owner = Owner::from_bytes(unhex(arguments[0]));
     if *script == SCRIPTS.claim {
-        let on_abandoned = if text(5) == "takeover" { OnAbandoned::Takeover } else { OnAbandoned::Retain };
+        let may_take_over = text(5) == "takeover" && text(11) == "0";
+        let on_abandoned = if may_take_over { OnAbandoned::Takeover } else { OnAbandoned::Retain };
         let fingerprint = Fingerprint::from_bytes(unhex(arguments[1]));
         let terms =
             ClaimTerms { owner, fingerprint, lock_ttl: millis(3), record_ttl: millis(4), on_abandoned };

@@ -127,7 +127,11 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
     owner.respond(id, 201, "x".repeat(2000));
     for _ in 0..1200 {
         while let Some((pipe, commands)) = redis.take(&mut owner) {
-            if !redis.scripts(&commands).contains(&SCRIPTS.complete) {
+            if !redis
+                .scripts(&commands)
+                .iter()
+                .any(|script| [SCRIPTS.complete, SCRIPTS.upload].contains(script))
+            {
                 let replies = redis.answer(&commands, owner.memory.now());
                 owner.receive_from(pipe, &replies);
             }

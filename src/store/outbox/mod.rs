@@ -1,9 +1,10 @@
 //! Retries failed store writes until they are applied or stale.
 //!
 //! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is bounded, and what does not fit degrades: over
-//! the byte limit or its caller's share, a response becomes a tombstone, then a failure. Outcomes are never dropped for lack of space. Releases over their limit
-//! are: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
+//! the byte limit or its caller's share, a response becomes a tombstone, then a failure. Outcomes are dropped only beyond [`MAX_WRITES`]. Releases over their limit
+//! are dropped too: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
 
+mod pace;
 mod spill;
 
 pub use spill::{Spill, spilled_claims};
@@ -13,18 +14,23 @@ use std::collections::BinaryHeap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::pace::Pace;
 use super::{ClaimRef, Store, StoreError, Write, WriteReply, count_stale};
 use crate::budget::{Budget, Reservation};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
-use crate::record::Reason;
+use crate::record::{Reason, in_flight_ttl};
 use crate::reply::replay::tombstone_of;
 use crate::share::Caller;
 use crate::sorted::IdMap;
 
 /// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: u64 = 65_536;
+/// The limit on all writes. Only `on_store_error: allow` adds outcomes throughout an outage.
+pub const MAX_WRITES: usize = 262_144;
+/// The most operations in one callback.
+pub const MAX_AT_ONCE: usize = 256;
 /// Renewals of a very short lease must not starve its write.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -60,6 +66,8 @@ struct Entry {
     /// Consecutive renewals preceded by repeated failures.
     rounds: u8,
     out: Out,
+    /// Its latest operation has failed.
+    is_retry: bool,
 }
 
 /// An entry's TTLs and retry window.
@@ -77,16 +85,39 @@ enum Out {
     Renewal,
 }
 
-type Due = Reverse<(Timestamp, EntryId)>;
+/// Due times in a heap, to avoid quadratic scans. Removed or rescheduled entries are skipped.
+type Due = BinaryHeap<Reverse<(Timestamp, EntryId)>>;
+
+/// When the writes of one kind are due. Retries are paced, and hold up no first attempt.
+#[derive(Debug, Default)]
+struct Schedule {
+    first_attempts: Due,
+    retries: Due,
+    pace: Pace,
+}
+
+impl Schedule {
+    fn next_due(&mut self, entries: &IdMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
+        let pop = |due: &mut Due| loop {
+            let Reverse((due_at, id)) = *due.peek().filter(|Reverse((due_at, _))| *due_at <= now)?;
+            due.pop();
+            if entries.get(id).is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at) {
+                return Some(id);
+            }
+        };
+        pop(&mut self.first_attempts).or_else(|| {
+            self.pace.has_token(now).then(|| pop(&mut self.retries))?.inspect(|_| self.pace.take(now))
+        })
+    }
+}
 
 /// The writes of one worker that are still to be applied.
 #[derive(Debug)]
 pub struct Outbox {
     entries: IdMap<EntryId, Entry>,
-    /// Due times in a heap, to avoid quadratic scans. Removed or rescheduled entries are skipped.
-    writes_due: BinaryHeap<Due>,
-    /// Due times of releases, which have lower priority than other writes.
-    releases_due: BinaryHeap<Due>,
+    writes_due: Schedule,
+    /// Releases have lower priority than other writes.
+    releases_due: Schedule,
     next_id: u64,
     releases: Rc<Budget>,
     bytes: Rc<Budget>,
@@ -130,7 +161,10 @@ impl Outbox {
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) {
-        let (lock_ttl, record_ttl) = (rule.lock_ttl, rule.record_ttl);
+        let (lock_ttl, mut record_ttl) = (rule.lock_ttl, in_flight_ttl(rule));
+        if let Write::Fail { failed_ttl, .. } = write {
+            record_ttl = record_ttl.max(failed_ttl);
+        }
         let terms = Terms { lock_ttl, record_ttl, first_try: now, give_up: now.after(record_ttl) };
         self.insert(claim, write, &terms, now, count);
     }
@@ -143,6 +177,9 @@ impl Outbox {
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) {
+        if self.len() >= MAX_WRITES {
+            return count(Counter::OutboxDropped);
+        }
         let (smaller, room) = if write == Write::Release {
             let Ok(place) = self.releases.reserve(claim.key.caller(), 1) else {
                 return count(Counter::OutboxDropped);
@@ -166,6 +203,7 @@ impl Outbox {
             failures: 0,
             rounds: 0,
             out: Out::Nothing,
+            is_retry: false,
         };
         let id = EntryId(self.next_id);
         self.entries.insert(id, entry);
@@ -175,8 +213,9 @@ impl Outbox {
 
     /// Returns the next due operation, which is in flight until [`Self::settle`].
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
-        let id = self.next_due(false, now).or_else(|| self.next_due(true, now))?;
-        let entry = self.entries.get_mut(id)?;
+        let Self { entries, writes_due, releases_due, .. } = self;
+        let id = writes_due.next_due(entries, now).or_else(|| releases_due.next_due(entries, now))?;
+        let entry = entries.get_mut(id)?;
         // A write that fails every time must not starve its lease.
         let write = if entry.needs_renewal(now) {
             entry.out = Out::Renewal;
@@ -188,27 +227,22 @@ impl Outbox {
         Some((id, entry.claim, write))
     }
 
-    fn next_due(&mut self, releases: bool, now: Timestamp) -> Option<EntryId> {
-        let due = if releases { &mut self.releases_due } else { &mut self.writes_due };
-        while let Some(Reverse((due_at, id))) =
-            due.peek().copied().filter(|Reverse((due_at, _))| *due_at <= now)
-        {
-            due.pop();
-            if self
-                .entries
-                .get_mut(id)
-                .is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at)
-            {
-                return Some(id);
-            }
-        }
-        None
+    /// Returns when the entry's lease must be renewed. Its write may take until then.
+    #[must_use]
+    pub fn renewal_of(&self, id: EntryId) -> Option<Timestamp> {
+        self.entries.get(id).filter(|entry| !entry.is_release()).map(|entry| entry.renew_at)
+    }
+
+    /// Lets every outcome be retried when it is due. Once the store answers, owners have only a short grace to write.
+    pub fn on_store_reachable(&mut self) {
+        self.writes_due.pace = Pace::default();
     }
 
     /// Schedules an entry's next operation.
     fn wait(&mut self, id: EntryId) {
-        let Some(entry) = self.entries.get_mut(id) else { return };
-        let due = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
+        let Some(entry) = self.entries.get(id) else { return };
+        let schedule = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
+        let due = if entry.is_retry { &mut schedule.retries } else { &mut schedule.first_attempts };
         due.push(Reverse((entry.due_at(), id)));
     }
 
@@ -223,6 +257,10 @@ impl Outbox {
         let Some(entry) = self.entries.get_mut(id) else { return };
         let renewal = entry.out == Out::Renewal;
         entry.out = Out::Nothing;
+        if std::mem::replace(&mut entry.is_retry, answer.is_err()) && answer.is_ok() {
+            let schedule = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
+            schedule.pace.give_back();
+        }
         match answer {
             Ok(WriteReply::Stale) => {
                 count_stale(&entry.write, count);
@@ -275,6 +313,7 @@ impl Outbox {
         for entry in self.entries.values_mut() {
             entry.next_try = if entry.write == Write::Release { releases_at } else { now };
             entry.renew_at = now.after(entry.lock_ttl);
+            entry.is_retry = false;
         }
         let waiting = self.entries.iter().filter(|(_, entry)| entry.out == Out::Nothing);
         let waiting: Vec<EntryId> = waiting.map(|(id, _)| EntryId(id)).collect();
@@ -282,9 +321,15 @@ impl Outbox {
         waiting.into_iter().for_each(|id| self.wait(id));
     }
 
-    /// Tries all due writes on a synchronous store.
-    pub fn flush(&mut self, store: &mut impl Store, now: Timestamp, count: &mut dyn FnMut(Counter)) {
-        for _ in 0..self.entries.len().saturating_mul(2) {
+    /// Tries up to `limit` due writes on a synchronous store.
+    pub fn flush(
+        &mut self,
+        store: &mut impl Store,
+        limit: usize,
+        now: Timestamp,
+        count: &mut dyn FnMut(Counter),
+    ) {
+        for _ in 0..limit {
             let Some((id, claim, write)) = self.take_due(now) else { return };
             let answer = store.write(&claim, &write, now);
             self.settle(id, answer, now, count);

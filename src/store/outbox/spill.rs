@@ -74,12 +74,29 @@ impl Outbox {
 
     /// Takes over what another outbox spilled. Bytes that can't be read are left out.
     pub fn adopt(&mut self, bytes: &[u8], now: Timestamp, count: &mut dyn FnMut(Counter)) {
-        for entry in entries(bytes) {
+        self.adopt_part(bytes, 0, usize::MAX, now, count);
+    }
+
+    /// Takes over up to `limit` writes from `offset` on. Returns the offset of the next one, unless the spill has ended.
+    pub fn adopt_part(
+        &mut self,
+        bytes: &[u8],
+        offset: usize,
+        limit: usize,
+        now: Timestamp,
+        count: &mut dyn FnMut(Counter),
+    ) -> Option<usize> {
+        let body = body_of(bytes);
+        let mut reader = Reader(body.get(offset..)?);
+        for _ in 0..limit {
+            let (caller, encoded) = next_entry(&mut reader)?;
+            let Some(entry) = decode(caller, encoded) else { continue };
             let give_up = now.after(entry.remaining.min(entry.record_ttl));
             let first_try = now.after(entry.wait);
             let terms = Terms { lock_ttl: entry.lock_ttl, record_ttl: entry.record_ttl, first_try, give_up };
             self.insert(entry.claim, entry.write, &terms, now, count);
         }
+        Some(body.len() - reader.0.len())
     }
 }
 
@@ -103,16 +120,22 @@ fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
 }
 
 fn encoded_entries(bytes: &[u8]) -> impl Iterator<Item = (Caller, &[u8])> {
-    let mut reader = Reader(bytes.strip_prefix(&[VERSION]).unwrap_or_default());
-    std::iter::from_fn(move || {
-        let mut caller = Caller::UNKNOWN;
-        loop {
-            let length = u32::from_le_bytes(*reader.array()?);
-            let entry = reader.take(length as usize)?;
-            let Ok(number) = entry.try_into() else { return Some((caller, entry)) };
-            caller = Caller::from_number(u64::from_le_bytes(number));
-        }
-    })
+    let mut reader = Reader(body_of(bytes));
+    std::iter::from_fn(move || next_entry(&mut reader))
+}
+
+fn body_of(spill: &[u8]) -> &[u8] {
+    spill.strip_prefix(&[VERSION]).unwrap_or_default()
+}
+
+fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(Caller, &'a [u8])> {
+    let mut caller = Caller::UNKNOWN;
+    loop {
+        let length = u32::from_le_bytes(*reader.array()?);
+        let entry = reader.take(length as usize)?;
+        let Ok(number) = entry.try_into() else { return Some((caller, entry)) };
+        caller = Caller::from_number(u64::from_le_bytes(number));
+    }
 }
 
 struct Spilled {

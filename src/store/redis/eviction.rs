@@ -1,13 +1,16 @@
-//! Periodically checks whether Redis evicts keys.
+//! Periodically checks whether Redis evicts keys, and whether it is too old. On a cluster, it asks the server of each range of slots.
 //!
 //! If a record is evicted, its request can run again. Every record has an expiry, so the `volatile-*` policies evict it as the `allkeys-*`
 //! ones do. `CONFIG` does not pass `redis_proxy`; a script's `INFO` does.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use super::resp::Value;
+use super::slot::{RANGES, range_of};
+use super::version::ignores_min_replicas;
 use crate::clock::Timestamp;
 
 const SCRIPT: &str = concat!(
@@ -19,6 +22,8 @@ const SCRIPT: &str = concat!(
 );
 /// The key suffix that routes the script to a shard. It is never written.
 const KEY: &str = "eviction-check";
+/// One name in 64 is in a given range, so this many always have one.
+const MAX_NAMES: u32 = 4096;
 /// The delay before retrying an unanswered check.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_POLICY: usize = 32;
@@ -56,62 +61,114 @@ impl fmt::Display for Eviction {
     }
 }
 
-/// The check's schedule and latest result.
+/// What one server says about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    pub eviction: Eviction,
+    pub is_cluster: bool,
+    /// Its scripts write without the replicas that `min-replicas-to-write` demands.
+    pub ignores_min_replicas: bool,
+}
+
+/// The check's schedule and latest results.
 #[derive(Debug)]
 pub struct EvictionWatch {
     pause: Duration,
     next: Timestamp,
-    known: Option<Eviction>,
+    /// The range whose server is being asked.
+    asking: Option<usize>,
+    is_cluster: bool,
+    by_range: BTreeMap<usize, Eviction>,
+    worst: Eviction,
 }
 
 impl EvictionWatch {
     /// Checks immediately, then every `pause`.
     #[must_use]
     pub const fn new(pause: Duration) -> Self {
-        Self { pause, next: Timestamp::from_millis(0), known: None }
-    }
-
-    /// Returns whether a check is due, and if so schedules the next.
-    pub fn is_due(&mut self, now: Timestamp) -> bool {
-        let is_due = now >= self.next;
-        if is_due {
-            self.next = now.after(self.pause);
+        let next = Timestamp::from_millis(0);
+        Self {
+            pause,
+            next,
+            asking: None,
+            is_cluster: false,
+            by_range: BTreeMap::new(),
+            worst: Eviction::Keeps,
         }
-        is_due
     }
 
-    /// Records a result and returns it if it changed. An initial `Keeps` is not a change.
-    pub fn on_answer(&mut self, found: Option<Eviction>, now: Timestamp) -> Option<Eviction> {
-        let Some(found) = found else {
-            self.next = now.after(self.pause.min(RETRY_PAUSE));
-            return None;
-        };
-        let is_new = self.known.as_ref().unwrap_or(&Eviction::Keeps) != &found;
-        self.known = Some(found.clone());
-        is_new.then_some(found)
+    /// Begins a check if one is due, and returns whether it did.
+    pub fn begin(&mut self, now: Timestamp) -> bool {
+        now >= self.next && self.begin_now(now)
     }
 
-    /// Whether Redis is known to evict.
+    /// Begins a check unless one is running, and returns whether it did.
+    pub fn begin_now(&mut self, now: Timestamp) -> bool {
+        let is_idle = self.asking.is_none();
+        if is_idle {
+            (self.next, self.asking) = (now.after(self.pause), Some(0));
+        }
+        is_idle
+    }
+
+    /// The range to ask, until the check has ended.
+    #[must_use]
+    pub const fn asking(&self) -> Option<usize> {
+        self.asking
+    }
+
+    /// Records a server's report, and returns the worst result of all servers if it changed. An initial `Keeps` is not a change.
+    pub fn on_answer(&mut self, report: Option<Report>, now: Timestamp) -> Option<Eviction> {
+        let range = self.asking?;
+        match report {
+            Some(report) => {
+                self.is_cluster = report.is_cluster;
+                self.by_range.retain(|_, _| report.is_cluster);
+                self.by_range.insert(range, report.eviction);
+            }
+            None => self.next = now.after(self.pause.min(RETRY_PAUSE)),
+        }
+        self.asking = Some(range + 1).filter(|next| self.is_cluster && *next < RANGES);
+        let drops = self.by_range.values().find(|found| matches!(found, Eviction::Drops { .. }));
+        let unknown = || self.by_range.values().find(|found| **found == Eviction::Unknown);
+        let worst = drops.or_else(unknown).unwrap_or(&Eviction::Keeps);
+        (std::mem::replace(&mut self.worst, worst.clone()) != *worst).then(|| worst.clone())
+    }
+
+    /// Whether a server is known to evict.
     #[must_use]
     pub const fn is_evicting(&self) -> bool {
-        matches!(self.known, Some(Eviction::Drops { .. }))
+        matches!(self.worst, Eviction::Drops { .. })
     }
 }
 
-pub(super) fn argv(key_prefix: &str, nonce: u64) -> Vec<Cow<'static, [u8]>> {
-    let key = [key_prefix, KEY].concat().into_bytes();
+/// Returns a key in this range of slots.
+pub(super) fn key(key_prefix: &str, range: usize) -> String {
+    let mut names = (0..MAX_NAMES).map(|number| format!("{key_prefix}{number}:{KEY}"));
+    names.find(|name| range_of(name.as_bytes()) == range).unwrap_or_else(|| [key_prefix, KEY].concat())
+}
+
+pub(super) fn argv(key_prefix: &str, range: usize, nonce: u64) -> Vec<Cow<'static, [u8]>> {
     let words = [&b"EVAL"[..], SCRIPT.as_bytes(), b"1"].map(Cow::Borrowed);
-    let arguments = [key, nonce.to_string().into_bytes(), u64::MAX.to_string().into_bytes()].map(Cow::Owned);
-    words.into_iter().chain(arguments).collect()
+    let arguments = [key(key_prefix, range), nonce.to_string(), u64::MAX.to_string()];
+    words.into_iter().chain(arguments.map(|argument| Cow::Owned(argument.into_bytes()))).collect()
 }
 
 /// Parses the script's reply; `None` if it is unexpected.
-pub(super) fn read(words: &[Value<'_>]) -> Option<Eviction> {
-    Some(match words {
-        [Value::Bulk(b"memory"), Value::Bulk(maxmemory), Value::Bulk(policy)] => judge(maxmemory, policy),
+pub(super) fn read(words: &[Value<'_>]) -> Option<Report> {
+    let (eviction, server) = match words {
+        [Value::Bulk(b"memory"), Value::Bulk(maxmemory), Value::Bulk(policy), server @ ..] => {
+            (judge(maxmemory, policy), server)
+        }
         // A Lua list ends at the first nil.
-        [Value::Bulk(b"memory" | b"unknown"), ..] => Eviction::Unknown,
+        [Value::Bulk(b"memory" | b"unknown"), ..] => (Eviction::Unknown, [].as_slice()),
         _ => return None,
+    };
+    let is_too_old = |version| std::str::from_utf8(version).is_ok_and(ignores_min_replicas);
+    Some(Report {
+        eviction,
+        is_cluster: matches!(server, [Value::Bulk(b"1"), ..]),
+        ignores_min_replicas: matches!(server, [_, Value::Bulk(version)] if is_too_old(version)),
     })
 }
 
@@ -152,7 +209,7 @@ mod tests {
             (&["applied"], None),
         ] {
             let values: Vec<_> = words.iter().map(|word| Value::Bulk(word.as_bytes())).collect();
-            assert_eq!(read(&values), expected, "{words:?}");
+            assert_eq!(read(&values).map(|report| report.eviction), expected, "{words:?}");
         }
     }
 
@@ -160,7 +217,9 @@ mod tests {
     fn it_asks_at_once_and_then_from_time_to_time_and_says_what_is_news() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let mut watch = EvictionWatch::new(Duration::from_secs(600));
-        assert!(watch.is_due(at(5)) && !watch.is_due(at(604)) && watch.is_due(at(605)));
+        assert!(watch.begin(at(5)) && watch.on_answer(report(Eviction::Keeps, false), at(5)).is_none());
+        assert!(!watch.begin(at(604)));
+        let mut now = 5;
         for (found, told, is_evicting) in [
             (Eviction::Keeps, None, false),
             (drops("allkeys-lru"), Some(drops("allkeys-lru")), true),
@@ -169,10 +228,33 @@ mod tests {
             (Eviction::Unknown, Some(Eviction::Unknown), false),
             (drops("allkeys-lru"), Some(drops("allkeys-lru")), true),
         ] {
-            assert_eq!((watch.on_answer(Some(found), at(606)), watch.is_evicting()), (told, is_evicting));
+            now += 600;
+            assert!(watch.begin(at(now)));
+            assert_eq!(
+                (watch.on_answer(report(found, false), at(now)), watch.is_evicting()),
+                (told, is_evicting)
+            );
         }
         // Without an answer nothing is known anew, and the next check comes soon.
-        assert_eq!((watch.on_answer(None, at(700)), watch.is_evicting()), (None, true));
-        assert!(!watch.is_due(at(709)) && watch.is_due(at(710)));
+        assert!(watch.begin(at(7_000)));
+        assert_eq!((watch.on_answer(None, at(7_000)), watch.is_evicting()), (None, true));
+        assert!(!watch.begin(at(7_009)) && watch.begin(at(7_010)));
+    }
+
+    #[test]
+    fn on_a_cluster_it_asks_in_every_range_even_if_a_server_is_silent() {
+        let (mut watch, now) = (EvictionWatch::new(Duration::from_secs(600)), Timestamp::default());
+        assert!(watch.begin(now));
+        let mut told = Vec::new();
+        for range in 0..RANGES {
+            assert_eq!((watch.asking(), range_of(key("idem:", range).as_bytes())), (Some(range), range));
+            let found = if range == 40 { drops("allkeys-lru") } else { Eviction::Keeps };
+            told.extend(watch.on_answer(report(found, true).filter(|_| range != 20), now));
+        }
+        assert_eq!((told, watch.is_evicting(), watch.asking()), (vec![drops("allkeys-lru")], true, None));
+    }
+
+    fn report(eviction: Eviction, is_cluster: bool) -> Option<Report> {
+        Some(Report { eviction, is_cluster, ignores_min_replicas: false })
     }
 }

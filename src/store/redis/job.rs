@@ -2,29 +2,37 @@
 //!
 //! | a reply | its operation |
 //! |---|---|
-//! | what its script says | is answered |
+//! | what its script says | is answered, or takes its next step |
 //! | `-NOSCRIPT` | was not executed: once more, with the script's text |
 //! | `late` | was not executed: once more, by the clock that the reply shows |
 //! | another `-` reply that is transient | may have been executed: once more while time remains, else unavailable |
 //! | one with another nonce | is not this operation's reply: nothing on this stream can be trusted any more |
 //! | none in time, or the stream ended | may have been executed: once more while time remains, else unavailable |
+//!
+//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has not timed out, until its patience ends.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::clock::RedisClock;
-use super::eviction::{self, Eviction};
+use super::context::Context;
+use super::eviction::{self, Report};
 use super::fault::{Cause, Fault};
-use super::operation::{Operation, read_claim, read_write};
+use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
 use super::resp::{Value, encode_command};
-use super::script::{Call, Scripts};
-use super::slot::range_of;
+use super::script::{Call, Script, Scripts};
+use super::slot::{range_of_slot, slot_of};
+use super::transfer::{Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, Step, Upload};
+use super::window::Class;
 use crate::clock::Timestamp;
+use crate::share::Caller;
 use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
 /// A `late` reply contains the time, so a second one means that the clock is unstable.
 const MOST_LATE: u8 = 3;
+/// A job waits for its turn for this many timeouts.
+const TIMEOUTS_OF_PATIENCE: u32 = 8;
+/// The usual size of a command without a response.
+const COMMAND_BYTES: usize = 400;
 
 /// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -42,22 +50,32 @@ pub enum Answer {
 pub enum Errand {
     /// A store operation, whose reply carries the ticket.
     Operation { ticket: u64, operation: Operation },
-    /// An eviction policy check.
-    Eviction,
+    /// A check of the server that has this range of slots.
+    Eviction(usize),
 }
 
 /// An errand in progress.
 #[derive(Debug)]
 pub struct Job {
     errand: Errand,
+    step: Step,
+    /// Orders the jobs of a caller; 0 until it is queued.
+    pub(super) number: u64,
+    /// The most bytes of a response that the current attempt carries.
+    room: usize,
+    /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
+    suspects_outage: bool,
     call: Call,
-    range: usize,
-    /// The deadline of the whole operation.
+    slot: u16,
+    /// No step begins after this time.
+    patience: Timestamp,
+    /// The deadline of the current step.
     deadline: Timestamp,
     /// The deadline of the current attempt, after which Redis ignores it.
     until: Timestamp,
     /// The time after which no earlier attempt can take effect.
     quiet_at: Timestamp,
+    may_have_run: bool,
     nonce: u64,
     failures: u8,
     lates: u8,
@@ -69,127 +87,143 @@ pub enum Settled {
     /// The operation has finished. The owner's next one must wait until the timestamp, because an earlier attempt may still reach
     /// Redis.
     Answered(u64, Answer, Timestamp),
-    /// The eviction policy, if Redis reported it.
-    Eviction(Option<Eviction>),
-    /// The job must be resent.
+    /// What a server says about itself, if it has answered.
+    Eviction(Option<Report>),
+    /// The job must be sent again, or its next step.
     Again(Job),
     /// The reply is not this job's.
     Strayed(Job),
 }
 
-/// Jobs that wait to be sent.
-///
-/// Writes that a lease or a result depends on go first. After an outage there may be thousands of releases and claims, and a lease that is
-/// renewed behind them is taken over.
-#[derive(Debug, Default)]
-pub struct Queue {
-    first: VecDeque<Job>,
-    others: VecDeque<Job>,
-}
-
-impl Queue {
-    fn of(&mut self, job: &Job) -> &mut VecDeque<Job> {
-        let is_first = match &job.errand {
-            Errand::Operation { operation: Operation::Write(_, write), .. } => *write != Write::Release,
-            Errand::Operation { operation: Operation::Claim(_) | Operation::Probe(..), .. }
-            | Errand::Eviction => false,
-        };
-        if is_first { &mut self.first } else { &mut self.others }
-    }
-
-    /// Queues a job. Retries go to the front.
-    pub fn push(&mut self, job: Job) {
-        let queue = self.of(&job);
-        if job.nonce == 0 { queue.push_back(job) } else { queue.push_front(job) }
-    }
-
-    pub fn pop(&mut self) -> Option<Job> {
-        self.first.pop_front().or_else(|| self.others.pop_front())
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.first.is_empty() && self.others.is_empty()
-    }
-
-    /// Fails the jobs that have timed out.
-    pub fn expire(&mut self, now: Timestamp) -> Vec<Settled> {
-        let mut over = Vec::new();
-        for queue in [&mut self.first, &mut self.others] {
-            let (late, waiting): (VecDeque<_>, VecDeque<_>) =
-                std::mem::take(queue).into_iter().partition(|job| job.is_over(now));
-            *queue = waiting;
-            over.extend(late.into_iter().map(Job::give_up));
-        }
-        over
-    }
-}
-
-/// State shared by a worker's jobs.
-#[derive(Debug)]
-pub struct Context {
-    key_prefix: String,
-    scripts: Scripts,
-    /// The timeout per operation, including its retry.
-    timeout: Duration,
-    clock: RedisClock,
-    last_nonce: u64,
-    /// The causes of failures that have not been reported yet.
-    causes: Vec<Cause>,
-}
-
-impl Context {
-    #[must_use]
-    pub fn new(key_prefix: String, scripts: Scripts, timeout: Duration) -> Self {
-        Self { key_prefix, scripts, timeout, clock: RedisClock::default(), last_nonce: 0, causes: Vec::new() }
-    }
-
-    /// Sets the starting nonce. Random starts keep workers from accepting each other's replies.
-    pub const fn count_from(&mut self, nonce: u64) {
-        self.last_nonce = nonce;
-    }
-
-    /// Returns the causes of failures since the last call.
-    pub fn take_causes(&mut self) -> Vec<Cause> {
-        std::mem::take(&mut self.causes)
-    }
-
-    /// Notes why an operation failed.
-    pub fn note(&mut self, cause: Cause) {
-        if !self.causes.contains(&cause) {
-            self.causes.push(cause);
-        }
-    }
-}
-
 impl Job {
     #[must_use]
     pub fn new(errand: Errand, now: Timestamp, context: &Context) -> Self {
-        let range = match &errand {
-            Errand::Operation { operation, .. } => range_of(operation.key(&context.key_prefix).as_bytes()),
-            Errand::Eviction => 0,
+        let key = match &errand {
+            Errand::Operation { operation, .. } => operation.key(&context.key_prefix),
+            Errand::Eviction(range) => eviction::key(&context.key_prefix, *range),
         };
         let deadline = now.after(context.timeout);
-        let (until, quiet_at) = (deadline, Timestamp::default());
-        Self { errand, call: Call::Name, range, deadline, until, quiet_at, nonce: 0, failures: 0, lates: 0 }
+        Self {
+            errand,
+            step: Step::Whole,
+            number: 0,
+            room: MAX_RESPONSE_BYTES,
+            suspects_outage: false,
+            call: Call::Name,
+            slot: slot_of(key.as_bytes()),
+            patience: now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)),
+            deadline,
+            until: deadline,
+            quiet_at: Timestamp::default(),
+            may_have_run: false,
+            nonce: 0,
+            failures: 0,
+            lates: 0,
+        }
     }
 
-    /// The range of slots that its key is in.
-    #[must_use]
-    pub const fn range(&self) -> usize {
-        self.range
+    /// Keeps a claim from taking an expired lease on a single server for a crash.
+    pub const fn suspect_outage(&mut self) {
+        self.suspects_outage = true;
     }
 
-    /// Whether the job has timed out.
+    /// Lets the job wait for its turns at least until this time.
+    pub fn wait_until(&mut self, time: Timestamp) {
+        self.patience = self.patience.max(time);
+    }
+
+    /// The slot that its key is in.
     #[must_use]
-    pub fn is_over(&self, now: Timestamp) -> bool {
-        now >= self.deadline
+    pub const fn slot(&self) -> u16 {
+        self.slot
+    }
+
+    pub(super) fn caller(&self) -> Caller {
+        self.operation().map_or(Caller::UNKNOWN, |operation| operation.store_key().caller())
+    }
+
+    pub(super) fn class(&self) -> Class {
+        match (&self.step, self.operation()) {
+            (Step::Upload(_) | Step::Download(_), _) => Class::Bulk,
+            (_, Some(Operation::Write(_, write))) if *write != Write::Release => Class::Write,
+            (Step::Whole | Step::Outcome, _) => Class::Claim,
+        }
+    }
+
+    const fn operation(&self) -> Option<&Operation> {
+        if let Errand::Operation { operation, .. } = &self.errand { Some(operation) } else { None }
+    }
+
+    fn upload(&self) -> Option<Upload<'_>> {
+        let Operation::Write(claim, Write::Complete { response, record_ttl }) = self.operation()? else {
+            return None;
+        };
+        Some(Upload { claim, response, record_ttl: *record_ttl })
+    }
+
+    /// Whether it is a download that has no memory yet.
+    pub(super) fn needs_memory(&self) -> bool {
+        matches!(&self.step, Step::Download(download) if download.reservation.is_none())
+    }
+
+    pub(super) fn reserve_memory(&mut self, context: &Context) {
+        let caller = self.caller();
+        if let Step::Download(download) = &mut self.step {
+            download.reservation = context.downloads.reserve(caller, download.length as u64).ok();
+        }
+    }
+
+    /// Limits the next attempt to `room` bytes of a response. Returns its size, and how many bytes its reply may add.
+    pub(super) fn fit(&mut self, room: usize, context: &Context) -> (usize, usize) {
+        self.room = room;
+        self.store_outcome_first_above(room);
+        let (carried, offered) = match (&self.step, self.upload()) {
+            (Step::Whole, Some(upload)) => (upload.response.len(), 0),
+            (Step::Upload(offset), Some(upload)) => (upload.part(*offset, room).len(), 0),
+            (Step::Download(download), _) => (download.missing().min(room), 0),
+            (Step::Whole, None) if matches!(self.operation(), Some(Operation::Claim(_))) => (0, room),
+            (Step::Whole | Step::Outcome | Step::Upload(_), _) => (0, 0),
+        };
+        let script = self.script(&context.scripts).map_or(0, |script| script.called(self.call).1.len());
+        (COMMAND_BYTES + script + carried, offered)
+    }
+
+    /// Splits a completion whose response is longer than `bytes`, and returns whether it did.
+    fn store_outcome_first_above(&mut self, bytes: usize) -> bool {
+        let is_split = matches!(self.step, Step::Whole)
+            && self.upload().is_some_and(|upload| upload.response.len() > bytes);
+        if is_split {
+            (self.step, self.call) = (Step::Outcome, Call::Name);
+        }
+        is_split
+    }
+
+    fn script<'a>(&self, scripts: &'a Scripts) -> Option<&'a Script> {
+        match self.step {
+            Step::Whole => self.operation().map(|operation| operation.script(scripts)),
+            Step::Outcome | Step::Upload(_) => Some(&scripts.upload),
+            Step::Download(_) => Some(&scripts.download),
+        }
+    }
+
+    /// Whether a waiting job has timed out, if Redis last answered at `replied_at`.
+    pub(super) fn has_expired(&self, replied_at: Timestamp, context: &Context, now: Timestamp) -> bool {
+        now >= self.deadline_after(replied_at, context) || (self.failures == 0 && now >= self.patience)
+    }
+
+    /// Takes the time that the job has waited for its turn off its timeout.
+    pub(super) fn end_wait(&mut self, replied_at: Timestamp, context: &Context) {
+        self.deadline = self.deadline_after(replied_at, context);
+    }
+
+    fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
+        if self.failures == 0 { self.deadline.max(replied_at.after(context.timeout)) } else { self.deadline }
     }
 
     /// Returns the timeout for an attempt starting now.
     #[must_use]
     pub fn time_for_try(&self, context: &Context, now: Timestamp) -> Duration {
-        (context.timeout / 2).min(self.deadline.since(now)).max(Duration::from_millis(1))
+        context.attempt_timeout().min(self.deadline.since(now)).max(Duration::from_millis(1))
     }
 
     /// Whether the current attempt has timed out.
@@ -205,16 +239,31 @@ impl Job {
 
     /// Starts an attempt and returns its command.
     pub fn argv(&mut self, context: &mut Context, now: Timestamp) -> Vec<Cow<'_, [u8]>> {
-        context.last_nonce = context.last_nonce.wrapping_add(1);
-        self.nonce = context.last_nonce;
-        self.until = now.after(context.timeout / 2).min(self.deadline);
-        let not_after = context.clock.after(self.range, now, self.until.since(now));
-        match &self.errand {
-            Errand::Operation { operation, .. } => {
-                operation.argv(&context.key_prefix, &context.scripts, self.call, self.nonce, not_after)
+        self.nonce = context.next_nonce();
+        self.until = now.after(context.attempt_timeout()).min(self.deadline);
+        let not_after = context.clock.after(range_of_slot(self.slot), now, self.until.since(now));
+        let Context { key_prefix, scripts, grace, .. } = &*context;
+        let operation = match &self.errand {
+            Errand::Operation { operation, .. } => operation,
+            Errand::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
+        };
+        let script = self.script(scripts).unwrap_or(operation.script(scripts));
+        let mut argv = operation.begin_argv(key_prefix, script, self.call, self.nonce, not_after);
+        match (&self.step, self.upload()) {
+            (Step::Outcome, Some(upload)) => {
+                upload.push_outcome(&mut argv, self.patience.since(now).saturating_add(*grace));
             }
-            Errand::Eviction => eviction::argv(&context.key_prefix, self.nonce),
+            (Step::Upload(offset), Some(upload)) => upload.push_part(&mut argv, *offset, self.room),
+            (Step::Download(download), _) => download.push_arguments(&mut argv, self.room),
+            (Step::Whole | Step::Outcome | Step::Upload(_), _) => {
+                operation.push_arguments(&mut argv);
+                if let Operation::Claim(_) = operation {
+                    let outage = text(if self.suspects_outage { "1" } else { "0" });
+                    argv.extend([decimal(self.room as u64), millis(*grace), outage]);
+                }
+            }
         }
+        argv
     }
 
     /// Interprets a reply.
@@ -224,8 +273,9 @@ impl Job {
             Value::Array(values) => match values.as_slice() {
                 [nonce, time, words @ ..] if nonce.number() == Some(self.nonce) => {
                     if let Some(time) = time.number() {
-                        context.clock.learn(self.range, time, now);
+                        context.clock.learn(range_of_slot(self.slot), time, now);
                     }
+                    context.replied_at = Some(now);
                     words
                 }
                 _ => return Settled::Strayed(self),
@@ -237,26 +287,49 @@ impl Job {
         };
         if let [Value::Bulk(b"late")] = words {
             self.lates = self.lates.saturating_add(1);
-            if self.lates <= MOST_LATE && !self.is_over(now) {
+            if self.lates <= MOST_LATE && !self.has_expired(now, context, now) {
                 return Settled::Again(self);
             }
             context.note(Cause::TimedOut);
             return self.give_up();
         }
-        let (ticket, operation) = match &self.errand {
-            Errand::Operation { ticket, operation } => (*ticket, operation),
-            Errand::Eviction => return Settled::Eviction(eviction::read(words)),
+        let Errand::Operation { ticket, .. } = self.errand else {
+            return Settled::Eviction(eviction::read(words));
         };
-        let answer = match operation {
-            Operation::Claim(_) => read_claim(words).map(|answer| Answer::Claim(Ok(answer))),
-            Operation::Write(..) | Operation::Probe(..) => {
-                read_write(words).map(|reply| Answer::Write(Ok(reply)))
-            }
-        };
-        match answer {
-            Ok(answer) => Settled::Answered(ticket, answer, self.quiet_at),
+        match self.read(words) {
+            Ok(Some(answer)) => Settled::Answered(ticket, answer, self.quiet_at),
+            Ok(None) => self.begin_step(context, now),
             Err(fault) => self.refused(fault, context, now),
         }
+    }
+
+    /// Returns the operation's result, or moves to its next step.
+    fn read(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
+        if let Step::Download(download) = &mut self.step {
+            return Ok(download.on_reply(words)?.map(|reply| Answer::Claim(Ok(reply))));
+        }
+        self.step = if let Some(Operation::Claim(_)) = self.operation() {
+            match Download::begin(words)? {
+                Some(download) => Step::Download(Box::new(download)),
+                None => return Ok(Some(Answer::Claim(Ok(read_claim(words)?)))),
+            }
+        } else {
+            match self.upload().and_then(|upload| upload.next_step(words)) {
+                Some(step) => step,
+                None => return Ok(Some(Answer::Write(Ok(read_write(words)?)))),
+            }
+        };
+        Ok(None)
+    }
+
+    fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
+        (self.call, self.failures, self.lates, self.may_have_run) = (Call::Name, 0, 0, true);
+        self.deadline = now.after(context.timeout);
+        // The outbox continues an upload, but a download that ends is lost.
+        if let Step::Download(_) = self.step {
+            self.patience = now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE));
+        }
+        Settled::Again(self)
     }
 
     fn refused(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
@@ -266,21 +339,27 @@ impl Job {
                 Settled::Again(self)
             }
             Fault::NoScript => self.fail(Cause::UnexpectedReply, context, now),
+            Fault::Unavailable(cause @ Cause::NoUpstreamHost) => self.fail_unsent(cause, context, now),
             Fault::Unavailable(cause) => self.fail(cause, context, now),
-            Fault::Unreadable => {
-                self.failures = self.failures.saturating_add(1);
-                self.answer_error(StoreError::Unreadable)
-            }
+            Fault::Unreadable => self.answer_error(StoreError::Unreadable),
         }
     }
 
     /// Handles a failed attempt that may have run.
     #[must_use]
     pub fn fail(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
+        self.may_have_run = true;
+        self.quiet_at = self.quiet_at.max(self.until);
+        self.fail_unsent(cause, context, now)
+    }
+
+    /// Handles a failed attempt that has not reached Redis.
+    pub(super) fn fail_unsent(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
         context.note(cause);
         self.failures = self.failures.saturating_add(1);
-        self.quiet_at = self.quiet_at.max(self.until);
-        if self.failures == 1 && cause.is_transient() && !self.is_over(now) {
+        // The response's size may be the cause.
+        let is_smaller = self.store_outcome_first_above(MAX_OUTCOME_BYTES);
+        if self.failures == 1 && (cause.is_transient() || is_smaller) && now < self.deadline {
             return Settled::Again(self);
         }
         self.give_up()
@@ -289,24 +368,21 @@ impl Job {
     /// Fails the job without a retry.
     #[must_use]
     pub fn give_up(self) -> Settled {
-        if self.failures > 0 {
-            return self.answer_error(StoreError::Unavailable);
-        }
         match self.errand {
-            Errand::Operation { ticket, .. } => Settled::Answered(ticket, Answer::NotSent, self.quiet_at),
-            Errand::Eviction => Settled::Eviction(None),
+            Errand::Operation { ticket, .. } if !self.may_have_run => {
+                Settled::Answered(ticket, Answer::NotSent, self.quiet_at)
+            }
+            Errand::Operation { .. } | Errand::Eviction(_) => self.answer_error(StoreError::Unavailable),
         }
     }
 
     fn answer_error(self, error: StoreError) -> Settled {
-        match self.errand {
-            Errand::Operation { ticket, operation: Operation::Claim(_) } => {
-                Settled::Answered(ticket, Answer::Claim(Err(error)), self.quiet_at)
-            }
-            Errand::Operation { ticket, operation: Operation::Write(..) | Operation::Probe(..) } => {
-                Settled::Answered(ticket, Answer::Write(Err(error)), self.quiet_at)
-            }
-            Errand::Eviction => Settled::Eviction(None),
-        }
+        let Errand::Operation { ticket, operation } = self.errand else { return Settled::Eviction(None) };
+        let answer = match (self.step, operation) {
+            (Step::Download(download), _) => Answer::Claim(Ok(download.unfinished())),
+            (_, Operation::Claim(_)) => Answer::Claim(Err(error)),
+            (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
+        };
+        Settled::Answered(ticket, answer, self.quiet_at)
     }
 }

@@ -5,26 +5,23 @@
 
 use std::collections::VecDeque;
 
+use super::context::Context;
 use super::fault::Cause;
-use super::job::{Context, Job, Queue, Settled};
+use super::job::{Job, Settled};
 use super::resp::{DecodeError, decode};
+use super::scheduler::{Attempt, Scheduler};
+use super::transfer::MAX_RESPONSE_BYTES;
 use crate::clock::Timestamp;
 
-/// The limit on bytes in flight, which the last operation may exceed. Streams have no backpressure, so unread data stays in Envoy's
-/// memory.
-const MOST_BYTES_OUT: usize = 8 << 20;
 /// The size of a typical command.
 const USUAL_MESSAGE: usize = 1024;
-/// Exceeds the largest record, which is about 17 MiB.
-const LONGEST_REPLY: usize = 32 << 20;
 
 /// The operations on one stream.
 #[derive(Debug, Default)]
 pub struct Lane {
-    waiting: Queue,
-    /// In-flight jobs in send order, with their lengths.
-    out: VecDeque<(Job, usize)>,
-    bytes_out: usize,
+    waiting: Scheduler,
+    /// In send order.
+    out: VecDeque<Attempt>,
     /// An incomplete reply.
     partial: Vec<u8>,
     /// At the last tick a reply was overdue.
@@ -49,15 +46,11 @@ impl Lane {
 
     /// Encodes the sendable jobs as one message, which may be empty.
     pub fn next_message(&mut self, context: &mut Context, now: Timestamp) -> Vec<u8> {
-        let mut message = Vec::with_capacity(USUAL_MESSAGE);
-        while self.bytes_out < MOST_BYTES_OUT
-            && let Some(mut job) = self.waiting.pop()
-        {
-            let before = message.len();
-            job.encode(&mut message, context, now);
-            let length = message.len().saturating_sub(before);
-            self.bytes_out = self.bytes_out.saturating_add(length);
-            self.out.push_back((job, length));
+        let mut message = Vec::new();
+        while let Some(mut attempt) = self.waiting.pop(context, now) {
+            message.reserve(USUAL_MESSAGE);
+            attempt.job.encode(&mut message, context, now);
+            self.out.push_back(attempt);
         }
         message
     }
@@ -86,19 +79,17 @@ impl Lane {
                 Err(DecodeError::Incomplete) => break,
                 Err(DecodeError::Malformed) => return false,
             };
-            let Some((job, length)) = self.out.pop_front() else { return false };
-            self.bytes_out = self.bytes_out.saturating_sub(length);
-            match job.settle(&reply, context, now) {
-                Settled::Strayed(job) => {
-                    self.out.push_front((job, 0));
+            let Some(attempt) = self.out.pop_front() else { return false };
+            match self.waiting.on_reply(attempt, &reply, context, now) {
+                Ok(done) => settled.extend(done),
+                Err(attempt) => {
+                    self.out.push_front(attempt);
                     return false;
                 }
-                Settled::Again(job) => self.waiting.push(job),
-                done @ (Settled::Answered(..) | Settled::Eviction(_)) => settled.push(done),
             }
             rest = after;
         }
-        if !rest.is_empty() && (self.out.is_empty() || rest.len() > LONGEST_REPLY) {
+        if !rest.is_empty() && (self.out.is_empty() || rest.len() > MAX_RESPONSE_BYTES) {
             return false;
         }
         let read = data.len().saturating_sub(rest.len());
@@ -116,22 +107,18 @@ impl Lane {
         settled: &mut Vec<Settled>,
     ) {
         self.partial.clear();
-        self.bytes_out = 0;
         self.was_overdue = false;
-        for (job, _) in std::mem::take(&mut self.out).into_iter().rev() {
-            match job.fail(cause, context, now) {
-                Settled::Again(job) | Settled::Strayed(job) => self.waiting.push(job),
-                done @ (Settled::Answered(..) | Settled::Eviction(_)) => settled.push(done),
-            }
+        for attempt in std::mem::take(&mut self.out) {
+            settled.extend(self.waiting.on_lost(attempt, cause, context, now));
         }
     }
 
     /// Checks timeouts. On `false`, close the stream and call [`Self::on_end`].
     #[must_use]
-    pub fn on_tick(&mut self, now: Timestamp, settled: &mut Vec<Settled>) -> bool {
-        settled.extend(self.waiting.expire(now));
+    pub fn on_tick(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) -> bool {
+        self.waiting.expire(context, now, settled);
         // Wait one more tick: after a long iteration of the event loop, a tick may precede replies that have already arrived.
-        let is_overdue = self.out.iter().any(|(job, _)| job.is_overdue(now));
+        let is_overdue = self.out.iter().any(|attempt| attempt.job.is_overdue(now));
         let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
         !(is_overdue && was_overdue)
     }

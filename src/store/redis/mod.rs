@@ -1,8 +1,8 @@
 //! Encodes operations for Redis and interprets its replies, without I/O.
 //!
 //! ```text
-//! Operation ─ job ─> lane ─> a stream to Envoy's redis_proxy, or gateway ─> a callout ─> Redis: scripts/*.lua
-//!    Answer <─ job ─ resp ──────────────────────────────────────────────────────────── its reply
+//! Operation ─ job ─> scheduler ─> lane ─> a stream to Envoy's redis_proxy, or gateway ─> a callout ─> Redis: scripts/*.lua
+//!    Answer <─ job ─ resp ───────────────────────────────────────────────────────────────────────── its reply
 //! ```
 //!
 //! A record is a hash under `<key_prefix><64 hexadecimal digits of the store key>`, to be read with `HGETALL`:
@@ -14,27 +14,39 @@
 //! | `owner`, `attempt` | 32 hexadecimal digits; 1 for the first execution |
 //! | `created`, `lease_until` | milliseconds of Redis's clock; the lease only while in flight |
 //! | `fingerprint`, `fingerprint_version` | 64 hexadecimal digits, and how they were made |
-//! | `reason` | of a failed one, the word of [`crate::record::Reason`] |
+//! | `rule`, `trace`, `request` | for operators: the rule's name, and the ids of the trace and the request |
+//! | `reason`, `status` | of a failed one, the word of [`crate::record::Reason`], and the service's status if it has answered |
 //! | `response` | of a completed one, as [`crate::record::codec`] encodes it |
+//! | `response_until` | of a completed one whose `response` is a tombstone so far: until when retries wait for the real one |
+//! | `part:1` …, `part:count`, `part:bytes`, `part:total` | the parts of that response, their number and size, and its length |
+//! | `grace_lease`, `grace_until` | on a cluster: the expired `lease_until` or `response_until` that a retry has found, and until when its owner may still write |
 //! | `resolved_at`, `resolved_from` | of one that an operator completed: when, and what it was; the filter reads neither |
 //!
-//! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL, PEXPIRE and PTTL on that
-//! key: with EVAL and EVALSHA, that is all an ACL has to allow. [`eviction`] also uses INFO, which is optional.
+//! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL and PEXPIRE on that key: with EVAL and
+//! EVALSHA, that is all an ACL has to allow. [`eviction`] and a claim that finds an expired lease also use INFO, which is optional.
 
 pub mod clock;
+pub mod context;
 pub mod eviction;
 pub mod fault;
 pub mod gateway;
 pub mod job;
 pub mod lane;
 pub mod operation;
+mod queue;
 pub mod resp;
+pub mod scheduler;
 pub mod script;
 pub mod slot;
+mod transfer;
+mod version;
+mod window;
 
+pub use self::context::Context;
 pub use self::eviction::{Eviction, EvictionWatch};
 pub use self::fault::{Cause, Fault};
-pub use self::job::{Answer, Context, Errand, Job, Queue, Settled};
+pub use self::job::{Answer, Errand, Job, Settled};
 pub use self::lane::Lane;
 pub use self::operation::Operation;
+pub use self::scheduler::{Attempt, Scheduler};
 pub use self::script::SCRIPTS;

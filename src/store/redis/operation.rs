@@ -38,16 +38,33 @@ impl Operation {
         nonce: u64,
         not_after: u64,
     ) -> Vec<Cow<'a, [u8]>> {
-        let (command, script) = self.script(scripts).called(call);
-        let mut argv = Vec::with_capacity(15);
+        let mut argv = self.begin_argv(key_prefix, self.script(scripts), call, nonce, not_after);
+        self.push_arguments(&mut argv);
+        argv
+    }
+
+    /// Begins a call of any script for this operation's key.
+    pub(super) fn begin_argv<'a>(
+        &self,
+        key_prefix: &str,
+        script: &Script,
+        call: Call,
+        nonce: u64,
+        not_after: u64,
+    ) -> Vec<Cow<'a, [u8]>> {
+        let (command, script) = script.called(call);
+        let mut argv = Vec::with_capacity(18);
         argv.extend([text(command), text(script), text("1"), owned(self.key(key_prefix))]);
         argv.extend([decimal(nonce), decimal(not_after)]);
+        argv
+    }
+
+    pub(super) fn push_arguments<'a>(&'a self, argv: &mut Vec<Cow<'a, [u8]>>) {
         match self {
-            Self::Claim(claim) => push_claim(&mut argv, claim),
-            Self::Write(claim, write) => push_write(&mut argv, claim, write),
+            Self::Claim(claim) => push_claim(argv, claim),
+            Self::Write(claim, write) => push_write(argv, claim, write),
             Self::Probe(_, owner) => argv.extend([owned(hex(owner.bytes())), text("probe")]),
         }
-        argv
     }
 
     /// The key's name in Redis.
@@ -78,7 +95,7 @@ impl Operation {
         }
     }
 
-    const fn script<'a>(&self, scripts: &'a Scripts) -> &'a Script {
+    pub(super) const fn script<'a>(&self, scripts: &'a Scripts) -> &'a Script {
         match self {
             Self::Claim(_) => &scripts.claim,
             Self::Write(_, Write::Renew { .. }) => &scripts.renew,
@@ -108,27 +125,30 @@ fn push_claim<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &'a Claim) {
 }
 
 fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Write) {
-    argv.push(owned(hex(claim.owner.bytes())));
-    let re_creation =
-        [owned(hex(claim.fingerprint.bytes())), decimal(FINGERPRINT_VERSION), decimal(claim.attempt)];
     match write {
         Write::Renew { lock_ttl, record_ttl } => {
-            argv.extend(re_creation);
+            push_claim_ref(argv, claim);
             argv.extend([millis(*lock_ttl), millis(*record_ttl.max(lock_ttl))]);
         }
         Write::Complete { response, record_ttl } => {
-            argv.extend(re_creation);
+            push_claim_ref(argv, claim);
             argv.extend([millis(*record_ttl), Cow::Borrowed(&**response)]);
         }
         Write::Fail { reason, failed_ttl } => {
-            argv.extend(re_creation);
+            push_claim_ref(argv, claim);
             argv.extend([millis(*failed_ttl), text(reason.as_str()), decimal(reason.status())]);
         }
-        Write::Release => {}
+        Write::Release => argv.push(owned(hex(claim.owner.bytes()))),
     }
 }
 
-const fn text(text: &'static str) -> Cow<'static, [u8]> {
+/// Appends the owner, and what a script needs to create a lost record again.
+pub(super) fn push_claim_ref(argv: &mut Vec<Cow<'_, [u8]>>, claim: &ClaimRef) {
+    argv.extend([owned(hex(claim.owner.bytes())), owned(hex(claim.fingerprint.bytes()))]);
+    argv.extend([decimal(FINGERPRINT_VERSION), decimal(claim.attempt)]);
+}
+
+pub(super) const fn text(text: &'static str) -> Cow<'static, [u8]> {
     Cow::Borrowed(text.as_bytes())
 }
 
@@ -136,11 +156,11 @@ fn owned(text: String) -> Cow<'static, [u8]> {
     Cow::Owned(text.into_bytes())
 }
 
-fn millis(duration: Duration) -> Cow<'static, [u8]> {
+pub(super) fn millis(duration: Duration) -> Cow<'static, [u8]> {
     decimal(duration.min(LONGEST).as_millis() as u64)
 }
 
-fn decimal(number: impl Into<u64>) -> Cow<'static, [u8]> {
+pub(super) fn decimal(number: impl Into<u64>) -> Cow<'static, [u8]> {
     let mut digits = String::with_capacity(20);
     push_number::<10>(&mut digits, number.into());
     owned(digits)
@@ -197,7 +217,7 @@ pub fn read_write(words: &[Value<'_>]) -> Result<WriteReply, Fault> {
 }
 
 /// A record without a valid fingerprint was not written by this filter.
-fn fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
+pub(super) fn fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
     parse_hex(hex).map(Fingerprint::from_bytes).ok_or(Fault::Unreadable)
 }
 

@@ -1,4 +1,4 @@
-//! The five transitions of a record as Lua, and the two ways to call them.
+//! The transitions of a record as Lua, and the two ways to call them.
 
 /// A script's source and digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +29,10 @@ pub struct Scripts {
     pub fail: Script,
     /// Releases a claim.
     pub release: Script,
+    /// Stores a response in parts.
+    pub upload: Script,
+    /// Reads a part of a response.
+    pub download: Script,
 }
 
 macro_rules! script {
@@ -51,11 +55,13 @@ macro_rules! script {
 ///
 /// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was changed.
 pub const SCRIPTS: Scripts = Scripts {
-    claim: script!("claim.lua", "991cb9f35125fc5427247fddc3ee9bdf109ac7ca"),
-    renew: script!("renew.lua", "c8b9403452c7c2dc3dd2027eadac81ef61ebe9e8"),
-    complete: script!("complete.lua", "ca12b8b8233e008a5d4a348442794df1093fbf4d"),
-    fail: script!("fail.lua", "30780304691cd334ba5bcf9cafa855a58fe29761"),
-    release: script!("release.lua", "bef246e303cbfd033d3d28ec6c0f6ea7c8a64bed"),
+    claim: script!("claim.lua", "11fd71bbd0ddb9ee27d25ca492ba4a4d93925a8d"),
+    renew: script!("renew.lua", "84e9d30ce95fd13c1192e04404e0c8a5dd44851e"),
+    complete: script!("complete.lua", "bf2c2b9c6c3a589ebaa47cf6770211f77a3a13dc"),
+    fail: script!("fail.lua", "be174dda20aba2f412893dd5f396b1d573661304"),
+    release: script!("release.lua", "afe0c8461ee157816516396963b7ecb861f8689f"),
+    upload: script!("upload.lua", "271505cd227605458bbefb5f8627b36718522b1b"),
+    download: script!("download.lua", "c95cd6af41c418e95e9a51bdb80f8f5889d3fe28"),
 };
 
 impl Script {

@@ -8,7 +8,12 @@ pub const RANGES: usize = 64;
 /// The range of slots that a key is in. The key has no hash tag: no prefix may have one.
 #[must_use]
 pub fn range_of(key: &[u8]) -> usize {
-    usize::from(slot_of(key)) * RANGES / usize::from(SLOTS)
+    range_of_slot(slot_of(key))
+}
+
+#[must_use]
+pub const fn range_of_slot(slot: u16) -> usize {
+    slot as usize * RANGES / SLOTS as usize
 }
 
 /// Which of `parts` streams carries the keys of a range.

@@ -25,6 +25,8 @@ const BAD_ARGUMENT: HostError = HostError(2);
 /// Envoy silently drops all headers of a larger map.
 const MOST_LINES: usize = 1024;
 const MOST_LINE_BYTES: usize = 1 << 20;
+/// Envoy runs the replies and resumes of a callback recursively, and V8's stack overflows beyond this.
+const MAX_ACTIONS: usize = 300;
 
 /// A kind of host call that a test can make fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,6 +127,8 @@ pub struct FakeHost {
     /// The tick period and the next tick.
     pub(super) tick: Option<(Duration, Timestamp)>,
     pub(super) is_woken: bool,
+    /// The replies and resumes of the current callback.
+    pub(super) actions: usize,
     pub(super) has_ended: bool,
     /// The answer that is being delivered; none where the callout failed.
     pub(super) answer: Option<Answer>,
@@ -178,6 +182,11 @@ impl FakeHost {
         let stream = self.stream_mut(id);
         assert!(!stream.is_closing, "an action on {id:?}, which is closing");
         stream
+    }
+
+    fn count_action(&mut self) {
+        self.actions += 1;
+        assert!(self.actions <= MAX_ACTIONS, "Maximum call stack size exceeded");
     }
 
     fn change(
@@ -424,6 +433,7 @@ impl Host for FakeHost {
 
     fn reply(&mut self, id: StreamId, reply: LocalReply) -> Result<(), HostError> {
         self.note(false);
+        self.count_action();
         assert_fits(&HeaderBlock::parse(reply.headers.clone()).expect("serialized lines"));
         let stream = self.act_on(id);
         assert!(!stream.is_answered, "a reply to {id:?}, which has its answer");
@@ -434,6 +444,7 @@ impl Host for FakeHost {
 
     fn resume(&mut self, id: StreamId, side: Direction) -> Result<(), HostError> {
         self.note(false);
+        self.count_action();
         assert_ne!(self.callback, Some(id), "a resume in the stream's own callback");
         let stream = self.act_on(id);
         assert!(side == Direction::Response || !stream.is_answered, "a resume of a request that is answered");

@@ -597,6 +597,7 @@ impl Proxy {
     fn settle(&mut self) {
         loop {
             let host = self.worker.host();
+            host.actions = 0;
             let mut streams = host.streams.iter_mut();
             if let Some((id, reply)) = streams.find_map(|(id, stream)| Some((*id, stream.reply.take()?))) {
                 self.send_reply(id, &reply);

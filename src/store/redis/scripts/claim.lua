@@ -1,9 +1,36 @@
 -- claim: owner, fingerprint, fingerprint version, lock_ttl, the record's life, "takeover" or "retain"; and for operators the rule,
--- the trace and the request.
+-- the trace and the request. Optional: the longest response to return, the grace, and 1 if Redis may just have had an outage.
 --
 -- The life is no shorter than lock_ttl: a record that ended before its lease could not tell the attempt.
 local owner, fingerprint, fingerprint_version = ARGV[1], ARGV[2], ARGV[3]
 local lock_ttl, life, on_abandoned = tonumber(ARGV[4]), ARGV[5], ARGV[6]
+local room, grace, suspects_outage = tonumber(ARGV[10]) or math.huge, tonumber(ARGV[11]) or 0, ARGV[12] == '1'
+
+-- How long retries still wait for an owner that had to write by `deadline`. After an outage, a live owner needs the grace.
+local function time_left(deadline)
+    if now < deadline then
+        return deadline - now
+    end
+    local info = redis.pcall('INFO', 'cluster')
+    local cluster_enabled = type(info) == 'string' and string.match(info, 'cluster_enabled:(%d)')
+    local left = 0
+    -- The caller can't tell which shard has answered its other commands, so the grace begins when this one takes a write.
+    if cluster_enabled ~= '0' then
+        local noted = redis.call('HMGET', key, 'grace_lease', 'grace_until')
+        if tonumber(noted[1]) == deadline then
+            left = (tonumber(noted[2]) or now) - now
+        else
+            redis.pcall('HSET', key, 'grace_lease', decimal(deadline), 'grace_until', decimal(now + grace))
+            left = grace
+        end
+    end
+    return suspects_outage and cluster_enabled ~= '1' and grace or left
+end
+
+local function in_flight(left)
+    -- A clock that was set back makes no negative time.
+    return { 'in_flight', record.fingerprint, decimal(math.max(0, now - record.created)), decimal(left) }
+end
 
 local attempt = 1
 if record then
@@ -12,9 +39,16 @@ if record then
         return { 'unreadable' }
     end
     if record.state == 'completed' then
+        local left = record.response_until and time_left(record.response_until) or 0
+        if left > 0 then
+            return in_flight(left)
+        end
         local response = redis.call('HGET', key, 'response')
         if not response then
             return { 'unreadable' }
+        end
+        if #response > room then
+            return { 'large', record.fingerprint, record.owner, decimal(#response) }
         end
         return { 'completed', record.fingerprint, response }
     end
@@ -25,12 +59,13 @@ if record then
     if record.owner == owner then
         return { 'claimed', decimal(record.attempt) }
     end
-    if now < record.lease_until then
-        -- A clock that was set back makes no negative time.
-        return { 'in_flight', record.fingerprint, decimal(math.max(0, now - record.created)), decimal(record.lease_until - now) }
-    end
     -- A takeover runs the request again, so only the same request may do it.
-    if on_abandoned ~= 'takeover' or record.fingerprint ~= fingerprint then
+    local may_take_over = on_abandoned == 'takeover' and record.fingerprint == fingerprint
+    local left = may_take_over and time_left(record.lease_until) or record.lease_until - now
+    if left > 0 then
+        return in_flight(left)
+    end
+    if not may_take_over then
         return { 'abandoned', record.fingerprint }
     end
     attempt = math.min(record.attempt + 1, 4294967295)

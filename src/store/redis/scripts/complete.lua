@@ -10,6 +10,9 @@ elseif record.owner ~= owner then
 elseif record.state == 'in_flight' then
     redis.call('HSET', key, 'state', 'completed', 'response', response)
     redis.call('HDEL', key, 'lease_until')
+elseif record.response_until then
+    redis.call('HSET', key, 'response', response)
+    end_upload()
 else
     return { record.state == 'completed' and 'applied' or 'stale' }
 end

@@ -10,6 +10,10 @@ elseif record.owner ~= owner then
 elseif record.state == 'in_flight' then
     redis.call('HSET', key, 'state', 'failed', 'reason', reason)
     redis.call('HDEL', key, 'lease_until')
+elseif record.response_until then
+    -- The owner has given its response up. The outcome that it has stored says more than this failure.
+    end_upload()
+    return { 'applied' }
 else
     return { record.state == 'failed' and 'applied' or 'stale' }
 end

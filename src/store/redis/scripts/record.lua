@@ -1,4 +1,4 @@
--- What the five scripts begin with: the record under KEYS[1]. `now` is the time on Redis's own clock, in milliseconds.
+-- What the scripts of a record begin with: the record under KEYS[1]. `now` is the time on Redis's own clock, in milliseconds.
 --
 -- One key each, so they run in a cluster; Redis 6.0 or later, Valkey. The rules are those of src/record/mod.rs.
 
@@ -8,7 +8,7 @@ local FORMAT = '1'
 local key = KEYS[1]
 
 local found = redis.pcall('HMGET', key, 'v', 'state', 'owner', 'attempt', 'lease_until', 'created', 'reason',
-    'fingerprint', 'fingerprint_version')
+    'fingerprint', 'fingerprint_version', 'response_until')
 if found.err then
     if string.find(found.err, 'WRONGTYPE', 1, true) then
         return { 'unreadable' }
@@ -27,6 +27,7 @@ if found[1] then
         reason = found[7],
         fingerprint = found[8],
         fingerprint_version = found[9],
+        response_until = found[2] == 'completed' and tonumber(found[10]),
     }
     local known = record.state == 'in_flight' and record.lease_until
         or record.state == 'completed'
@@ -43,4 +44,12 @@ end
 -- A moment or a number as Redis keeps it.
 local function decimal(number)
     return string.format('%.0f', number)
+end
+
+-- Removes what only a record has whose response is on its way.
+local function end_upload()
+    for number = 1, tonumber(redis.call('HGET', key, 'part:count')) or 0 do
+        redis.call('HDEL', key, 'part:' .. number)
+    end
+    redis.call('HDEL', key, 'response_until', 'part:count', 'part:bytes', 'part:total')
 end

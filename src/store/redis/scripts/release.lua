@@ -12,8 +12,8 @@ if record.owner ~= ARGV[1] or record.state ~= 'in_flight' then
     return { 'stale' }
 end
 if record.attempt > 1 then
-    -- An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
-    redis.call('HSET', key, 'lease_until', decimal(now))
+    -- An earlier attempt may have run: the next one has to know, so its record stays, without a lease or a grace.
+    redis.call('HSET', key, 'lease_until', decimal(now), 'grace_lease', decimal(now), 'grace_until', decimal(now))
 else
     redis.call('DEL', key)
 end

@@ -6,6 +6,9 @@ if not record then
         'lease_until', lease_until, 'created', decimal(now), 'fingerprint', ARGV[2], 'fingerprint_version', ARGV[3])
 elseif record.owner == owner and record.state == 'in_flight' then
     redis.call('HSET', key, 'lease_until', lease_until)
+elseif record.owner == owner and record.response_until then
+    redis.call('HSET', key, 'response_until', decimal(math.max(record.response_until, tonumber(lease_until))))
+    return { 'applied' }
 else
     return { 'stale' }
 end

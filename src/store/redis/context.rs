@@ -1,0 +1,91 @@
+//! What the jobs of one worker share: settings, nonces, the clock of Redis and the memory for downloads.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::clock::RedisClock;
+use super::fault::Cause;
+use super::script::Scripts;
+use super::transfer::MAX_RESPONSE_BYTES;
+use crate::budget::Budget;
+use crate::clock::Timestamp;
+
+/// The minimum time for flushing writes after an outage. An outbox retries at least every second.
+pub const GRACE: Duration = Duration::from_secs(3);
+/// Time for retry delays, added to the half timeout that a failing attempt can take.
+const PAUSES: Duration = Duration::from_millis(1500);
+
+/// Returns [`GRACE`], extended for long store timeouts.
+#[must_use]
+pub fn grace_for(timeout: Duration) -> Duration {
+    GRACE.max((timeout / 2).saturating_add(PAUSES))
+}
+
+/// State shared by a worker's jobs.
+#[derive(Debug)]
+pub struct Context {
+    pub(super) key_prefix: String,
+    pub(super) scripts: Scripts,
+    /// The timeout per command, including its retry.
+    pub(super) timeout: Duration,
+    attempt_timeout: Duration,
+    pub(super) grace: Duration,
+    pub(super) clock: RedisClock,
+    /// The bytes of responses that are being read in parts.
+    pub(super) downloads: Rc<Budget>,
+    /// When a script last ran.
+    pub(super) replied_at: Option<Timestamp>,
+    last_nonce: u64,
+    /// The causes of failures that have not been reported yet.
+    causes: Vec<Cause>,
+}
+
+impl Context {
+    #[must_use]
+    pub fn new(key_prefix: String, scripts: Scripts, timeout: Duration) -> Self {
+        Self {
+            key_prefix,
+            scripts,
+            timeout,
+            attempt_timeout: timeout / 2,
+            grace: grace_for(timeout),
+            clock: RedisClock::default(),
+            downloads: Budget::new(MAX_RESPONSE_BYTES as u64),
+            replied_at: None,
+            last_nonce: 0,
+            causes: Vec::new(),
+        }
+    }
+
+    /// Sets the starting nonce. Random starts keep workers from accepting each other's replies.
+    pub const fn count_from(&mut self, nonce: u64) {
+        self.last_nonce = nonce;
+    }
+
+    pub(super) const fn next_nonce(&mut self) -> u64 {
+        self.last_nonce = self.last_nonce.wrapping_add(1);
+        self.last_nonce
+    }
+
+    pub(super) const fn attempt_timeout(&self) -> Duration {
+        self.attempt_timeout
+    }
+
+    /// Whether a script has run within `time`.
+    #[must_use]
+    pub fn has_replied_within(&self, time: Duration, now: Timestamp) -> bool {
+        self.replied_at.is_some_and(|replied_at| now.since(replied_at) <= time)
+    }
+
+    /// Returns the causes of failures since the last call.
+    pub fn take_causes(&mut self) -> Vec<Cause> {
+        std::mem::take(&mut self.causes)
+    }
+
+    /// Notes why an operation failed.
+    pub fn note(&mut self, cause: Cause) {
+        if !self.causes.contains(&cause) {
+            self.causes.push(cause);
+        }
+    }
+}

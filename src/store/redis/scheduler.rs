@@ -1,0 +1,167 @@
+//! Decides which job is sent next on one way to Redis, and how much of a response it carries.
+
+use super::context::Context;
+use super::fault::Cause;
+use super::job::{Job, Settled};
+use super::queue::FairQueue;
+use super::resp::Value;
+use super::window::{ByClass, Charge, Class, Window};
+use crate::clock::Timestamp;
+
+/// A response of this size is written at once, however many writes wait. A second command would cost about as much.
+const SMALL_RESPONSE: usize = 1024;
+/// The most expired jobs that wait for the next tick. Until then, no further job is taken from a queue.
+const MAX_EXPIRED: usize = 1024;
+/// The most downloads that one call admits.
+const MAX_ADMITTED: usize = 16;
+
+/// A job that has its part of the window. It returns to the scheduler with its reply, or without one.
+#[derive(Debug)]
+pub struct Attempt {
+    pub job: Job,
+    charge: Charge,
+}
+
+/// The waiting jobs of one way, and its window.
+#[derive(Debug, Default)]
+pub struct Scheduler {
+    queues: ByClass<FairQueue>,
+    /// Downloads that wait for memory.
+    downloads: FairQueue,
+    expired: Vec<Job>,
+    window: Window,
+    last_number: u64,
+    /// When Redis last answered on this way.
+    replied_at: Timestamp,
+    /// An attempt has failed since then.
+    is_failing: bool,
+}
+
+impl Scheduler {
+    pub fn push(&mut self, mut job: Job) {
+        if job.number == 0 {
+            self.last_number += 1;
+            job.number = self.last_number;
+        }
+        if job.needs_memory() { self.downloads.push(job) } else { self.queues.get_mut(job.class()).push(job) }
+    }
+
+    /// Whether no job waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        Class::ALL.iter().all(|class| self.queues.get(*class).is_empty())
+            && self.downloads.is_empty()
+            && self.expired.is_empty()
+    }
+
+    /// Returns the next job that the window has room for.
+    pub fn pop(&mut self, context: &Context, now: Timestamp) -> Option<Attempt> {
+        self.admit_downloads(context);
+        self.window.age(now);
+        for class in Class::ALL {
+            while self.expired.len() < MAX_EXPIRED
+                && self.window.is_open(class)
+                && let Some(mut job) = self.queues.get_mut(class).pop()
+            {
+                if job.has_expired(self.replied_at, context, now) {
+                    self.expired.push(job);
+                    continue;
+                }
+                job.end_wait(self.replied_at, context);
+                let room = match class {
+                    // Under a backlog, every outcome goes before any large response.
+                    Class::Write => {
+                        (self.window.free() / (1 + self.queues.get(class).len())).max(SMALL_RESPONSE)
+                    }
+                    Class::Claim => self.window.offer(),
+                    Class::Bulk => self.window.part(),
+                };
+                let (bytes, offered) = job.fit(room, context);
+                return Some(Attempt { job, charge: self.window.charge(class, bytes, offered, now) });
+            }
+        }
+        None
+    }
+
+    fn admit_downloads(&mut self, context: &Context) {
+        for _ in 0..MAX_ADMITTED {
+            let Some(mut job) = self.downloads.pop() else { return };
+            job.reserve_memory(context);
+            self.push(job);
+        }
+    }
+
+    /// Handles an attempt's reply. Returns `None` if the job goes on.
+    ///
+    /// # Errors
+    /// Returns the attempt if the reply is not its own.
+    #[allow(clippy::result_large_err, reason = "the attempt only moves back to where it came from")]
+    pub fn on_reply(
+        &mut self,
+        attempt: Attempt,
+        reply: &Value<'_>,
+        context: &mut Context,
+        now: Timestamp,
+    ) -> Result<Option<Settled>, Attempt> {
+        let Attempt { job, charge } = attempt;
+        let settled = match job.settle(reply, context, now) {
+            Settled::Strayed(job) => return Err(Attempt { job, charge }),
+            settled @ (Settled::Answered(..) | Settled::Eviction(_) | Settled::Again(_)) => settled,
+        };
+        // `redis_proxy` makes errors of its own, so an error proves nothing about the path.
+        if matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT")) {
+            self.is_failing = true;
+            self.window.on_error(&charge, context.attempt_timeout(), now);
+        } else {
+            (self.replied_at, self.is_failing) = (now, false);
+            self.window.on_delivered(&charge, context.attempt_timeout(), now);
+        }
+        Ok(self.go_on(settled))
+    }
+
+    /// Handles an attempt without a reply, which may have run. Returns `None` if the job goes on.
+    pub fn on_lost(
+        &mut self,
+        attempt: Attempt,
+        cause: Cause,
+        context: &mut Context,
+        now: Timestamp,
+    ) -> Option<Settled> {
+        self.is_failing = true;
+        self.window.on_lost(&attempt.charge);
+        self.go_on(attempt.job.fail(cause, context, now))
+    }
+
+    /// Handles an attempt that never left this process. Returns `None` if the job goes on.
+    pub fn on_unsent(&mut self, attempt: Attempt, context: &mut Context, now: Timestamp) -> Option<Settled> {
+        self.is_failing = true;
+        self.window.refund(&attempt.charge);
+        self.go_on(attempt.job.fail_unsent(Cause::NoAnswer, context, now))
+    }
+
+    /// Ends a job whose attempt the host refused to send.
+    pub fn on_refused(&mut self, attempt: Attempt) -> Settled {
+        self.window.refund(&attempt.charge);
+        attempt.job.give_up()
+    }
+
+    fn go_on(&mut self, settled: Settled) -> Option<Settled> {
+        let Settled::Again(job) = settled else { return Some(settled) };
+        self.push(job);
+        None
+    }
+
+    /// Ends the waiting jobs that have timed out.
+    pub fn expire(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) {
+        settled.extend(self.expired.drain(..).map(Job::give_up));
+        // After a long iteration of the event loop, a tick may precede replies that have already arrived.
+        let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
+        let replied_at = if awaits_reply { now } else { self.replied_at };
+        let mut sweep = |queue: &mut FairQueue| {
+            let expired = queue.sweep(|job| job.has_expired(replied_at, context, now));
+            settled.extend(expired.into_iter().map(Job::give_up));
+        };
+        Class::ALL.into_iter().for_each(|class| sweep(self.queues.get_mut(class)));
+        sweep(&mut self.downloads);
+    }
+}

@@ -1,0 +1,156 @@
+//! The steps that carry a large response to Redis or from it, in parts that fit the window.
+//!
+//! ```text
+//! Complete ─ too large, or failed ─> Outcome ─> Upload ─> Upload … ─> applied
+//! Claim ──── the record's response is too large ─> Download ─> Download … ─> completed
+//! ```
+//!
+//! [`Step::Outcome`] completes the record with a tombstone, so the request can't run again whatever becomes of its response. The last
+//! upload joins the parts, and the record is then the same as one that was written at once.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::fault::{Cause, Fault};
+use super::operation::{decimal, fingerprint, millis, push_claim_ref, text};
+use super::resp::Value;
+use crate::budget::Reservation;
+use crate::fingerprint::Fingerprint;
+use crate::reply::replay::{status_of, tombstone_of};
+use crate::store::{ClaimRef, ClaimReply};
+
+/// The largest value that stores an outcome.
+pub const MAX_OUTCOME_BYTES: usize = 200;
+/// Exceeds the largest stored response, which is about 17 MiB.
+pub const MAX_RESPONSE_BYTES: usize = 32 << 20;
+/// When to retry after a download has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// What a job sends next.
+#[derive(Debug)]
+pub enum Step {
+    /// The operation itself.
+    Whole,
+    /// The fact that the execution has ended.
+    Outcome,
+    /// The part of the response that begins at this offset.
+    Upload(usize),
+    Download(Box<Download>),
+}
+
+/// A response on its way to Redis.
+pub struct Upload<'a> {
+    pub claim: &'a ClaimRef,
+    pub response: &'a [u8],
+    pub record_ttl: Duration,
+}
+
+impl<'a> Upload<'a> {
+    /// Appends the arguments that store the outcome. Retries wait for the response for at least `wait`.
+    pub fn push_outcome(&self, argv: &mut Vec<Cow<'a, [u8]>>, wait: Duration) {
+        let tombstone = tombstone_of(self.response).filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES);
+        let tombstone = tombstone.or_else(|| status_of(self.response)).unwrap_or_default();
+        self.push_common(argv);
+        argv.extend([text("outcome"), millis(wait), Cow::Owned(tombstone)]);
+    }
+
+    /// Appends the arguments that store up to `room` bytes from `offset` on.
+    pub fn push_part(&self, argv: &mut Vec<Cow<'a, [u8]>>, offset: usize, room: usize) {
+        self.push_common(argv);
+        argv.extend([text("part"), decimal(offset as u64), Cow::Borrowed(self.part(offset, room))]);
+    }
+
+    pub fn part(&self, offset: usize, room: usize) -> &'a [u8] {
+        let rest = self.response.get(offset..).unwrap_or_default();
+        rest.get(..room).unwrap_or(rest)
+    }
+
+    fn push_common(&self, argv: &mut Vec<Cow<'a, [u8]>>) {
+        push_claim_ref(argv, self.claim);
+        argv.extend([millis(self.record_ttl), decimal(self.response.len() as u64)]);
+    }
+
+    /// Returns the step that `upload.lua` asks for, or `None` if its reply is that of a whole write.
+    pub fn next_step(&self, words: &[Value<'_>]) -> Option<Step> {
+        match words {
+            [Value::Bulk(b"no_outcome")] => Some(Step::Outcome),
+            [Value::Bulk(b"received"), bytes] => {
+                let offset = usize::try_from(bytes.number()?).ok()?;
+                (offset < self.response.len()).then_some(Step::Upload(offset))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A response on its way from Redis.
+#[derive(Debug)]
+pub struct Download {
+    fingerprint: Fingerprint,
+    /// The record's owner, by which each part is known to be of the same response.
+    owner: Vec<u8>,
+    pub length: usize,
+    response: Vec<u8>,
+    /// Absent while the download waits for memory.
+    pub reservation: Option<Reservation>,
+}
+
+impl Download {
+    /// Begins a download if `claim.lua` has answered that the response is too large for its reply.
+    ///
+    /// # Errors
+    /// Returns a [`Fault`] for a record that no filter has written.
+    pub fn begin(words: &[Value<'_>]) -> Result<Option<Self>, Fault> {
+        let [Value::Bulk(b"large"), Value::Bulk(hex), Value::Bulk(owner), length] = words else {
+            return Ok(None);
+        };
+        let length = length.number().and_then(|length| usize::try_from(length).ok());
+        Ok(Some(Self {
+            fingerprint: fingerprint(hex)?,
+            owner: owner.to_vec(),
+            length: length.filter(|length| *length <= MAX_RESPONSE_BYTES).ok_or(Fault::Unreadable)?,
+            response: Vec::new(),
+            reservation: None,
+        }))
+    }
+
+    pub const fn missing(&self) -> usize {
+        self.length.saturating_sub(self.response.len())
+    }
+
+    /// Appends the arguments that read the next `room` bytes.
+    pub fn push_arguments<'a>(&'a self, argv: &mut Vec<Cow<'a, [u8]>>, room: usize) {
+        argv.push(Cow::Borrowed(&self.owner));
+        let numbers = [self.length, self.response.len(), room.min(self.missing())];
+        argv.extend(numbers.map(|number| decimal(number as u64)));
+    }
+
+    /// Reads the reply of `download.lua`. Returns the claim's result, or `None` while parts are missing.
+    ///
+    /// # Errors
+    /// Returns a [`Fault`] for an invalid reply.
+    pub fn on_reply(&mut self, words: &[Value<'_>]) -> Result<Option<ClaimReply>, Fault> {
+        match words {
+            [Value::Bulk(b"part"), Value::Bulk(part)] if (1..=self.missing()).contains(&part.len()) => {
+                self.response.reserve_exact(self.missing());
+                self.response.extend_from_slice(part);
+                let fingerprint = self.fingerprint;
+                Ok((self.missing() == 0).then(|| ClaimReply::Completed {
+                    fingerprint,
+                    response: std::mem::take(&mut self.response),
+                }))
+            }
+            [Value::Bulk(b"changed" | b"unreadable")] => Ok(Some(self.unfinished())),
+            _ => Err(Fault::Unavailable(Cause::UnexpectedReply)),
+        }
+    }
+
+    /// The result of a download that has failed. It is no store error, because the request has run and must not be forwarded.
+    pub const fn unfinished(&self) -> ClaimReply {
+        ClaimReply::InFlight {
+            fingerprint: self.fingerprint,
+            elapsed: Duration::ZERO,
+            remaining: RETRY_AFTER,
+        }
+    }
+}

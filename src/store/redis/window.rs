@@ -1,0 +1,244 @@
+//! Congestion control for one way to Redis.
+//!
+//! All commands of a worker share one connection, also behind `redis_proxy`, so a small command waits for every byte that was sent before
+//! it. The window keeps those bytes to what the path carries in a few dozen milliseconds. It grows only by what the path has delivered,
+//! and shrinks as soon as replies take longer, before anything times out.
+
+use std::time::Duration;
+
+use crate::clock::Timestamp;
+
+/// What a path of 10 Mbit/s carries in 26 ms.
+const INITIAL: usize = 32 << 10;
+/// A busy worker also reads replies late, and must still get its claims through.
+const MIN_AFTER_DELAY: usize = 16 << 10;
+const MIN_AFTER_LOSS: usize = 4 << 10;
+const MAX: usize = 2 << 20;
+/// How long commands may queue on the path. The shipped `op_timeout` of `redis_proxy` is 100 ms.
+const MAX_QUEUEING: Duration = Duration::from_millis(40);
+/// How long a measurement of the path holds.
+const MEMORY: Duration = Duration::from_secs(1);
+/// A response of this size costs no more than the command around it, so it always comes with the reply to a claim.
+const MIN_OFFER: usize = 512;
+
+/// The kinds of commands, in the order in which they get the free part of the window. Each is sure of a quarter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// Renewals and outcomes. A request runs again if they are too late.
+    Write,
+    /// Claims, releases and probes.
+    Claim,
+    /// Parts of large responses, in either direction.
+    Bulk,
+}
+
+/// One value for each [`Class`].
+#[derive(Debug, Default)]
+pub struct ByClass<T> {
+    write: T,
+    claim: T,
+    bulk: T,
+}
+
+impl Class {
+    pub const ALL: [Self; 3] = [Self::Write, Self::Claim, Self::Bulk];
+}
+
+impl<T> ByClass<T> {
+    pub const fn get(&self, class: Class) -> &T {
+        match class {
+            Class::Write => &self.write,
+            Class::Claim => &self.claim,
+            Class::Bulk => &self.bulk,
+        }
+    }
+
+    pub const fn get_mut(&mut self, class: Class) -> &mut T {
+        match class {
+            Class::Write => &mut self.write,
+            Class::Claim => &mut self.claim,
+            Class::Bulk => &mut self.bulk,
+        }
+    }
+}
+
+/// An attempt's part of the window.
+#[derive(Debug)]
+pub struct Charge {
+    class: Class,
+    bytes: usize,
+    offered: usize,
+    sent_at: Timestamp,
+    /// The window's size and its count of delivered bytes when the attempt was sent.
+    size: usize,
+    delivered: u64,
+}
+
+/// How many bytes may be under way.
+#[derive(Debug)]
+pub struct Window {
+    size: usize,
+    in_flight: ByClass<usize>,
+    /// Bytes of unanswered attempts. They may still be on the path until Redis answers a later one.
+    lost: usize,
+    /// Bytes of responses that claims in flight may bring. Most bring none, so these bytes keep no command waiting.
+    offered: usize,
+    delivered: u64,
+    shortest_round_trip: Duration,
+    /// When the path last carried a good part of the window.
+    confirmed_at: Timestamp,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            size: INITIAL,
+            in_flight: ByClass::default(),
+            lost: 0,
+            offered: 0,
+            delivered: 0,
+            shortest_round_trip: Duration::MAX,
+            confirmed_at: Timestamp::default(),
+        }
+    }
+}
+
+impl Window {
+    /// Forgets a measurement that is too old: other workers may use the path by now.
+    pub fn age(&mut self, now: Timestamp) {
+        if now.since(self.confirmed_at) > MEMORY {
+            self.size = self.size.min(INITIAL);
+            (self.shortest_round_trip, self.confirmed_at) = (Duration::MAX, now);
+        }
+    }
+
+    /// Whether a command of this class may be sent.
+    pub fn is_open(&self, class: Class) -> bool {
+        let own = *self.in_flight.get(class);
+        // Each claim leads to a write, so writes must outrun claims.
+        let has_room = if class == Class::Write { own + self.lost < self.size } else { self.free() > 0 };
+        has_room || own < self.size / 4
+    }
+
+    pub fn free(&self) -> usize {
+        self.size.saturating_sub(self.bytes_in_flight() + self.lost)
+    }
+
+    pub fn bytes_in_flight(&self) -> usize {
+        Class::ALL.iter().map(|class| self.in_flight.get(*class)).sum()
+    }
+
+    /// The size of the next part of a large response.
+    pub fn part(&self) -> usize {
+        self.free().max(self.size / 4)
+    }
+
+    /// The largest response that the next claim may bring.
+    pub fn offer(&self) -> usize {
+        ((self.size / 2).saturating_sub(self.offered) / 4).max(MIN_OFFER)
+    }
+
+    /// Counts an attempt of `bytes`, whose reply may bring up to `offered` more.
+    pub fn charge(&mut self, class: Class, bytes: usize, offered: usize, now: Timestamp) -> Charge {
+        *self.in_flight.get_mut(class) += bytes;
+        self.offered += offered;
+        Charge { class, bytes, offered, sent_at: now, size: self.size, delivered: self.delivered }
+    }
+
+    /// Ends an attempt that says nothing about the path.
+    pub fn refund(&mut self, charge: &Charge) {
+        let in_flight = self.in_flight.get_mut(charge.class);
+        *in_flight = in_flight.saturating_sub(charge.bytes);
+        self.offered = self.offered.saturating_sub(charge.offered);
+    }
+
+    /// Ends an attempt that Redis answered. `timeout` is the time of one attempt.
+    pub fn on_delivered(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
+        self.refund(charge);
+        self.lost = 0;
+        self.delivered = self.delivered.wrapping_add(charge.bytes as u64);
+        let round_trip = now.since(charge.sent_at);
+        self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
+        let target = self.target(timeout);
+        let carried = self.delivered.wrapping_sub(charge.delivered).min(charge.size as u64) as usize;
+        if round_trip > target {
+            self.size = self.size.min(scaled(charge.size, target, round_trip).max(MIN_AFTER_DELAY));
+        } else {
+            self.size = self.size.max(scaled(carried, target, round_trip.max(target / 2)).min(MAX));
+        }
+        if carried >= charge.size / 4 {
+            self.confirmed_at = now;
+        }
+    }
+
+    /// Ends an attempt that was answered with an error. A slow one is the time-out of a proxy.
+    pub fn on_error(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
+        if now.since(charge.sent_at) > self.target(timeout) {
+            self.on_lost(charge);
+        } else {
+            self.refund(charge);
+        }
+    }
+
+    /// Ends an attempt without a reply.
+    pub fn on_lost(&mut self, charge: &Charge) {
+        self.refund(charge);
+        self.lost = (self.lost + charge.bytes).min(MAX);
+        self.size = self.size.min((charge.size / 2).clamp(MIN_AFTER_LOSS, MIN_AFTER_DELAY));
+    }
+
+    /// The round trip that a full window should take.
+    fn target(&self, timeout: Duration) -> Duration {
+        let shortest = Some(self.shortest_round_trip).filter(|known| *known < timeout).unwrap_or_default();
+        shortest + ((timeout - shortest) / 3).min(MAX_QUEUEING)
+    }
+}
+
+/// Returns `bytes` × `target` / `time`.
+fn scaled(bytes: usize, target: Duration, time: Duration) -> usize {
+    (bytes as f64 * target.div_duration_f64(time)) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(125);
+
+    /// Sends one part after the other over a path, and returns the round trips in milliseconds.
+    fn transfer(window: &mut Window, now: &mut Timestamp, bytes_per_milli: usize, delay: u64) -> Vec<u64> {
+        let mut send = || {
+            window.age(*now);
+            let charge = window.charge(Class::Bulk, window.part(), 0, *now);
+            let time = delay + (charge.bytes / bytes_per_milli) as u64;
+            *now = now.after(Duration::from_millis(time));
+            window.on_delivered(&charge, TIMEOUT, *now);
+            time
+        };
+        (0..50).map(|_| send()).collect()
+    }
+
+    #[test]
+    fn a_fast_path_gets_a_large_window_and_a_slow_one_a_short_queue() {
+        let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
+        transfer(&mut window, &mut now, 125_000, 1);
+        assert_eq!(window.free(), MAX);
+        for delay in [0, 40] {
+            now = now.after(2 * MEMORY);
+            let times = transfer(&mut window, &mut now, 1_250, delay);
+            assert!(times.iter().all(|time| (20..100).contains(time)), "{times:?}");
+        }
+    }
+
+    #[test]
+    fn bytes_without_a_reply_count_until_redis_answers_again() {
+        let (mut window, now) = (Window::default(), Timestamp::default());
+        let charge = window.charge(Class::Bulk, window.part(), 0, now);
+        window.on_lost(&charge);
+        assert_eq!((window.free(), window.part()), (0, MIN_AFTER_DELAY / 4));
+        assert!(Class::ALL.into_iter().all(|class| window.is_open(class)));
+        let charge = window.charge(Class::Claim, 400, 0, now);
+        window.on_delivered(&charge, TIMEOUT, now);
+        assert_eq!(window.free(), MIN_AFTER_DELAY);
+    }
+}

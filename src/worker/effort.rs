@@ -1,0 +1,30 @@
+//! Bounds the work of one callback. What is left waits for the next one.
+
+/// Envoy runs the replies and resumes of a callback recursively after it, and V8's stack overflows at about 300.
+const MAX_ACTIONS: usize = 64;
+/// A reply counts once more for each part of this size, because it is copied several times.
+const BYTES_PER_ACTION: usize = 64 << 10;
+/// The most events for exchanges.
+const MAX_STEPS: usize = 1024;
+
+/// What the current callback has done.
+#[derive(Debug, Default)]
+pub struct Effort {
+    actions: usize,
+    steps: usize,
+}
+
+impl Effort {
+    /// Counts a resume, or a reply or request with a body of this size.
+    pub const fn add_action(&mut self, bytes: usize) {
+        self.actions = self.actions.saturating_add(1 + bytes / BYTES_PER_ACTION);
+    }
+
+    pub const fn add_step(&mut self) {
+        self.steps = self.steps.saturating_add(1);
+    }
+
+    pub const fn is_spent(&self) -> bool {
+        self.actions >= MAX_ACTIONS || self.steps >= MAX_STEPS
+    }
+}

@@ -1,0 +1,72 @@
+//! After an outage, the owner of an expired lease has time to write before a retry takes over.
+
+use idempotency::store::redis::{Errand, Job};
+use idempotency::store::{ClaimReply, Write, WriteReply};
+use testkit::RedisServer;
+
+use crate::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, name, only};
+
+const TAKEN_OVER: ClaimReply = ClaimReply::Claimed { attempt: 2 };
+
+/// One server with every slot, or one that doesn't say whether it is part of a cluster.
+fn servers_that_may_be_shards() -> [RedisServer; 2] {
+    let bus = testkit::Port::new();
+    let shard =
+        RedisServer::start_with(&["--cluster-enabled", "yes", "--cluster-port", &bus.number().to_string()]);
+    shard.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    let began = std::time::Instant::now();
+    while !shard.command(&["CLUSTER", "INFO"]).contains("cluster_state:ok") {
+        assert!(began.elapsed() < testkit::PATIENCE, "the cluster does not form");
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    let silent = RedisServer::start();
+    silent.command(&["ACL", "SETUSER", "default", "-info"]);
+    [shard, silent]
+}
+
+fn retry(redis: &RedisServer, suspects_outage: bool) -> ClaimReply {
+    let mut worker = Worker::of(redis);
+    let errand = Errand::Operation { ticket: 1, operation: claim(&claim_ref(1, 2)) };
+    let mut job = Job::new(errand, worker.now, &worker.context);
+    if suspects_outage {
+        job.suspect_outage();
+    }
+    worker.lane.submit(job);
+    claim_reply(only(worker.run_all(), 1)).unwrap()
+}
+
+#[test]
+fn a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage() {
+    let redis = RedisServer::start();
+    redis.command(&["HSET", &redis.in_flight(1), "lease_until", "1"]);
+    assert!(matches!(retry(&redis, true), ClaimReply::InFlight { .. }));
+    assert_eq!(retry(&redis, false), TAKEN_OVER);
+}
+
+#[test]
+fn on_a_shard_each_expired_lease_has_a_grace_of_its_own() {
+    for (redis, is_known) in servers_that_may_be_shards().iter().zip([true, false]) {
+        let holder = claim_ref(1, 1);
+        let set = |field, value| redis.command(&["HSET", &name(&holder), field, value]);
+        redis.in_flight(1);
+        for lease_until in ["1", "2"] {
+            set("lease_until", lease_until);
+            for _ in 0..2 {
+                let ClaimReply::InFlight { remaining, .. } = retry(redis, false) else {
+                    panic!("taken over")
+                };
+                assert!(remaining.as_millis() <= 3_000);
+            }
+            set("grace_until", "3");
+            if lease_until == "1" {
+                let renew = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
+                assert_eq!(Worker::of(redis).write(&holder, renew), Ok(WriteReply::Applied));
+            }
+        }
+        // The failures of other shards don't matter.
+        assert_eq!(retry(redis, is_known), TAKEN_OVER);
+        assert_eq!(Worker::of(redis).write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Applied));
+        let next = Worker::of(redis).claim(claim(&claim_ref(1, 3)));
+        assert_eq!(next, Ok(ClaimReply::Claimed { attempt: 3 }), "a release needs no grace");
+    }
+}

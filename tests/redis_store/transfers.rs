@@ -1,0 +1,149 @@
+//! A large response goes to Redis and back in parts, after the fact that its request has run.
+
+use idempotency::record::Reason;
+use idempotency::record::codec::{ResponseEncoder, StoredResponse};
+use idempotency::store::redis::Answer;
+use idempotency::store::{ClaimRef, ClaimReply, Write, WriteReply};
+use testkit::RedisServer;
+
+use crate::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, complete, name, only, write_reply};
+
+fn large(size: usize) -> Vec<u8> {
+    let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
+    encoder.push(&(0..size as u32).map(|at| at.to_le_bytes()[1]).collect::<Vec<u8>>());
+    encoder.finish()
+}
+
+fn fields(redis: &RedisServer, holder: &ClaimRef) -> Vec<String> {
+    let mut fields: Vec<_> = redis.command(&["HKEYS", &name(holder)]).lines().map(str::to_owned).collect();
+    fields.sort();
+    fields
+}
+
+/// Claims a key, and abandons the upload of its response after the first part.
+fn begin_upload(redis: &RedisServer, holder: &ClaimRef, response: &[u8]) {
+    let mut worker = Worker::of(redis);
+    worker.claim(claim(holder)).unwrap();
+    worker.submit(complete(holder, response));
+    while redis.command(&["HEXISTS", &name(holder), "part:1"]) == "0" {
+        let replies = worker.send();
+        assert_eq!(worker.receive(&replies), []);
+    }
+}
+
+fn retry(redis: &RedisServer) -> ClaimReply {
+    Worker::of(redis).claim(claim(&claim_ref(1, 9))).unwrap()
+}
+
+fn stored(redis: &RedisServer) -> Vec<u8> {
+    let ClaimReply::Completed { response, .. } = retry(redis) else { panic!("{:?}", retry(redis)) };
+    response
+}
+
+#[test]
+fn an_uploaded_record_is_the_same_as_one_written_at_once() {
+    let redis = RedisServer::start();
+    let mut worker = Worker::of(&redis);
+    for (key, size) in [(1, 300_000), (2, 10)] {
+        worker.claim(claim(&claim_ref(key, 1))).unwrap();
+        assert_eq!(
+            write_reply(worker.run(complete(&claim_ref(key, 1), &large(size)))),
+            Ok(WriteReply::Applied)
+        );
+        assert!(redis.command(&["PTTL", &name(&claim_ref(key, 1))]).parse::<i64>().unwrap() > 0);
+    }
+    assert_eq!(fields(&redis, &claim_ref(1, 1)), fields(&redis, &claim_ref(2, 1)));
+    assert!(stored(&redis) == large(300_000));
+}
+
+#[test]
+fn a_retry_waits_for_the_response_and_then_gets_its_tombstone() {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    begin_upload(&redis, &holder, &large(300_000));
+    assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
+    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    let tombstone = stored(&redis);
+    let tombstone = StoredResponse::decode(&tombstone).unwrap();
+    assert_eq!((tombstone.status, tombstone.body, tombstone.headers.len()), (201, None, 1));
+    let renew = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
+    assert_eq!(Worker::of(&redis).write(&holder, renew), Ok(WriteReply::Applied));
+    assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
+}
+
+#[test]
+fn only_the_owner_goes_on_with_an_upload_or_ends_it() {
+    let (holder, stranger) = (claim_ref(1, 1), claim_ref(1, 2));
+    let write = |size| Write::Complete { response: large(size).into(), record_ttl: LIFE };
+    let fail = Write::Fail { reason: Reason::Truncated, failed_ttl: LIFE };
+    for (end, size) in [
+        (write(300_000), Some(300_000)),
+        (write(200_000), Some(200_000)),
+        (write(10), Some(10)),
+        (fail, None),
+    ] {
+        let redis = RedisServer::start();
+        begin_upload(&redis, &holder, &large(300_000));
+        let mut worker = Worker::of(&redis);
+        assert_eq!(worker.write(&stranger, end.clone()), Ok(WriteReply::Stale));
+        assert_eq!(worker.write(&holder, Write::Release), Ok(WriteReply::Stale));
+        assert_eq!(worker.write(&holder, end), Ok(WriteReply::Applied));
+        assert!(
+            fields(&redis, &holder)
+                .iter()
+                .all(|field| !field.starts_with("part") && field != "response_until")
+        );
+        let stored = stored(&redis);
+        assert_eq!(StoredResponse::decode(&stored).unwrap().body.map(<[u8]>::len), size);
+        assert!(size.is_none_or(|size| stored == large(size)));
+    }
+}
+
+#[test]
+fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step() {
+    for is_emptied in [false, true] {
+        for step in 0..6 {
+            let redis = RedisServer::start();
+            let mut worker = Worker::of(&redis);
+            worker.claim(claim(&claim_ref(1, 1))).unwrap();
+            let ticket = worker.submit(complete(&claim_ref(1, 1), &large(2_000_000)));
+            for _ in 0..step {
+                let replies = worker.send();
+                assert_eq!(worker.receive(&replies), []);
+            }
+            if is_emptied {
+                redis.command(&["FLUSHALL"]);
+            } else {
+                worker.send();
+                assert_eq!(worker.lose(), []);
+            }
+            assert_eq!(only(worker.run_all(), ticket), Answer::Write(Ok(WriteReply::Applied)));
+            assert!(stored(&redis) == large(2_000_000), "step {step}");
+        }
+    }
+}
+
+#[test]
+fn a_response_that_changes_while_it_is_read_is_not_replayed() {
+    let redis = RedisServer::start();
+    let mut worker = Worker::of(&redis);
+    worker.run(complete(&claim_ref(1, 1), &large(300_000)));
+    let mut reader = Worker::of(&redis);
+    let ticket = reader.submit(claim(&claim_ref(1, 9)));
+    let mut replies = Vec::new();
+    while replies.len() < 10_000 {
+        replies = reader.send();
+        assert_eq!(reader.receive(&replies), []);
+    }
+    redis.command(&["FLUSHALL"]);
+    worker.run(complete(&claim_ref(1, 2), &large(300_000)));
+    assert!(matches!(claim_reply(only(reader.run_all(), ticket)), Ok(ClaimReply::InFlight { .. })));
+}
+
+#[test]
+fn the_documented_commands_suffice_for_parts() {
+    let acl = "ACL SETUSER default reset on nopass ~idem:* +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +ping +echo";
+    let redis = RedisServer::start();
+    redis.command(&acl.split_whitespace().collect::<Vec<_>>());
+    Worker::of(&redis).run(complete(&claim_ref(1, 1), &large(300_000)));
+    assert!(stored(&redis) == large(300_000));
+}

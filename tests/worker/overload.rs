@@ -1,0 +1,311 @@
+//! Many requests, large responses and stalls on a path of limited bandwidth, with default settings and a virtual clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use idempotency::metrics::{Counter, Gauge};
+use idempotency::worker::host::{CalloutError, StreamId};
+use serde_json::json;
+use testkit::Rng;
+
+use crate::path::Path;
+use crate::proxy::{Call, Memory, Proxy, Request};
+use crate::redis::{Redis, on_redis};
+use crate::{SECOND, configuration, crash, with_rule};
+
+const PATHS: [(u32, u32); 4] = [(10, 20), (10, 0), (100, 5), (1000, 20)];
+
+/// A worker that has used its path before.
+fn on_path(megabits: u32, delay_millis: u32) -> (Proxy, Path) {
+    let (mut proxy, redis) = on_redis(json!({}), json!({}));
+    let mut path = Path::new(redis, megabits, delay_millis);
+    for key in ["first", "second"] {
+        proxy.post(key, "b");
+        path.pass(&mut proxy, SECOND);
+    }
+    for id in proxy.executions.clone() {
+        proxy.respond(id, 201, "paid");
+    }
+    path.pass(&mut proxy, SECOND);
+    (proxy, path)
+}
+
+fn of(caller: &str, key: &str) -> Request {
+    Request::post(key, "").with("x-account-id", caller)
+}
+
+fn body(size: usize) -> String {
+    (0..size / 8).map(|at| format!("{at:07} ")).collect()
+}
+
+/// Waits until each request is forwarded or answered.
+fn decide(proxy: &mut Proxy, path: &mut Path, ids: &[StreamId], time: Duration) {
+    let mut open = ids.to_vec();
+    let is_decided = path.pass_until(proxy, time, |proxy, _| {
+        open.retain(|id| !proxy.received.contains_key(id) && !proxy.forwarded.contains_key(id));
+        open.is_empty()
+    });
+    assert!(is_decided, "{} requests have no answer after {time:?}", open.len());
+}
+
+/// Starts executions of one caller.
+fn start(proxy: &mut Proxy, path: &mut Path, count: usize) -> Vec<StreamId> {
+    let ids: Vec<_> = (0..count).map(|key| proxy.send(&of("heavy", &format!("k{key}")))).collect();
+    decide(proxy, path, &ids, 2 * SECOND);
+    assert!(ids.iter().all(|id| proxy.forwarded.contains_key(id)));
+    ids
+}
+
+/// A light caller's request runs, and its retry is replayed, each within a second.
+fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) {
+    let id = proxy.send(&of("light", key));
+    decide(proxy, path, &[id], SECOND);
+    assert_eq!(proxy.outcome(id), "forwarded", "{key}");
+    proxy.respond(id, 201, body(3_000));
+    assert!(path.pass_until(proxy, SECOND, |proxy, _| !proxy.is_open(id)), "{key}");
+    let retry = proxy.send(&of("light", key));
+    decide(proxy, path, &[retry], SECOND);
+    assert!(proxy.outcome(retry).starts_with("replayed 201"), "{key}: {}", proxy.outcome(retry));
+}
+
+fn is_drained(proxy: &mut Proxy, redis: &Redis) -> bool {
+    (proxy.gauge(Gauge::Outbox), proxy.gauge(Gauge::InFlight), redis.unfinished()) == (0, 0, (0, 0))
+}
+
+#[test]
+fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
+    let (mut proxy, mut path) = on_path(1000, 0);
+    let [payment] = start(&mut proxy, &mut path, 1)[..] else { panic!() };
+    path.stall(&proxy, SECOND / 2);
+    let ids: Vec<_> = (0..700).map(|caller| proxy.send(&of(&format!("c{caller}"), "k"))).collect();
+    decide(&mut proxy, &mut path, &ids, SECOND / 3);
+    assert!(ids.iter().all(|id| proxy.outcome(*id) == "503 store-unavailable"));
+    proxy.respond(payment, 201, "paid");
+    assert!(path.pass_until(&mut proxy, 3 * SECOND, is_drained));
+    let retry = proxy.send(&of("heavy", "k0"));
+    decide(&mut proxy, &mut path, &[retry], SECOND);
+    assert_eq!(proxy.outcome(retry), "replayed 201 paid");
+}
+
+#[test]
+fn hundreds_of_waiters_and_late_bodies_end_in_one_tick() {
+    let mut proxy = with_rule(json!({"in_flight": "wait"}));
+    let first = proxy.post("k", "b");
+    let waiters: Vec<_> = (0..400).map(|_| proxy.post("k", "b")).collect();
+    let late: Vec<_> = (0..400).map(|key| proxy.begin(&Request::post(&format!("k{key}"), "b"))).collect();
+    proxy.respond(first, 201, "paid");
+    proxy.pass(60 * SECOND);
+    assert!(waiters.iter().all(|id| proxy.outcome(*id) == "replayed 201 paid"));
+    assert!(late.iter().all(|id| proxy.outcome(*id).starts_with("408")));
+    assert_eq!(proxy.executions, [first]);
+}
+
+#[test]
+fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
+    let response = body(200_000);
+    for (megabits, delay) in PATHS {
+        let (mut proxy, mut path) = on_path(megabits, delay);
+        let ids = start(&mut proxy, &mut path, 40);
+        let began = proxy.memory.now();
+        ids.iter().for_each(|id| proxy.respond(*id, 201, &response));
+        let has_outcomes = path.pass_until(&mut proxy, SECOND / 2, |_, redis| redis.unfinished().0 == 0);
+        assert!(has_outcomes, "{megabits} Mbit/s: {:?}", path.redis.unfinished());
+        let retry = proxy.send(&of("heavy", "k39"));
+        decide(&mut proxy, &mut path, &[retry], SECOND);
+        assert!(megabits > 100 || proxy.outcome(retry) == "409 in-flight", "{}", proxy.outcome(retry));
+        assert_light_caller_is_served(&mut proxy, &mut path, "during-the-upload");
+        assert!(path.pass_until(&mut proxy, 60 * SECOND, is_drained), "{megabits} Mbit/s");
+        let needed = path.time_for(40 * response.len());
+        assert!(
+            proxy.memory.now().since(began) < needed + 5 * SECOND,
+            "{:?}",
+            proxy.memory.now().since(began)
+        );
+
+        let retries: Vec<_> = (0..40).map(|key| proxy.send(&of("heavy", &format!("k{key}")))).collect();
+        assert_light_caller_is_served(&mut proxy, &mut path, "during-the-download");
+        decide(&mut proxy, &mut path, &retries, needed + 5 * SECOND);
+        let replay = format!("replayed 201 {}", response.trim_end());
+        let replays = retries.iter().filter(|id| proxy.outcome(**id) == replay).count();
+        let refusals = retries.iter().filter(|id| proxy.outcome(**id) == "409 in-flight").count();
+        assert!(
+            replays + refusals == 40 && replays >= if megabits > 10 { 40 } else { 5 },
+            "{replays}, {refusals}"
+        );
+        assert!(path.time_for(path.largest_backlog) < SECOND / 10, "{}", path.largest_backlog);
+    }
+}
+
+#[test]
+fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
+    let (mut proxy, mut path) = on_path(10, 5);
+    let [id] = start(&mut proxy, &mut path, 1)[..] else { panic!() };
+    proxy.respond_with(id, 201, &[("location", "/payments/1")], body(250_000));
+    path.pass(&mut proxy, SECOND / 20);
+    let (mut proxy, mut redis) = (crash(proxy), path.redis);
+    let mut retry = |proxy: &mut Proxy| {
+        let id = proxy.send(&of("heavy", "k0"));
+        redis.pass(proxy, 10 * SECOND);
+        id
+    };
+    let early = retry(&mut proxy);
+    assert_eq!(proxy.outcome(early), "409 in-flight");
+    let late = retry(&mut proxy);
+    assert_eq!(proxy.outcome(late), "409 response-not-kept");
+    assert_eq!((proxy.received[&late].line("location"), proxy.executions.len()), (Some("/payments/1"), 0));
+}
+
+#[test]
+fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
+    let (mut proxy, mut path) = on_path(100, 0);
+    let ids = start(&mut proxy, &mut path, 50);
+    path.stall(&proxy, 5 * SECOND);
+    ids.iter().for_each(|id| proxy.respond(*id, 201, body(250_000)));
+    path.pass(&mut proxy, 5 * SECOND);
+    assert!(
+        ids.iter().all(|id| !proxy.is_open(*id)) && path.largest_backlog < 250_000,
+        "{}",
+        path.largest_backlog
+    );
+    assert!(path.pass_until(&mut proxy, 5 * SECOND, is_drained));
+    assert_eq!(proxy.count(Counter::Tombstones), 0);
+}
+
+#[test]
+fn a_claim_that_was_never_sent_is_not_released() {
+    let (mut proxy, _) = on_redis(json!({}), json!({}));
+    proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
+    let ids: Vec<_> = (0..100).map(|key| proxy.post(&format!("k{key}"), "b")).collect();
+    proxy.pass(SECOND);
+    assert!(ids.iter().all(|id| proxy.outcome(*id) == "503 store-unavailable"));
+    assert_eq!(proxy.count(Counter::OutboxQueued), 0);
+}
+
+#[test]
+fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_it() {
+    for on_store_error in ["deny", "allow"] {
+        let top = json!({"store": {"redis": {"cluster": "redis-link"}}, "on_store_error": on_store_error});
+        let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
+        let mut redis = Redis::default();
+        redis.is_down = true;
+        for round in 0..30 {
+            let ids: Vec<_> = (0..100).map(|key| proxy.post(&format!("k{round}-{key}"), "b")).collect();
+            redis.pass(&mut proxy, SECOND / 4);
+            for id in ids.into_iter().filter(|_| on_store_error == "allow") {
+                proxy.respond(id, 201, "paid");
+            }
+        }
+        redis.pass(&mut proxy, 5 * SECOND);
+        assert_eq!(proxy.gauge(Gauge::Outbox), 3_000);
+        let before = redis.commands;
+        redis.pass(&mut proxy, 4 * SECOND);
+        assert!(redis.commands - before <= 4 * 600, "{on_store_error}: {}", redis.commands - before);
+        redis.is_down = false;
+        redis.pass(&mut proxy, 2 * SECOND);
+        assert_eq!((proxy.gauge(Gauge::Outbox), redis.store.0.len()), (0, proxy.executions.len()));
+    }
+}
+
+#[test]
+fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
+    let top = json!({"store": {"redis": {"cluster": "redis-link"}}, "on_store_error": "allow"});
+    let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({"in_flight": "wait"})));
+    let mut redis = Redis::default();
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    let waiter = proxy.post("k", "b");
+    redis.serve(&mut proxy);
+    proxy.pass(SECOND);
+    assert_eq!((proxy.outcome(waiter).as_str(), proxy.executions.len()), ("409 in-flight", 1));
+
+    // Redis shows a completed record, and fails while its response is read.
+    redis.pass(&mut proxy, 2 * SECOND);
+    proxy.respond(proxy.executions[0], 201, body(200_000));
+    redis.pass(&mut proxy, 2 * SECOND);
+    let retry = proxy.post("k", "b");
+    let (pipe, claim) = redis.take(&mut proxy).unwrap();
+    let reply = redis.answer(&claim, proxy.memory.now());
+    proxy.receive_from(pipe, &reply);
+    proxy.pass(SECOND);
+    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("409 in-flight", 1));
+}
+
+#[test]
+fn a_retained_claim_lives_as_long_as_a_failure() {
+    let rule = json!({"on_abandoned": "retain", "lock_ttl": "3s", "record_ttl": "10s", "failed_ttl": "168h"});
+    for running in [Duration::ZERO, 5 * SECOND] {
+        let mut proxy = with_rule(rule.clone());
+        proxy.post("k", "b");
+        proxy.pass(running);
+        let mut proxy = crash(proxy);
+        proxy.memory.pass(167 * 3600 * SECOND);
+        assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("424 abandoned", 0));
+    }
+}
+
+#[test]
+fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
+    let rule = json!({"lock_ttl": "3s", "record_ttl": "10s", "failed_ttl": "168h"});
+    let (mut proxy, mut redis) = on_redis(json!({}), rule);
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    redis.is_down = true;
+    proxy.respond(proxy.executions[0], 500, "half paid");
+    redis.pass(&mut proxy, 30 * SECOND);
+    redis.is_down = false;
+    redis.pass(&mut proxy, 2 * SECOND);
+    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("424 failed", 1));
+}
+
+/// `MODEL_RUNS` and `MODEL_SEED` choose more storms, or others.
+#[test]
+fn no_storm_runs_a_request_twice_or_outlasts_its_backlog() {
+    let setting = |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().unwrap());
+    let first = setting("MODEL_SEED", 0);
+    for seed in first..first + (setting("MODEL_RUNS", 0) / 100).max(12) {
+        println!("storm {seed}");
+        storm(&mut Rng::new(seed));
+    }
+}
+
+fn storm(rng: &mut Rng) {
+    let (mut proxy, mut path) = on_path(rng.pick(&[10, 100, 1000]), rng.below(21) as u32);
+    let (keys, callers) = (20 + rng.below(200), rng.pick(&[1, 3, 200]));
+    let request = |key: usize| of(&format!("c{}", key % callers), &format!("k{key}"));
+    let sizes: Vec<_> = (0..keys).map(|_| rng.pick(&[200, 200, 2_000, 20_000, 200_000])).collect();
+    let (mut key_of, mut runs, mut answered) = (BTreeMap::new(), BTreeMap::new(), proxy.executions.len());
+    let mut respond = |proxy: &mut Proxy, key_of: &BTreeMap<StreamId, usize>| {
+        while let Some(id) = proxy.executions.get(answered).copied() {
+            answered += 1;
+            assert!(runs.insert(key_of[&id], id).is_none(), "k{} ran twice", key_of[&id]);
+            proxy.respond(id, 201, body(sizes[key_of[&id]]));
+        }
+    };
+    for _ in 0..4 {
+        for _ in 0..rng.below(200) {
+            let key = rng.below(keys);
+            key_of.insert(proxy.send(&request(key)), key);
+        }
+        for _ in 0..3 {
+            if rng.one_in(4) {
+                path.stall(&proxy, Duration::from_millis(100 + rng.below(4_900) as u64));
+            }
+            path.pass(&mut proxy, Duration::from_millis(rng.below(600) as u64));
+            respond(&mut proxy, &key_of);
+        }
+    }
+    path.stall(&proxy, Duration::ZERO);
+    let time = 2 * path.time_for(sizes.iter().sum()) + 5 * SECOND;
+    let is_calm = path.pass_until(&mut proxy, time, |proxy, redis| {
+        respond(proxy, &key_of);
+        proxy.worker.exchanges() == 0 && is_drained(proxy, redis)
+    });
+    assert!(is_calm, "{} exchanges, {:?}", proxy.worker.exchanges(), path.redis.unfinished());
+    assert!(key_of.keys().all(|id| proxy.received.contains_key(id)));
+
+    // Every lease would have ended by now.
+    path.redis.pass(&mut proxy, 70 * SECOND);
+    for key in runs.into_keys() {
+        let retry = proxy.send(&request(key));
+        path.redis.serve(&mut proxy);
+        assert!(proxy.received[&retry].body == body(sizes[key]).as_bytes(), "k{key}");
+    }
+}

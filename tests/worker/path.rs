@@ -1,0 +1,113 @@
+//! A model of the network between a worker and Redis: a bandwidth, a delay, and a backlog in each direction.
+//!
+//! All streams share the path, as they share the connection of `redis_proxy`. What a closed stream has sent still takes its turn.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use idempotency::store::redis::resp::decode;
+use idempotency::worker::host::PipeId;
+
+use crate::proxy::Proxy;
+use crate::redis::Redis;
+
+const STEP: Duration = Duration::from_millis(2);
+
+pub struct Path {
+    pub redis: Redis,
+    bytes_per_milli: f64,
+    delay: f64,
+    up: Direction,
+    down: Direction,
+    /// Redis stands still until then, in milliseconds.
+    stalled_until: f64,
+    /// The most bytes that were on the path at once.
+    pub largest_backlog: usize,
+}
+
+#[derive(Default)]
+struct Direction {
+    /// Each message, and when it arrives.
+    messages: VecDeque<(f64, PipeId, Vec<u8>)>,
+    bytes: usize,
+    busy_until: f64,
+}
+
+impl Direction {
+    fn send(&mut self, pipe: PipeId, message: Vec<u8>, now: f64, bytes_per_milli: f64, delay: f64) {
+        self.busy_until = self.busy_until.max(now) + message.len() as f64 / bytes_per_milli;
+        self.bytes += message.len();
+        self.messages.push_back((self.busy_until + delay, pipe, message));
+    }
+
+    fn arrived(&mut self, now: f64) -> Option<(PipeId, Vec<u8>)> {
+        let (_, pipe, message) = self.messages.pop_front_if(|(at, ..)| *at <= now)?;
+        self.bytes -= message.len();
+        Some((pipe, message))
+    }
+}
+
+impl Path {
+    /// `delay_millis` applies to each direction.
+    pub fn new(redis: Redis, megabits: u32, delay_millis: u32) -> Self {
+        let (up, down) = Default::default();
+        let (bytes_per_milli, delay) = (f64::from(megabits) * 125.0, f64::from(delay_millis));
+        Self { redis, bytes_per_milli, delay, up, down, stalled_until: 0.0, largest_backlog: 0 }
+    }
+
+    pub fn stall(&mut self, proxy: &Proxy, time: Duration) {
+        self.stalled_until = proxy.memory.now().after(time).as_millis() as f64;
+    }
+
+    /// How long the path needs for this many bytes.
+    pub fn time_for(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.bytes_per_milli / 1000.0)
+    }
+
+    pub fn pass(&mut self, proxy: &mut Proxy, time: Duration) {
+        self.pass_until(proxy, time, |_, _| false);
+    }
+
+    /// Lets time pass until the condition holds, and returns whether it did within `time`.
+    pub fn pass_until(
+        &mut self,
+        proxy: &mut Proxy,
+        time: Duration,
+        mut holds: impl FnMut(&mut Proxy, &Redis) -> bool,
+    ) -> bool {
+        let end = proxy.memory.now().after(time);
+        while !holds(proxy, &self.redis) {
+            if proxy.memory.now() >= end {
+                return false;
+            }
+            self.step(proxy);
+        }
+        true
+    }
+
+    fn step(&mut self, proxy: &mut Proxy) {
+        let now = proxy.memory.now().as_millis() as f64;
+        while let Some((pipe, commands)) = self.redis.take(proxy) {
+            let mut rest = commands.as_slice();
+            while let Ok((_, after)) = decode(rest) {
+                let command = rest[..rest.len() - after.len()].to_vec();
+                self.up.send(pipe, command, now, self.bytes_per_milli, self.delay);
+                rest = after;
+            }
+        }
+        self.largest_backlog = self.largest_backlog.max(self.up.bytes).max(self.down.bytes);
+        proxy.pass(STEP);
+        let now = proxy.memory.now().as_millis() as f64;
+        while now >= self.stalled_until
+            && let Some((pipe, command)) = self.up.arrived(now)
+        {
+            let reply = self.redis.answer(&command, proxy.memory.now());
+            self.down.send(pipe, reply, now, self.bytes_per_milli, self.delay);
+        }
+        while let Some((pipe, reply)) = self.down.arrived(now) {
+            if proxy.host().pipes.contains_key(&pipe) {
+                proxy.receive_from(pipe, &reply);
+            }
+        }
+    }
+}
