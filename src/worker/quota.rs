@@ -1,14 +1,44 @@
-//! Opens the counters that limit what this Envoy stores in Redis.
+//! Keeps callers and modes apart in the store: the counters that limit what this Envoy stores in Redis, and the table of shadow mode.
 
 use super::host::Host;
-use crate::config::RedisConfig;
-use crate::exchange::Records;
-use crate::store::usage::Usage;
+use super::store::Backend;
+use crate::clock::Timestamp;
+use crate::config::{Config, LEAST_BYTES_PER_RECORD, Mode, RedisConfig, SharedDataConfig, StoreConfig};
+use crate::exchange::{Records, ShadowTable};
+use crate::store::usage::{Usage, Witness};
+
+/// Covers a record of shadow mode, whose response is a status and a hash.
+const BYTES_PER_SHADOW_RECORD: u64 = LEAST_BYTES_PER_RECORD + 192;
 
 /// Opens the configured record and byte counters.
-pub fn count_records<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -> Result<Records, String> {
+pub fn count_records<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -> Records {
     let shared = || Box::new(host.shared_data());
     let records = |unit| redis.max_records.map(|limit| Usage::of(unit, shared(), store_name, limit.into()));
     let bytes = redis.max_bytes.map(|limit| Usage::new(shared(), store_name, limit));
-    Ok(Records::new(records("records"), records("shadow records"), bytes))
+    Records::new(records("records"), records("shadow records"), bytes)
+}
+
+/// Shares the counts with the other workers, and checks that the store still has what they count.
+pub fn follow_store<T>(records: &mut Records, store: &mut Backend<T>, now: Timestamp) {
+    let Backend::Remote(remote) = store else { return };
+    records.flush(now);
+    for Witness { key, owner } in records.follow_store(&std::mem::take(&mut remote.lost_witnesses), now) {
+        remote.look_for_witness(key, owner, now);
+    }
+}
+
+/// Opens a second embedded table with as many records, if a rule is in shadow mode.
+pub fn open_shadow_table<H: Host>(
+    host: &H,
+    config: &Config,
+    namespace: &str,
+) -> Result<Option<ShadowTable>, String> {
+    let StoreConfig::SharedData(settings) = &config.store else { return Ok(None) };
+    if config.rules.iter().all(|rule| rule.mode != Mode::Shadow) {
+        return Ok(None);
+    }
+    let max_bytes = u64::from(settings.max_records) * BYTES_PER_SHADOW_RECORD;
+    let name = format!("{} shadow records of {namespace}", settings.max_records);
+    let table = host.open_table(&name, &SharedDataConfig { max_bytes, ..settings.clone() })?;
+    Ok(Some(ShadowTable(Box::new(table))))
 }

@@ -146,7 +146,7 @@ impl<H: Host> Shared<H> {
                 owed.on_alias_checked(host, index, write_answer(answer), now);
                 None
             }
-            By::Probe => None,
+            By::Probe | By::Witness => None,
             By::Exchange { id, asked } => Some((id, exchange_answer(asked, answer))),
         }
     }

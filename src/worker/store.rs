@@ -83,6 +83,8 @@ pub enum By {
     Probe,
     /// A probe for a claim of the spill with this index in [`Aliases`](super::aliases::Aliases).
     Alias(usize),
+    /// A probe for a record that a limit counts.
+    Witness,
 }
 
 /// The kind of an exchange's operation.
@@ -102,6 +104,8 @@ const LONGEST_OPERATION: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Remote {
     pub health: Health,
+    /// The owners of the witnesses that the store no longer has.
+    pub lost_witnesses: Vec<Owner>,
     timeout: Duration,
     last_ticket: u64,
     requests: VecDeque<Request>,
@@ -121,6 +125,7 @@ impl Remote {
         };
         Self {
             health: Health::of(config, store_name),
+            lost_witnesses: Vec::new(),
             timeout,
             last_ticket: 0,
             requests: VecDeque::new(),
@@ -180,6 +185,11 @@ impl Remote {
         self.submit(Operation::Probe(key, owner), By::Alias(alias), now, now);
     }
 
+    /// Asks whether the store still has a record that a limit counts.
+    pub fn look_for_witness(&mut self, key: StoreKey, owner: Owner, now: Timestamp) {
+        self.submit(Operation::Probe(key, owner), By::Witness, now, now);
+    }
+
     fn submit(&mut self, operation: Operation, by: By, wait_until: Timestamp, now: Timestamp) {
         self.last_ticket = self.last_ticket.wrapping_add(1);
         let ticket = Ticket(self.last_ticket);
@@ -211,6 +221,9 @@ impl Remote {
         let waiting = self.waiting.remove(ticket)?;
         let is_claim = matches!(waiting.by, By::Exchange { asked: Asked::Claim | Asked::PatientClaim, .. });
         self.unclaimed = (is_claim && *answer == Answer::NotSent).then_some(waiting.owner);
+        if let (By::Witness, Answer::Write(Ok(WriteReply::Stale))) = (&waiting.by, answer) {
+            self.lost_witnesses.push(waiting.owner);
+        }
         let sign = match answer {
             Answer::NotSent
             | Answer::Claim(Err(StoreError::Unavailable))

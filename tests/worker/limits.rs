@@ -224,3 +224,34 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
         }
     }
 }
+
+#[test]
+fn the_limits_follow_a_redis_that_lost_its_records() {
+    let limits = [
+        (json!({"max_records": 10}), 10, 1),
+        (json!({"max_records": 1_000}), 1_000, 1),
+        (json!({"max_bytes": MEBIBYTE}), 104, 10_000),
+    ];
+    for (store, limit, bytes) in limits {
+        // After a loss below the limit, the latest records are there when it is reached.
+        for before in [limit, limit * 2 / 5] {
+            let mut target = limited(REDIS, store.clone(), json!({"scope": "shared"}));
+            let keep = |target: &mut Target, numbers: std::ops::Range<usize>| {
+                let is_kept = |number: &usize| {
+                    target.pay(&payment(*number), bytes) && target.is_replayed(&payment(*number))
+                };
+                numbers.filter(is_kept).count()
+            };
+            assert_eq!(keep(&mut target, 0..before), before, "{store}");
+            target.redis.as_mut().unwrap().0.clear();
+            let mut kept = keep(&mut target, 10_000..10_000 + limit - before);
+            (0..3).for_each(|_| target.pass_a_second());
+            kept += keep(&mut target, 20_000..20_010 + before);
+            assert!(nearly(limit).contains(&kept), "{store} after {before}: {kept}");
+            // What Redis still has keeps counting.
+            (0..20).for_each(|_| target.pass_a_second());
+            assert_eq!(keep(&mut target, 30_000..30_010), 0, "{store} after {before}");
+            assert!(target.proxy.executions.len() >= before + kept);
+        }
+    }
+}

@@ -153,3 +153,22 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
         }
     }
 }
+
+#[test]
+fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
+    for when_full in ["reject", "evict_completed"] {
+        let store = json!({"shared_data": {"max_records": 100, "when_full": when_full}});
+        let mut proxy = Proxy::new(&Memory::default(), &beside_enforced(json!({"store": store})));
+        for request in (0..50).map(payment).chain((0..2_000).map(trial)).chain((50..100).map(payment)) {
+            let id = proxy.send(&request);
+            assert_eq!(proxy.outcome(id), "forwarded", "{when_full}");
+            proxy.respond(id, 201, "made");
+        }
+        for number in 0..100 {
+            let retry = proxy.send(&payment(number));
+            assert_eq!(proxy.outcome(retry), "replayed 201 made", "{when_full}");
+        }
+        assert_eq!((proxy.executions.len(), proxy.count(Counter::StoreErrors)), (2_100, 0));
+        assert_eq!(proxy.count(Counter::ShadowRejected) > 0, when_full == "reject");
+    }
+}
