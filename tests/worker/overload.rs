@@ -132,7 +132,8 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             replays + refusals == 40 && replays >= if megabits > 10 { 40 } else { 5 },
             "{replays}, {refusals}"
         );
-        assert!(path.time_for(path.largest_backlog) < SECOND / 10, "{}", path.largest_backlog);
+        let queue = path.time_for(path.largest_backlog);
+        assert!(queue < SECOND / 10, "{megabits} Mbit/s, {delay} ms: {queue:?}");
     }
 }
 

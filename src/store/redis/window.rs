@@ -72,6 +72,7 @@ pub struct Charge {
     /// The window's size and its count of delivered bytes when the attempt was sent.
     size: usize,
     delivered: u64,
+    counted_at: Timestamp,
 }
 
 /// How many bytes may be under way.
@@ -84,6 +85,8 @@ pub struct Window {
     /// Bytes of responses that claims in flight may bring. Most bring none, so these bytes keep no command waiting.
     offered: usize,
     delivered: u64,
+    /// Since when the path has been carrying bytes that `delivered` doesn't count yet.
+    counted_at: Timestamp,
     shortest_round_trip: Duration,
     /// When the path last carried a good part of the window.
     confirmed_at: Timestamp,
@@ -97,6 +100,7 @@ impl Default for Window {
             lost: 0,
             offered: 0,
             delivered: 0,
+            counted_at: Timestamp::default(),
             shortest_round_trip: Duration::MAX,
             confirmed_at: Timestamp::default(),
         }
@@ -140,9 +144,13 @@ impl Window {
 
     /// Counts an attempt of `bytes`, whose reply may bring up to `offered` more.
     pub fn charge(&mut self, class: Class, bytes: usize, offered: usize, now: Timestamp) -> Charge {
+        if self.bytes_in_flight() == 0 {
+            self.counted_at = now;
+        }
         *self.in_flight.get_mut(class) += bytes;
         self.offered += offered;
-        Charge { class, bytes, offered, sent_at: now, size: self.size, delivered: self.delivered }
+        let Self { size, delivered, counted_at, .. } = *self;
+        Charge { class, bytes, offered, sent_at: now, size, delivered, counted_at }
     }
 
     /// Ends an attempt that says nothing about the path.
@@ -155,7 +163,7 @@ impl Window {
     /// Ends an attempt that Redis answered. `timeout` is the time of one attempt.
     pub fn on_delivered(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
         self.refund(charge);
-        self.lost = 0;
+        (self.lost, self.counted_at) = (0, now);
         self.delivered = self.delivered.wrapping_add(charge.bytes as u64);
         let round_trip = now.since(charge.sent_at);
         self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
@@ -164,7 +172,9 @@ impl Window {
         if round_trip > target {
             self.size = self.size.min(scaled(charge.size, target, round_trip).max(MIN_AFTER_DELAY));
         } else {
-            self.size = self.size.max(scaled(carried, target, round_trip.max(target / 2)).min(MAX));
+            // A short round trip may end right after a large part that took much longer.
+            let time = now.since(charge.counted_at).max(target / 2);
+            self.size = self.size.max(scaled(carried, target, time).min(MAX));
         }
         if carried >= charge.size / 4 {
             self.confirmed_at = now;
