@@ -29,7 +29,7 @@ WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/t
 # The end-to-end tests whose result can depend on the build, and those that pass a key from one build to the other.
 ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: detached guarantees::a_listener guarantees::a_push mesh::istios_envoy mesh::envoy
 ON_BOTH := of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record
-TEST_STEPS := fmt-check build-tests unit build validate e2e cli-test native-test story
+TEST_STEPS := fmt-check build-tests unit build validate e2e cli-test native-test overload story
 # These depend on no clock. They run beside the other steps, in the time that those leave idle.
 IDLE_STEPS := lint planted
 
@@ -123,7 +123,7 @@ native-miri: ## run Miri over the native module's `unsafe` code; installs Miri f
 
 .PHONY: native-asan
 native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
-	@$(WITH_ENVOY) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- $(ARGS) $(WASM_ONLY)
+	@$(WITH_ENVOY) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(WASM_ONLY)
 
 .PHONY: run
 run: setup build $(MODULE) ## run the demo, or protect your own service with UPSTREAM=HOST:PORT; Envoy stays up unless ONCE=1
@@ -191,7 +191,7 @@ validate: setup build ## check that Envoy accepts the configurations in envoy/ a
 
 .PHONY: e2e
 e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## run the tests on a real Envoy; ARGS='name --nocapture' goes to the test binary
-	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY))
+	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY))
 
 .PHONY: cli
 cli: ## build dist/idempotency: the command that checks and explains configurations, and manages records
@@ -216,14 +216,24 @@ released-fixtures: setup setup-redis build ## produce the fixtures in cli/tests/
 clients: setup setup-node build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)
 	ENVOY_PATH=$$(scripts/install-envoy.sh) GO_PATH=$$(scripts/install-go.sh) JAVAC_PATH=$$(scripts/install-java.sh) $(CARGO_TEST) --test e2e client_guide
 
+.PHONY: overload
+overload: setup setup-redis build build-tests ## run the overload tests on both builds, one at a time; ARGS=… as for e2e
+	@for host in wasm native; do \
+	    $(WITH_TEST_MODULE) IDEMPOTENCY_HOST=$$host $(CARGO_TEST) --test e2e -- $(or $(ARGS),overload::) --test-threads 1; \
+	done
+
 .PHONY: chaos
-chaos: setup setup-redis build build-test-hooks ## break real processes under load for MINUTES (10), audit, print a table; SEED=… repeats a run's choices
+chaos: setup setup-redis build build-test-hooks build-tests ## break real processes under load for MINUTES (10), then overload each build for as long; SEED=… repeats a run's choices
 	ENVOY_PATH=$$(scripts/install-envoy.sh) CHAOS_MINUTES=$(or $(MINUTES),10) CHAOS_SEED=$(SEED) \
 	    $(CARGO_TEST) --test e2e -- chaos::storm redis_cluster::storm --nocapture --test-threads 1
+	for host in wasm native; do \
+	    $(WITH_TEST_MODULE) IDEMPOTENCY_HOST=$$host OVERLOAD_MINUTES=$(or $(MINUTES),10) OVERLOAD_SEED=$(SEED) \
+	        $(CARGO_TEST) --test e2e -- overload::storm --nocapture; \
+	done
 
 .PHONY: e2e-matrix
 e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on every Envoy in VERSIONS, some minutes each
-	@scripts/e2e-matrix.sh $(VERSIONS) -- $(ARGS)
+	@scripts/e2e-matrix.sh $(VERSIONS) -- --skip overload:: $(ARGS)
 
 .PHONY: planted
 planted: ## check that each planted bug fails the tests
