@@ -4,6 +4,7 @@ use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::redis::Answer;
 use serde_json::json;
 
+use crate::attacks::{SETTINGS, Target};
 use crate::proxy::Request;
 use crate::redis::on_redis;
 use crate::{SECOND, proxy, with_remote_store, with_rule};
@@ -39,6 +40,21 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
             assert_eq!(send(&Request::post("k", "another"), None), ("422 mismatch".to_owned(), None, 2));
         }
         assert_eq!((proxy.gauge(Gauge::Outbox), proxy.count(Counter::StaleWrites)), (0, 0));
+    }
+}
+
+/// No time passes, so no tick can have written the redirect's record.
+#[test]
+fn a_redirect_is_replayed_right_after_it_was_followed() {
+    for setting in SETTINGS {
+        let mut target = Target::new(setting, json!({}), json!({}));
+        for (path, status) in [("/pay", 307), ("/pay/", 201)] {
+            let (id, outcome) = target.send(&Request::post("k", "b").with(":path", path));
+            assert_eq!(outcome, "forwarded", "{setting:?} {path}");
+            target.respond(id, status, "");
+        }
+        assert_eq!(target.send(&Request::post("k", "b")).1, "replayed 307", "{setting:?}");
+        assert_eq!(target.proxy.count(Counter::Executed), 2);
     }
 }
 
