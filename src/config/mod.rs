@@ -81,10 +81,10 @@ impl Config {
         for warning in &self.warnings {
             log::warn!("{warning}");
         }
-        if let Some(rate) = self.sustained_keys_per_100_seconds() {
+        if let (Some(rate), Some(note)) = (self.sustained_keys_per_100_seconds(), self.capacity_note()) {
             let (whole, hundredths) = (rate / 100, rate % 100);
             log::info!(
-                "the embedded store sustains {whole}.{hundredths:02} new keys per second (max_records / record_ttl)"
+                "the embedded store sustains {whole}.{hundredths:02} new keys per second (max_records / record_ttl) {note}"
             );
             log::info!(
                 "records live in this Envoy process only: after a restart, or in another replica, a retry runs again"

@@ -92,6 +92,10 @@ struct Found {
     /// `None` if the configuration is invalid.
     rules: Option<Vec<String>>,
     sustained_keys_per_second: Option<f64>,
+    /// The average size of a response up to which that rate holds.
+    sustained_response_bytes: Option<u64>,
+    #[serde(skip)]
+    capacity_note: Option<String>,
 }
 
 impl Report {
@@ -253,6 +257,8 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
         valid: config.is_some(),
         rules: config.as_ref().map(|config| config.rules.iter().map(|rule| rule.name.clone()).collect()),
         sustained_keys_per_second: sustained.map(|keys| keys as f64 / 100.0),
+        sustained_response_bytes: config.as_ref().and_then(Config::sustained_response_bytes),
+        capacity_note: config.as_ref().and_then(Config::capacity_note),
     });
     config
 }
@@ -335,8 +341,11 @@ fn to_text(file: &str, report: &Report, strict: bool) -> String {
             let _ = writeln!(text, "  {DIM}->{DIM:#} {advice}");
         }
     }
-    for rate in report.filters.iter().filter_map(|found| found.sustained_keys_per_second) {
-        let _ = writeln!(text, "{file}: the embedded store sustains {rate:.1} new keys per second");
+    for found in &report.filters {
+        if let (Some(rate), Some(note)) = (found.sustained_keys_per_second, &found.capacity_note) {
+            let _ =
+                writeln!(text, "{file}: the embedded store sustains {rate:.1} new keys per second {note}");
+        }
     }
     let (errors, warnings) = (report.count(Severity::Error), report.count(Severity::Warning));
     let rules: Vec<_> = report.filters.iter().filter_map(|found| found.rules.clone()).flatten().collect();
