@@ -139,7 +139,7 @@ impl Owed {
             self.outbox.on_store_reachable();
         }
         self.change(host, |outbox, count| match store {
-            Backend::Embedded(store) => outbox.flush(store, MAX_AT_ONCE, now, count),
+            Backend::Embedded(store) => outbox.flush(store, now, count),
             Backend::Remote(remote) => {
                 for _ in 0..MAX_AT_ONCE {
                     let Some((entry, claim, write)) = outbox.take_due(now) else { break };

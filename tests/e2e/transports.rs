@@ -30,13 +30,15 @@ fn on_virtual_time() -> Scripts {
         source: Box::leak([clock.as_str(), script.source].concat().into_boxed_str()),
         sha1: "0000000000000000000000000000000000000000",
     };
-    let Scripts { claim, renew, complete, fail, release } = SCRIPTS;
+    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
     Scripts {
         claim: script(claim),
         renew: script(renew),
         complete: script(complete),
         fail: script(fail),
         release: script(release),
+        upload: script(upload),
+        download: script(download),
     }
 }
 

@@ -321,15 +321,9 @@ impl Outbox {
         waiting.into_iter().for_each(|id| self.wait(id));
     }
 
-    /// Tries up to `limit` due writes on a synchronous store.
-    pub fn flush(
-        &mut self,
-        store: &mut impl Store,
-        limit: usize,
-        now: Timestamp,
-        count: &mut dyn FnMut(Counter),
-    ) {
-        for _ in 0..limit {
+    /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store.
+    pub fn flush(&mut self, store: &mut impl Store, now: Timestamp, count: &mut dyn FnMut(Counter)) {
+        for _ in 0..MAX_AT_ONCE {
             let Some((id, claim, write)) = self.take_due(now) else { return };
             let answer = store.write(&claim, &write, now);
             self.settle(id, answer, now, count);
