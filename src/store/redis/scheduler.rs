@@ -108,12 +108,14 @@ impl Scheduler {
             Settled::Strayed(job) => return Err(Attempt { job, charge }),
             settled @ (Settled::Answered(..) | Settled::Eviction(_) | Settled::Again(_)) => settled,
         };
-        // `redis_proxy` makes errors of its own, so an error proves nothing about the path.
-        if matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT")) {
-            self.is_failing = true;
+        // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is there.
+        self.is_failing = matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT"));
+        if !self.is_failing {
+            self.replied_at = now;
+        }
+        if let Value::Error(_) = reply {
             self.window.on_error(&charge, context.attempt_timeout(), now);
         } else {
-            (self.replied_at, self.is_failing) = (now, false);
             self.window.on_delivered(&charge, context.attempt_timeout(), now);
         }
         Ok(self.go_on(settled))
