@@ -1,10 +1,10 @@
-//! Store keys, fingerprints, flags, JSON output, metrics and the library are those of the releases.
+//! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
 
 use serde_json::{Value, json};
-use testkit::files::{project, read};
+use testkit::files::{files, project, read};
 use testkit::{Origin, Pace, Redis, deep_merge, default_plugin, first_payment};
 
-use crate::build::{Build, VERSIONS};
+use crate::build::{Build, VERSIONS, released};
 use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
 
 /// A plugin configuration on Redis whose one rule has these settings.
@@ -136,6 +136,28 @@ async fn the_filter_has_every_released_metric() {
         let removed =
             ["idempotency.near_cache.hits ", "idempotency.near_cache.misses ", "idempotency.batch_size "];
         assert!(assert_kept(version, "metrics", &removed, &observe).await > 50);
+    }
+}
+
+#[tokio::test]
+async fn every_released_make_target_and_shipped_path_exists() {
+    let observe = async |build| {
+        let root = match build {
+            Build::Today => project(""),
+            Build::Released(version) => released(version, "source"),
+        };
+        let makefile = read(root.join("Makefile"));
+        let targets =
+            makefile.lines().filter(|line| line.contains(" ## ")).filter_map(|line| line.split_once(':'));
+        let mut facts: Facts = targets.map(|(target, _)| format!("make {target}")).collect();
+        for folder in ["envoy", "deploy", "observability"] {
+            let paths = ["yaml", "json", "service", "py"].map(|kind| files(root.join(folder), kind)).concat();
+            facts.extend(paths.iter().map(|path| path.strip_prefix(&root).unwrap().display().to_string()));
+        }
+        facts
+    };
+    for version in VERSIONS {
+        assert!(assert_kept(version, "project", &["make simulate"], &observe).await > 40);
     }
 }
 

@@ -1,5 +1,8 @@
 //! Today's module takes the place of a released one: in a running Envoy, and in the released files.
 
+use std::net::SocketAddr;
+use std::path::Path;
+
 use serde_json::json;
 use testkit::*;
 
@@ -57,13 +60,37 @@ async fn the_embedded_table_of_0_1_0_stays_in_use_until_the_namespace_changes() 
     assert_runs_once(&envoy, &origin, "/pay").await;
 }
 
+/// Adds the listeners and clusters of the link of 0.1.0, whose filters load the file `module`.
+fn with_old_link(
+    mut builder: envoy::Builder,
+    module: &Path,
+    redis: SocketAddr,
+    origin: &Origin,
+) -> envoy::Builder {
+    let mut bootstrap = Build::Released("0.1.0").bootstrap("envoy/redis.yaml", Build::Today, origin);
+    replace_text(&mut bootstrap, Build::Today.module().to_str().unwrap(), module.to_str().unwrap());
+    replace_text(&mut bootstrap, "@idempotency-redis", &format!("@{}", unique_key()));
+    replace_text(&mut bootstrap, "0.1s", Pace::STEADY.op_timeout);
+    move_cluster(&mut bootstrap, "redis", redis);
+    let of_link = |kind: &str| bootstrap["static_resources"][kind].as_array().unwrap()[1..].to_vec();
+    builder = of_link("listeners").into_iter().fold(builder, envoy::Builder::extra_listener);
+    of_link("clusters").into_iter().fold(builder, envoy::Builder::extra_cluster).internal_listeners()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_0_2_0_owes_is_made_after_the_swap() {
-    for size in [200, 200_000] {
-        let redis = Redis::start().await;
+async fn a_write_that_a_release_owes_is_made_after_the_swap() {
+    for (version, size) in VERSIONS.into_iter().flat_map(|version| [(version, 200), (version, 200_000)]) {
+        println!("{size} B with version {version}");
+        let (redis, origin) = (Redis::start().await, Origin::start().await);
         let relay = Relay::to(redis.addr()).await;
-        let builder = with_module_of("0.2.0").plugin(on_redis(default_plugin(), Pace::STEADY));
-        let (mut envoy, origin) = linked(builder, relay.addr(), Pace::STEADY).with_origin().await;
+        let link_module = tempfile::NamedTempFile::new().unwrap();
+        std::fs::copy(Build::Released(version).module(), &link_module).unwrap();
+        let builder = with_module_of(version).plugin(on_redis(default_plugin(), Pace::STEADY));
+        let builder = match version {
+            "0.1.0" => with_old_link(builder, link_module.path(), relay.addr(), &origin),
+            _ => linked(builder, relay.addr(), Pace::STEADY),
+        };
+        let mut envoy = builder.origin_addr(origin.addr()).start().await;
         let barrier = Barrier::new();
         origin.respond("/pay", Reply::status(201).wait(&barrier).chunk(vec![b'x'; size]));
         let (_, request) = new_payment("/pay");
@@ -75,6 +102,10 @@ async fn a_write_that_0_2_0_owes_is_made_after_the_swap() {
         let (response, ()) = tokio::join!(ask(&envoy, H1, &request), outage);
         envoy.wait_metric("outbox", 1, PATIENCE).await;
 
+        if version == "0.1.0" {
+            std::fs::copy(Build::Today.module(), &link_module).unwrap();
+            envoy.replace_link().await;
+        }
         swap(&mut envoy).await.unwrap();
         envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
         relay.lead_to(redis.addr());
