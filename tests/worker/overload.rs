@@ -200,7 +200,7 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
         assert_eq!(proxy.gauge(Gauge::Outbox), 3_000);
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
-        assert!(redis.commands - before <= 4 * 600, "{on_store_error}: {}", redis.commands - before);
+        assert!(redis.commands - before <= 4 * 100, "{on_store_error}: {}", redis.commands - before);
         redis.is_down = false;
         redis.pass(&mut proxy, 2 * SECOND);
         assert_eq!((proxy.gauge(Gauge::Outbox), redis.store.0.len()), (0, proxy.executions.len()));

@@ -2,9 +2,10 @@
 
 use crate::clock::Timestamp;
 
-/// The retries that may fail in a second, and at once.
-const PER_SECOND: u64 = 250;
-const MILLIS_EACH: u64 = 1000 / PER_SECOND;
+/// One retry may fail in this time, which makes 40 a second.
+const MILLIS_EACH: u64 = 25;
+/// How many retries may be in flight or fail at once.
+const BURST: u64 = 64;
 
 /// A token bucket. A retry that succeeds gets its token back.
 #[derive(Debug, Default)]
@@ -15,7 +16,7 @@ pub(super) struct Pace {
 
 impl Pace {
     pub const fn has_token(&self, now: Timestamp) -> bool {
-        self.full_at < now.as_millis().saturating_add(1000)
+        self.full_at < now.as_millis().saturating_add(BURST * MILLIS_EACH)
     }
 
     pub fn take(&mut self, now: Timestamp) {
