@@ -147,3 +147,16 @@ fn the_documented_commands_suffice_for_parts() {
     Worker::of(&redis).run(complete(&claim_ref(1, 1), &large(300_000)));
     assert!(stored(&redis) == large(300_000));
 }
+
+#[test]
+fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
+    let redis = RedisServer::start();
+    Worker::of(&redis).run(complete(&claim_ref(1, 1), &large(3_000_000)));
+    redis.command(&["CONFIG", "RESETSTAT"]);
+    assert!(stored(&redis) == large(3_000_000));
+    assert!(redis.command(&["INFO", "commandstats"]).contains("cmdstat_hget:calls=2,"));
+    assert_eq!(redis.command(&["DBSIZE"]), "1");
+    // A Redis that takes no copy still replays.
+    redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    assert!(stored(&redis) == large(3_000_000));
+}

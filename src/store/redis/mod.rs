@@ -22,6 +22,8 @@
 //! | `grace_lease`, `grace_until` | on a cluster: the expired `lease_until` or `response_until` that a retry has found, and until when its owner may still write |
 //! | `resolved_at`, `resolved_from` | of one that an operator completed: when, and what it was; the filter reads neither |
 //!
+//! While a response of over 512 KiB is read, `download.lua` keeps a copy in blocks under `<key>:{<key>}`, which is in the same slot.
+//!
 //! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL and PEXPIRE on that key: with EVAL and
 //! EVALSHA, that is all an ACL has to allow. [`eviction`] and a claim that finds an expired lease also use INFO, which is optional.
 

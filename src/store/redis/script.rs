@@ -61,7 +61,7 @@ pub const SCRIPTS: Scripts = Scripts {
     fail: script!("fail.lua", "be174dda20aba2f412893dd5f396b1d573661304"),
     release: script!("release.lua", "afe0c8461ee157816516396963b7ecb861f8689f"),
     upload: script!("upload.lua", "271505cd227605458bbefb5f8627b36718522b1b"),
-    download: script!("download.lua", "c95cd6af41c418e95e9a51bdb80f8f5889d3fe28"),
+    download: script!("download.lua", "f3bb341499e06c5b9e3637637be565fb60131d74"),
 };
 
 impl Script {
