@@ -215,7 +215,7 @@ const MISTAKES: &[Mistake] = &[
     ),
     (
         "detached",
-        "    circuit_breakers:\n      thresholds:\n      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }\n",
+        "    # filter limits them.\n    circuit_breakers:\n      thresholds:\n      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }\n",
         "",
         "warning",
         "execute-circuit-breakers",
