@@ -135,6 +135,10 @@ async fn todays_module_runs_in_the_released_files() {
         let linked = bootstrap(version, "envoy/redis.yaml");
         let envoy = start_linked(linked, &default_plugin(), Pace::PATIENT, redis.addr()).await;
         assert_runs_once(&envoy, &origin, "/pay").await;
-        assert_runs_once(&envoy, &origin, "/large").await;
+        // The client can have a large response before Redis has all its parts.
+        let (key, request) = new_payment("/large");
+        let response = ask(&envoy, H1, &request).await;
+        let (retry, _) = ask_until_decided(&envoy, H1, &request).await;
+        assert_eq!((retry.replays(&response), origin.executions_of(&key)), (true, 1));
     }
 }
