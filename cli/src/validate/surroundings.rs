@@ -18,7 +18,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         check_stop_iteration(filter, config, report);
         check_failure_policy(filter, report);
         check_environment(filter, config, report);
-        check_capabilities(filter, report);
+        check_capabilities(filter, config, report);
     }
     let Some(chain) = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain)) else {
         mesh::check_limits(manifest, filter, config, report);
@@ -229,17 +229,34 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 }
 
 /// A function that Envoy withholds fails in each request, or keeps the module from loading.
-fn check_capabilities(filter: &Filter, report: &mut Report) {
+fn check_capabilities(filter: &Filter, config: &Config, report: &mut Report) {
     const SETTING: &str = "capability_restriction_config";
+    /// The module works without these, and the list that version 0.2.0 shipped lacks them.
+    const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
     let settings = &filter.settings;
     let restriction = settings.at(&["vm_config", SETTING]).or_else(|| settings.get(SETTING));
     let Some(allowed) = restriction.and_then(|restriction| restriction.get("allowed_capabilities")) else {
         return;
     };
-    let missing: Vec<&str> =
-        envoy_configuration::capabilities().filter(|name| allowed.get(name).is_none()).collect();
     // An empty list restricts nothing.
-    if !allowed.members().is_empty() && !missing.is_empty() {
+    if allowed.members().is_empty() {
+        return;
+    }
+    let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
+        .filter(|name| allowed.get(name).is_none())
+        .partition(|name| FOR_DETACHED.contains(name));
+    if !optional.is_empty() && config.execute_cluster.is_some() {
+        report.warn(
+            "capabilities",
+            (&filter.path, allowed.line),
+            format!(
+                "without {}, a configuration update ends the detached executions whose clients have left",
+                optional.join(", ")
+            ),
+            "add it to allowed_capabilities",
+        );
+    }
+    if !missing.is_empty() {
         report.error(
             "capabilities",
             (&filter.path, allowed.line),

@@ -247,3 +247,21 @@ fn metadata_that_the_filter_does_not_read_is_an_error() {
     let found = findings(&validate(&chosen, &[]).expect(1, ""));
     assert!(found.iter().any(|finding| finding["code"] == "route-rule"), "{found:?}");
 }
+
+#[test]
+fn only_detached_executions_need_the_capability_proxy_on_done() {
+    let scratch = Scratch::new();
+    let findings = |text: &str| {
+        let report = run(&["validate", "--json", &scratch.put("envoy.yaml", text)]).json();
+        let all = report["files"][0]["findings"].as_array().unwrap().iter();
+        let own = all.filter(|finding| finding["code"] == "capabilities");
+        own.map(|finding| finding["severity"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let inline = read("envoy/least-privilege.yaml").replace(" proxy_on_done: {},", "");
+    assert_eq!(findings(&inline), [""; 0]);
+    let detached = inline.replace(
+        r#""defaults": {"#,
+        r#""execute_cluster": "execute", "defaults": { "execution": "detached", "execute_timeout": "30s","#,
+    );
+    assert_eq!(findings(&detached), ["warning"]);
+}
