@@ -6,6 +6,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use redis::ConnectionAddr::{Tcp, TcpTls};
+use redis::ConnectionInfo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -15,9 +17,22 @@ pub type Addresses = BTreeSet<SocketAddr>;
 pub type Endpoint = (String, u16);
 type Lookup = watch::Receiver<Option<Result<Addresses, String>>>;
 
+/// A Unix socket has none.
+pub fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
+    let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else { return None };
+    Some((host.clone(), *port))
+}
+
+pub async fn addresses_of(info: &ConnectionInfo) -> io::Result<Addresses> {
+    match endpoint_of(info) {
+        Some(endpoint) => look_up(endpoint).await,
+        None => Ok(Addresses::new()),
+    }
+}
+
 /// Resolves a name. A lookup may take longer than a connection attempt, so later attempts share it. Its result is kept for as long as
 /// it took, at most [`PATIENCE`].
-pub async fn look_up(endpoint: Endpoint) -> io::Result<Addresses> {
+async fn look_up(endpoint: Endpoint) -> io::Result<Addresses> {
     thread_local!(static LOOKUPS: RefCell<HashMap<Endpoint, Lookup>> = RefCell::default());
     let start = |endpoint: &Endpoint| {
         let (endpoint, began, (result, lookup)) = (endpoint.clone(), Instant::now(), watch::channel(None));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::{FutureExt as _, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use redis::ConnectionAddr::{Tcp, TcpTls, Unix};
+use redis::ConnectionAddr::{TcpTls, Unix};
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::cluster_async::Connect;
 use redis::{
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::lookup::look_up;
+use super::lookup::{Addresses, addresses_of};
 use super::warnings::{Topic, warn};
 use super::{NONCE_WORD, PATIENCE, PAUSE, tls};
 
@@ -54,12 +54,7 @@ impl Node {
     /// Starts an attempt every [`PAUSE`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
     /// an attempt early would never let a slow one succeed.
     async fn open_with(info: &ConnectionInfo, config: &AsyncConnectionConfig) -> RedisResult<Self> {
-        let addresses = match info.addr() {
-            Tcp(host, port) | TcpTls { host, port, .. } => {
-                Vec::from_iter(look_up((host.clone(), *port)).await?)
-            }
-            _ => Vec::new(),
-        };
+        let addresses = addresses_of(info).await?;
         let mut attempts = FuturesUnordered::new();
         loop {
             attempts.push(Self::attempt(info, &addresses, config));
@@ -71,13 +66,15 @@ impl Node {
 
     async fn attempt(
         info: &ConnectionInfo,
-        addresses: &[SocketAddr],
+        addresses: &Addresses,
         config: &AsyncConnectionConfig,
     ) -> RedisResult<Self> {
-        let socket: Box<dyn Socket> = match info.addr() {
-            Unix(path) => Box::new(UnixStream::connect(path).await?),
-            _ if addresses.is_empty() => return Err(io::Error::other("the host has no address").into()),
-            _ => select_ok(addresses.iter().map(|address| open_socket(info, *address).boxed())).await?.0,
+        let socket: Box<dyn Socket> = if let Unix(path) = info.addr() {
+            Box::new(UnixStream::connect(path).await?)
+        } else if addresses.is_empty() {
+            return Err(io::Error::other("the host has no address").into());
+        } else {
+            select_ok(addresses.iter().map(|address| open_socket(info, *address).boxed())).await?.0
         };
         let opened =
             MultiplexedConnection::new_with_config(info.redis_settings(), socket, config.clone()).await;
@@ -143,9 +140,9 @@ async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
 
 /// Whether the command has a nonce, and the reply is neither an error nor an array that begins with that nonce.
 fn is_stray(command: &Cmd, reply: &Value) -> bool {
-    let word = |index| match command.args_iter().nth(index)? {
-        Arg::Simple(word) => str::from_utf8(word).ok(),
-        _ => None,
+    let word = |index| {
+        let Arg::Simple(word) = command.args_iter().nth(index)? else { return None };
+        str::from_utf8(word).ok()
     };
     let is_script = word(0).is_some_and(|name| name.starts_with("EVAL"));
     let Some(nonce) = word(NONCE_WORD).and_then(|word| word.parse::<u64>().ok()).filter(|_| is_script) else {

@@ -12,7 +12,7 @@ use redis::{Cmd, ConnectionInfo, IntoConnectionInfo as _, RedisResult, Value};
 use tokio::time::{sleep, timeout};
 
 use super::PATIENCE;
-use super::lookup::{Addresses, Endpoint, look_up};
+use super::lookup::{Addresses, Endpoint, addresses_of, endpoint_of};
 use super::node::Node;
 use super::sentinel::{Sentinels, WaitFor};
 
@@ -49,10 +49,7 @@ impl Place {
             Self::Primary(sentinels) => sentinels.primary(wait_for).await?,
             Self::Cluster(_) => std::future::pending().await,
         };
-        let addresses = match endpoint_of(&server) {
-            Some(endpoint) => look_up(endpoint).await?,
-            None => Addresses::new(),
-        };
+        let addresses = addresses_of(&server).await?;
         Ok((server, addresses))
     }
 
@@ -121,11 +118,6 @@ pub fn moved_to(info: &ConnectionInfo, place: Endpoint) -> ConnectionInfo {
         (*host, *port) = place;
     }
     info.clone().set_addr(address)
-}
-
-fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
-    let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else { return None };
-    Some((host.clone(), *port))
 }
 
 fn password(variable: &str) -> Result<String, String> {
