@@ -206,7 +206,7 @@ impl Errands {
 
 /// The result of a callout.
 pub enum Answer {
-    /// Envoy could not send it.
+    /// It was never sent.
     Unsent(CalloutError),
     /// No response arrived.
     Missing,
@@ -451,7 +451,8 @@ impl Host for Envoy {
         let answer = move |outcome| {
             let answer = match outcome {
                 Outcome::Reply(reply) => Answer::Given(None, reply),
-                Outcome::Missing | Outcome::Unsent => Answer::Missing,
+                Outcome::Missing => Answer::Missing,
+                Outcome::Unsent => Answer::Unsent(CalloutError::Unreachable),
             };
             if let Some(seat) = seat.upgrade() {
                 seat.deliver(id, answer);

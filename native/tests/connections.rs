@@ -110,6 +110,27 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn claims_that_had_no_connection_are_not_released() {
+    let (origin, mut redis) = (Origin::start().await, Redis::start().await);
+    redis.kill();
+    let envoy = builder(&origin, json!({"url": format!("redis://{}", redis.addr())})).start().await;
+    let payments: Vec<_> = (0..100).map(|_| new_payment("/pay")).collect();
+    for response in
+        all_at_once(payments.iter().map(|(_, request)| ask(&envoy, Protocol::Http1, request))).await
+    {
+        assert_eq!(response.kind(), refusal(503, "store-unavailable"));
+    }
+    redis.restart().await;
+    first_payment(&envoy).await;
+    envoy.settled().await;
+    let stats = redis.ask(&["INFO", "commandstats"]).await;
+    let calls =
+        |line: &str| line.strip_prefix("cmdstat_eval")?.split(['=', ',']).nth(1)?.parse::<usize>().ok();
+    assert!((1..payments.len() / 2).contains(&stats.lines().filter_map(calls).sum()), "{stats}");
+    assert!(payments.iter().all(|(key, _)| origin.executions_of(key) == 0));
+}
+
 /// A cluster of one node, which announces its address.
 async fn tls_cluster(tls: &Tls, bus: &Port) -> Redis {
     let bus = bus.number().to_string();
