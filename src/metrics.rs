@@ -152,7 +152,7 @@ metrics! {
         ShadowFailedReplies = "shadow.failed_replies",
         /// Shadow mode: would have got 409 response-not-kept.
         ShadowNotKeptReplies = "shadow.not_kept_replies",
-        /// Shadow mode: would have been refused before any claim.
+        /// Shadow mode: would have been refused before it ran, also because the store is full.
         ShadowRejected = "shadow.rejected",
         /// Duplicates that waited for the first execution.
         Waited = "waited",
@@ -178,7 +178,7 @@ metrics! {
         RunningOver60s = "running.over_60s",
         /// Writes waiting in the outboxes.
         Outbox = "outbox",
-        /// Memory reserved by detached executions, in bytes.
+        /// Memory reserved by detached executions, in bytes, without the reserve for responses.
         DetachedBytes = "detached_bytes",
         /// Workers whose Redis may evict records: it has `maxmemory` and a policy other than `noeviction`.
         RedisEvicting = "redis.evicting",

@@ -236,9 +236,10 @@ settings! {
         /// that of the plugin: filters with the same `vm_id`, `name` and `root_id` then share one, and each of them needs a name of
         /// its own here if they have different rules.
         namespace: String [Text::Name];
-        /// How many records fit.
+        /// How many records fit at least.
         max_records: u32 [1..=16_777_216] = 131072;
-        /// The size of all records together, in bytes: at least 320 × `max_records`.
+        /// The size of all records together, in bytes. 320 × `max_records` of it is set aside for the records, and the
+        /// rest holds their responses.
         max_bytes: u64 [TABLE_BYTES] = 134217728;
         when_full: WhenFull = "reject";
     }
@@ -258,7 +259,8 @@ settings! {
         sentinel: String [Text::Name];
         /// The environment variable of Envoy that holds the password for `url`.
         password_env: String [Text::Name];
-        /// How long an operation may take in total, with queueing and one retry. After that, `on_store_error` decides.
+        /// How long a command and its retry may take. While Redis answers others, a request waits for its turn
+        /// for up to 8 times as long. After that, `on_store_error` decides.
         /// The `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a rule that waits
         /// at least as long.
         timeout: Duration [Span("10ms", "30s", "250ms")] = "250ms";
@@ -459,10 +461,11 @@ settings! {
 settings! {
     /// How much memory one worker may use, see [Limits](#limits).
     LimitSettings => Limits: Any "an object with any of: captured_bytes, detached_bytes, held_bytes, waiters" {
-        /// The total size of the response bodies that are being captured. Beyond that, a new one is not kept.
+        /// The total size of the responses that are being captured or stored. Beyond that, a new one is not kept.
         captured_bytes: u64 [WORKER_BYTES] = 67108864;
         /// The total memory of detached executions. Each takes its request body and `max_response_body_bytes`, and the
-        /// largest that a rule allows must fit. A request that finds no room is refused before it runs: 503
+        /// largest that a rule allows must fit. From the default upwards, most of a response's part comes from
+        /// [a reserve](detached.md#memory). A request that finds no room is refused before it runs: 503
         /// `execution-unavailable`.
         detached_bytes: u64 [WORKER_BYTES] = 67108864;
         /// The total size of the request bodies that wait for their claim. Envoy holds them. A request that finds no
