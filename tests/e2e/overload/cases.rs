@@ -193,6 +193,8 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
         }
     }))
     .await;
+    // The first tries of the last releases still belong to the load.
+    tokio::time::sleep(Duration::from_millis(500)).await;
     // Each write of the outbox is due again within a second.
     let before = site.front.metric("store_errors").await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
