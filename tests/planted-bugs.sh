@@ -52,7 +52,7 @@ through_envoy() {
         --target-dir "$module_target")
     cp "$module_target/wasm32-wasip1/release/idempotency.wasm" "$tree/planted.wasm"
     (cd "$root" && IDEMPOTENCY_WASM="$tree/planted.wasm" IDEMPOTENCY_TEST_WASM="$tree/planted.wasm" \
-        cargo test --locked --test e2e "$@")
+        cargo test --locked --workspace --features idempotency-native/test-hooks --test e2e "$@")
 }
 
 # must_fail NAME COMMAND…: the command has to end with failed tests, not with a build error.
@@ -76,6 +76,16 @@ wanted() {
     local name
     for name in "${only[@]}"; do [ "$name" = "$1" ] && return 0; done
     return 1
+}
+
+# Each of these two takes a condition in Rust under which its bug applies.
+unbound_callbacks() {
+    edit src/worker/effort.rs 'self.actions >= MAX_ACTIONS ||' "self.actions >= MAX_ACTIONS && !$1 ||"
+}
+
+remove_window() {
+    edit src/store/redis/window.rs 'has_room || own' "$1 || has_room || own"
+    edit src/store/redis/scheduler.rs 'job.fit(room, context)' "job.fit(if $1 { 1 << 24 } else { room }, context)"
 }
 
 # The bugs that native tests catch share one build: `planted` is true for the one that PLANTED names.
@@ -103,8 +113,8 @@ RUST
         ') if found != fingerprint && !crate::planted("no_fingerprint_check") =>'
     edit src/exchange/claim.rs 'let body_at = encoded.len().saturating_sub(body.len());' \
         'let body_at = encoded.len() - body.len() + usize::from(crate::planted("replayed_body_cut"));'
-    edit src/exchange/response.rs 'Self::After(_) | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
-        'Self::After(_) | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
+    edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
+        'Self::After { .. } | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
     edit src/exchange/lease.rs 'let write = Write::Renew { lock_ttl: self.rule.lock_ttl,' \
         'let write = Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'
     edit src/exchange/claim.rs 'if self.is_closed {' 'if self.is_closed && !crate::planted("late_claim_goes_on") {'
@@ -116,8 +126,10 @@ RUST
         'if !crate::planted("owed_is_forgotten") { owed.leave(host, store, now); }'
     edit src/worker/owed.rs 'now.after(remote.timeout())' \
         'if crate::planted("release_too_soon") { now } else { now.after(remote.timeout()) }'
-    edit src/worker/health.rs 'now.since(answers.until) <= gap &&' \
-        'crate::planted("outage_unnoticed") || now.since(answers.until) <= gap &&'
+    edit src/worker/health.rs 'now.since(self.answers.until) <= self.gap &&' \
+        'crate::planted("outage_unnoticed") || now.since(self.answers.until) <= self.gap &&'
+    unbound_callbacks 'crate::planted("unbounded_callback")'
+    remove_window 'crate::planted("no_window")'
     edit src/outcome.rs 'OnFailure::Retain =>' \
         'OnFailure::Retain if reason != Reason::ClientGone || !crate::planted("client_gone_frees_the_key") =>'
     edit src/outcome.rs 'OnFailure::Release => ClaimEnd' 'OnFailure::Retain | OnFailure::Release => ClaimEnd'
@@ -175,6 +187,16 @@ bug_cas_none() {
     must_fail cas_none through_envoy contract::
 }
 
+bug_storm_unbounded_callback() {
+    unbound_callbacks true
+    must_fail storm_unbounded_callback through_envoy -- overload::cases::hundreds overload::storm --test-threads 1
+}
+
+bug_storm_no_window() {
+    remove_window true
+    must_fail storm_no_window through_envoy -- overload::cases::large overload::storm --test-threads 1
+}
+
 plant_native no_fencing claims::an_owner_that_lost_its_lease_says_so_and_never_overwrites
 plant_native no_fingerprint_check callers::spellings_of_one_host_are_one_host
 plant_native lease_is_record_ttl claims::a_crash_heals_after_the_lease_and_not_after_the_records_life
@@ -194,8 +216,14 @@ plant_native outage_unnoticed regressions::a_new_worker_takes_nothing_over_right
 plant_native first_of_two_keys key_sources::two_keys_in_one_request_are_refused
 plant_native numbers_through_doubles values::no_two_bodies_are_the_same_for_what_they_lack
 plant_native order_of_items_ignored values::a_retry_that_is_serialised_anew_is_replayed
-# This one takes a build of the module, and minutes: `tests/planted-bugs.sh cas_none`.
-[ ${#only[@]} -eq 0 ] || plant cas_none
+plant_native unbounded_callback overload::a_stall_under_700_requests
+plant_native no_window overload::large_responses_on_a_slow_path
+# Each of these takes a build of the module, and minutes: `tests/planted-bugs.sh cas_none`.
+if [ ${#only[@]} -gt 0 ]; then
+    plant cas_none
+    plant storm_unbounded_callback
+    plant storm_no_window
+fi
 
 echo "$planted bugs planted, $((planted - survived)) caught, $survived not"
 [ "$planted" -gt 0 ] && [ "$survived" -eq 0 ]
