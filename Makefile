@@ -27,7 +27,7 @@ DEMO := cargo build $(WORKSPACE) --example demo && ENVOY_PATH=$$(scripts/install
 WITH_ENVOY := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} ENVOY_PATH=$$(scripts/install-envoy.sh)
 WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-hooks"
 # The end-to-end tests whose result can depend on the build, and those that pass a key from one build to the other.
-ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: detached guarantees::a_listener guarantees::a_push mesh::istios_envoy mesh::envoy
+ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push mesh::istios_envoy mesh::envoy
 ON_BOTH := of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record
 TEST_STEPS := fmt-check build-tests unit build validate e2e cli-test native-test overload story
 # These depend on no clock. They run beside the other steps, in the time that those leave idle.
