@@ -322,12 +322,12 @@ fn outboxes() {
     assert_linear("what an outbox left", 3_000, spilled, |bytes| {
         let mut outbox = Outbox::new(1 << 20);
         outbox.adopt(bytes, now, &mut |_| {});
-        outbox.flush(&mut Down, now, &mut |_| {});
+        while outbox.flush(&mut Down, now, &mut |_| {}) {}
         assert!(outbox.take_due(now).is_none());
-        // Leave the writes pending.
-        let later = now.after(Duration::from_secs(1));
-        let mut out = 0;
+        // Leave the writes pending. Retries are paced.
+        let (mut later, mut out) = (now.after(Duration::from_secs(1)), 0);
         while outbox.take_due(later).is_some() {
+            later = later.after(Duration::from_secs(1));
             out += 1;
         }
         assert_eq!(out, outbox.len());

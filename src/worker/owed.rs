@@ -138,15 +138,19 @@ impl Owed {
         if is_reachable {
             self.outbox.on_store_reachable();
         }
-        self.change(host, |outbox, count| match store {
+        let is_more_due = self.change(host, |outbox, count| match store {
             Backend::Embedded(store) => outbox.flush(store, now, count),
             Backend::Remote(remote) => {
                 for _ in 0..MAX_AT_ONCE {
-                    let Some((entry, claim, write)) = outbox.take_due(now) else { break };
+                    let Some((entry, claim, write)) = outbox.take_due(now) else { return false };
                     remote.retry(entry, claim, write, outbox.renewal_of(entry).unwrap_or(now), now);
                 }
+                true
             }
         });
+        if is_more_due {
+            host.wake();
+        }
     }
 
     /// Moves up to `limit` writes of a spill to the outbox.

@@ -160,3 +160,16 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(stored(&redis) == large(3_000_000));
 }
+
+#[test]
+fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path() {
+    let redis = RedisServer::start();
+    let mut worker = Worker::of(&redis);
+    worker.run(complete(&claim_ref(2, 1), &large(100_000)));
+    worker.claim(claim(&claim_ref(1, 1))).unwrap();
+    worker.now = worker.now.after(LEASE);
+    worker.submit(complete(&claim_ref(1, 1), &large(250_000)));
+    let ticket = worker.submit(claim(&claim_ref(1, 9)));
+    let (_, answer) = worker.run_all().into_iter().find(|(answered, _)| *answered == ticket).unwrap();
+    assert!(matches!(claim_reply(answer), Ok(ClaimReply::Completed { .. })));
+}

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use idempotency::key::StoreKey;
 use idempotency::metrics::{Counter, Gauge};
+use idempotency::record::RecordState;
+use idempotency::store::redis::slot::slot_of;
 use idempotency::worker::host::{CalloutError, StreamId};
 use serde_json::json;
 use testkit::Rng;
@@ -173,6 +176,56 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
 }
 
 #[test]
+fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_stream() {
+    let (mut proxy, mut path) = on_path(1000, 0);
+    let ids = start(&mut proxy, &mut path, 800);
+    path.hung_slots = 0..12_000;
+    ids[20..].iter().for_each(|id| proxy.respond(*id, 201, "paid"));
+    let is_healthy = |key: &StoreKey| slot_of(format!("idem:{}", key.hex()).as_bytes()) >= 12_100;
+    path.pass(&mut proxy, 25 * SECOND);
+    let now = proxy.memory.now();
+    for (_, record) in path.redis.store.0.iter().filter(|(key, _)| is_healthy(key)) {
+        if let RecordState::InFlight { lease_until } = record.state {
+            assert!(lease_until.since(now) > 50 * SECOND, "{:?}", lease_until.since(now));
+        }
+    }
+    let new: Vec<_> = (0..200).map(|key| proxy.send(&of("heavy", &format!("new{key}")))).collect();
+    decide(&mut proxy, &mut path, &new, SECOND);
+    let forwarded = new.iter().filter(|id| proxy.forwarded.contains_key(id)).count();
+    assert!(forwarded >= 40, "a quarter of the keys is on the healthy shard, and {forwarded} ran");
+    path.hung_slots = 0..0;
+    assert!(path.pass_until(&mut proxy, 2 * SECOND, |proxy, _| proxy.gauge(Gauge::Outbox) == 0));
+}
+
+#[test]
+fn a_worker_that_was_busy_for_longer_than_the_timeout_still_serves_its_queue() {
+    let (mut proxy, mut path) = on_path(1000, 0);
+    let mut ids = vec![proxy.send(&of("heavy", "first"))];
+    proxy.pass(SECOND / 30);
+    ids.extend((0..500).map(|key| proxy.send(&of("heavy", &format!("k{key}")))));
+    proxy.memory.pass(SECOND / 2);
+    proxy.pass(SECOND / 20);
+    decide(&mut proxy, &mut path, &ids, SECOND);
+    let forwarded = ids.iter().filter(|id| proxy.forwarded.contains_key(id)).count();
+    assert!(forwarded > 400, "only the first window may fail, and {forwarded} ran");
+}
+
+#[test]
+fn a_completion_whose_reply_was_lost_before_an_outage_is_no_lost_claim() {
+    let (mut proxy, mut path) = on_path(1000, 0);
+    let [id] = start(&mut proxy, &mut path, 1)[..] else { panic!() };
+    proxy.respond(id, 201, "paid");
+    let (_, completion) = path.redis.take(&mut proxy).unwrap();
+    path.redis.answer(&completion, proxy.memory.now());
+    path.stall(&proxy, 8 * SECOND);
+    assert!(
+        path.pass_until(&mut proxy, 12 * SECOND, |proxy, redis| !proxy.is_open(id)
+            && is_drained(proxy, redis))
+    );
+    assert_eq!(proxy.count(Counter::ClaimsLost), 0);
+}
+
+#[test]
 fn a_claim_that_was_never_sent_is_not_released() {
     let (mut proxy, _) = on_redis(json!({}), json!({}));
     proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
@@ -200,7 +253,9 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
         assert_eq!(proxy.gauge(Gauge::Outbox), 3_000);
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
-        assert!(redis.commands - before <= 4 * 100, "{on_store_error}: {}", redis.commands - before);
+        // Each retry has two attempts.
+        let per_second = if on_store_error == "allow" { 1_100 } else { 100 };
+        assert!(redis.commands - before <= 4 * per_second, "{on_store_error}: {}", redis.commands - before);
         redis.is_down = false;
         redis.pass(&mut proxy, 2 * SECOND);
         assert_eq!((proxy.gauge(Gauge::Outbox), redis.store.0.len()), (0, proxy.executions.len()));

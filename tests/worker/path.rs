@@ -3,14 +3,17 @@
 //! All streams share the path, as they share the connection of `redis_proxy`. What a closed stream has sent still takes its turn.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
-use idempotency::store::redis::resp::decode;
+use idempotency::store::redis::resp::{Value, decode};
+use idempotency::store::redis::slot::slot_of;
 use idempotency::worker::host::PipeId;
 
 use crate::proxy::Proxy;
 use crate::redis::Redis;
 
+const OP_TIMEOUT_MILLIS: f64 = 100.0;
 const STEP: Duration = Duration::from_millis(2);
 
 pub struct Path {
@@ -21,6 +24,8 @@ pub struct Path {
     down: Direction,
     /// Redis stands still until then, in milliseconds.
     stalled_until: f64,
+    /// The commands for these slots fail at the time-out of `redis_proxy`, which keeps later replies waiting.
+    pub hung_slots: Range<u16>,
     /// The most bytes that were on the path at once.
     pub largest_backlog: usize,
 }
@@ -52,7 +57,16 @@ impl Path {
     pub fn new(redis: Redis, megabits: u32, delay_millis: u32) -> Self {
         let (up, down) = Default::default();
         let (bytes_per_milli, delay) = (f64::from(megabits) * 125.0, f64::from(delay_millis));
-        Self { redis, bytes_per_milli, delay, up, down, stalled_until: 0.0, largest_backlog: 0 }
+        Self {
+            redis,
+            bytes_per_milli,
+            delay,
+            up,
+            down,
+            stalled_until: 0.0,
+            hung_slots: 0..0,
+            largest_backlog: 0,
+        }
     }
 
     pub fn stall(&mut self, proxy: &Proxy, time: Duration) {
@@ -101,8 +115,12 @@ impl Path {
         while now >= self.stalled_until
             && let Some((pipe, command)) = self.up.arrived(now)
         {
-            let reply = self.redis.answer(&command, proxy.memory.now());
-            self.down.send(pipe, reply, now, self.bytes_per_milli, self.delay);
+            let (reply, delay) = if self.hung_slots.contains(&slot(&command)) {
+                (b"-upstream failure\r\n".to_vec(), OP_TIMEOUT_MILLIS)
+            } else {
+                (self.redis.answer(&command, proxy.memory.now()), self.delay)
+            };
+            self.down.send(pipe, reply, now, self.bytes_per_milli, delay);
         }
         while let Some((pipe, reply)) = self.down.arrived(now) {
             if proxy.host().pipes.contains_key(&pipe) {
@@ -110,4 +128,10 @@ impl Path {
             }
         }
     }
+}
+
+fn slot(command: &[u8]) -> u16 {
+    let Ok((Value::Array(words), _)) = decode(command) else { panic!("a command") };
+    let Value::Bulk(key) = words[3] else { panic!("a key") };
+    slot_of(key)
 }

@@ -89,7 +89,7 @@ enum Out {
 type Due = BinaryHeap<Reverse<(Timestamp, EntryId)>>;
 
 /// When the writes of one kind are due. Retries are paced, and hold up no first attempt.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Schedule {
     first_attempts: Due,
     retries: Due,
@@ -97,6 +97,14 @@ struct Schedule {
 }
 
 impl Schedule {
+    const fn new(pace: Pace) -> Self {
+        Self { first_attempts: Due::new(), retries: Due::new(), pace }
+    }
+
+    fn clear(&mut self) {
+        (self.first_attempts, self.retries) = Default::default();
+    }
+
     fn next_due(&mut self, entries: &IdMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
         let pop = |due: &mut Due| loop {
             let Reverse((due_at, id)) = *due.peek().filter(|Reverse((due_at, _))| *due_at <= now)?;
@@ -127,11 +135,10 @@ impl Outbox {
     /// An empty outbox that holds at most `max_bytes` of responses.
     #[must_use]
     pub fn new(max_bytes: u64) -> Self {
-        let (writes_due, releases_due) = Default::default();
         Self {
             entries: IdMap::default(),
-            writes_due,
-            releases_due,
+            writes_due: Schedule::new(Pace::OF_OUTCOMES),
+            releases_due: Schedule::new(Pace::OF_RELEASES),
             next_id: 0,
             releases: Budget::new(MAX_RELEASES),
             bytes: Budget::new(max_bytes),
@@ -149,7 +156,9 @@ impl Outbox {
     }
 
     pub fn clear(&mut self) {
-        (self.entries, self.writes_due, self.releases_due) = Default::default();
+        self.entries = IdMap::default();
+        self.writes_due.clear();
+        self.releases_due.clear();
     }
 
     /// Queues a write and reports metrics to `count`.
@@ -235,7 +244,7 @@ impl Outbox {
 
     /// Lets every outcome be retried when it is due. Once the store answers, owners have only a short grace to write.
     pub fn on_store_reachable(&mut self) {
-        self.writes_due.pace = Pace::default();
+        self.writes_due.pace = Pace::OF_OUTCOMES;
     }
 
     /// Schedules an entry's next operation.
@@ -262,6 +271,10 @@ impl Outbox {
             schedule.pace.give_back();
         }
         match answer {
+            // The write itself may have been applied, and its reply lost. Only another attempt tells that from a takeover.
+            Ok(WriteReply::Stale) if renewal => {
+                (entry.next_try, entry.renew_at) = (now, now.after(entry.lock_ttl))
+            }
             Ok(WriteReply::Stale) => {
                 count_stale(&entry.write, count);
                 return self.forget(id);
@@ -317,17 +330,19 @@ impl Outbox {
         }
         let waiting = self.entries.iter().filter(|(_, entry)| entry.out == Out::Nothing);
         let waiting: Vec<EntryId> = waiting.map(|(id, _)| EntryId(id)).collect();
-        (self.writes_due, self.releases_due) = Default::default();
+        self.writes_due.clear();
+        self.releases_due.clear();
         waiting.into_iter().for_each(|id| self.wait(id));
     }
 
-    /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store.
-    pub fn flush(&mut self, store: &mut impl Store, now: Timestamp, count: &mut dyn FnMut(Counter)) {
+    /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store. Returns whether more may be due.
+    pub fn flush(&mut self, store: &mut impl Store, now: Timestamp, count: &mut dyn FnMut(Counter)) -> bool {
         for _ in 0..MAX_AT_ONCE {
-            let Some((id, claim, write)) = self.take_due(now) else { return };
+            let Some((id, claim, write)) = self.take_due(now) else { return false };
             let answer = store.write(&claim, &write, now);
             self.settle(id, answer, now, count);
         }
+        true
     }
 
     fn forget(&mut self, id: EntryId) {

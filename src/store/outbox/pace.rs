@@ -2,28 +2,30 @@
 
 use crate::clock::Timestamp;
 
-/// One retry may fail in this time, which makes 40 a second.
-const MILLIS_EACH: u64 = 25;
-/// How many retries may be in flight or fail at once.
-const BURST: u64 = 64;
-
 /// A token bucket. A retry that succeeds gets its token back.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Pace {
+    /// The time for one token. The bucket holds those of a second and a half.
+    millis_each: u64,
     /// When the bucket is full again.
     full_at: u64,
 }
 
 impl Pace {
+    /// 500 a second, so that a shard that is back is found within its grace among the writes for one that is not.
+    pub const OF_OUTCOMES: Self = Self { millis_each: 2, full_at: 0 };
+    /// 40 a second. Nothing has run under these claims, and there may be one for each refused request.
+    pub const OF_RELEASES: Self = Self { millis_each: 25, full_at: 0 };
+
     pub const fn has_token(&self, now: Timestamp) -> bool {
-        self.full_at < now.as_millis().saturating_add(BURST * MILLIS_EACH)
+        self.full_at < now.as_millis().saturating_add(1500)
     }
 
     pub fn take(&mut self, now: Timestamp) {
-        self.full_at = self.full_at.max(now.as_millis()).saturating_add(MILLIS_EACH);
+        self.full_at = self.full_at.max(now.as_millis()).saturating_add(self.millis_each);
     }
 
     pub const fn give_back(&mut self) {
-        self.full_at = self.full_at.saturating_sub(MILLIS_EACH);
+        self.full_at = self.full_at.saturating_sub(self.millis_each);
     }
 }

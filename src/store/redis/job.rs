@@ -21,7 +21,7 @@ use super::operation::{Operation, decimal, millis, read_claim, read_write, text}
 use super::resp::{Value, encode_command};
 use super::script::{Call, Script, Scripts};
 use super::slot::{range_of_slot, slot_of};
-use super::transfer::{Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, Step, Upload};
+use super::transfer::{Arrival, Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, Step, Upload};
 use super::window::Class;
 use crate::clock::Timestamp;
 use crate::share::Caller;
@@ -31,6 +31,8 @@ use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 const MOST_LATE: u8 = 3;
 /// A job waits for its turn for this many timeouts.
 const TIMEOUTS_OF_PATIENCE: u32 = 8;
+/// A download takes at most this many timeouts: by default twice what the largest response needs at 10 Mbit/s.
+const TIMEOUTS_OF_A_DOWNLOAD: u32 = 120;
 /// The usual size of a command without a response.
 const COMMAND_BYTES: usize = 400;
 
@@ -67,6 +69,9 @@ pub struct Job {
     suspects_outage: bool,
     call: Call,
     slot: u16,
+    asked_at: Timestamp,
+    /// What a claim has seen of a response that is on its way to the record.
+    arrival: Option<Arrival>,
     /// No step begins after this time.
     patience: Timestamp,
     /// The deadline of the current step.
@@ -111,6 +116,8 @@ impl Job {
             suspects_outage: false,
             call: Call::Name,
             slot: slot_of(key.as_bytes()),
+            asked_at: now,
+            arrival: None,
             patience: now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)),
             deadline,
             until: deadline,
@@ -144,7 +151,8 @@ impl Job {
 
     pub(super) fn class(&self) -> Class {
         match (&self.step, self.operation()) {
-            (Step::Upload(_) | Step::Download(_), _) => Class::Bulk,
+            (Step::Upload(_), _) => Class::Upload,
+            (Step::Download(_), _) => Class::Download,
             (_, Some(Operation::Write(_, write))) if *write != Write::Release => Class::Write,
             (Step::Whole | Step::Outcome, _) => Class::Claim,
         }
@@ -311,7 +319,14 @@ impl Job {
         self.step = if let Some(Operation::Claim(_)) = self.operation() {
             match Download::begin(words)? {
                 Some(download) => Step::Download(Box::new(download)),
-                None => return Ok(Some(Answer::Claim(Ok(read_claim(words)?)))),
+                None => {
+                    let reply = read_claim(words)?;
+                    self.arrival = Arrival::follow(self.arrival.take(), &reply, words);
+                    if self.arrival.is_none() {
+                        return Ok(Some(Answer::Claim(Ok(reply))));
+                    }
+                    Step::Whole
+                }
             }
         } else {
             match self.upload().and_then(|upload| upload.next_step(words)) {
@@ -327,7 +342,8 @@ impl Job {
         self.deadline = now.after(context.timeout);
         // The outbox continues an upload, but a download that ends is lost.
         if let Step::Download(_) = self.step {
-            self.patience = now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE));
+            let end = self.asked_at.after(context.timeout.saturating_mul(TIMEOUTS_OF_A_DOWNLOAD));
+            self.patience = now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)).min(end);
         }
         Settled::Again(self)
     }
@@ -380,7 +396,7 @@ impl Job {
         let Errand::Operation { ticket, operation } = self.errand else { return Settled::Eviction(None) };
         let answer = match (self.step, operation) {
             (Step::Download(download), _) => Answer::Claim(Ok(download.unfinished())),
-            (_, Operation::Claim(_)) => Answer::Claim(Err(error)),
+            (_, Operation::Claim(_)) => Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error)),
             (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
         };
         Settled::Answered(ticket, answer, self.quiet_at)

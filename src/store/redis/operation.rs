@@ -179,7 +179,10 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
             let attempt = attempt.number().and_then(|attempt| u32::try_from(attempt).ok());
             ClaimReply::Claimed { attempt: attempt.ok_or_else(unexpected)? }
         }
-        (b"in_flight", [Value::Bulk(hex), elapsed, remaining]) => ClaimReply::InFlight {
+        (
+            b"in_flight",
+            [Value::Bulk(hex), elapsed, remaining] | [Value::Bulk(hex), elapsed, remaining, _],
+        ) => ClaimReply::InFlight {
             fingerprint: fingerprint(hex)?,
             elapsed: duration(elapsed).ok_or_else(unexpected)?,
             remaining: duration(remaining).ok_or_else(unexpected)?,

@@ -1,4 +1,4 @@
-//! Jobs that wait to be sent. Callers take turns, and each caller's jobs keep their order.
+//! Jobs that wait to be sent. Groups, such as callers, take turns, and each group's jobs keep their order.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -8,13 +8,13 @@ use super::job::Job;
 /// The most jobs that one call of [`FairQueue::sweep`] looks at.
 const MAX_SWEPT: usize = 1024;
 
-/// A job's caller, and its number.
+/// A job's group, and its number.
 type Position = (u64, u64);
 
 #[derive(Debug, Default)]
 pub struct FairQueue {
     jobs: BTreeMap<Position, Job>,
-    /// The caller that had the last turn.
+    /// The group that had the last turn.
     served: u64,
     /// Where the last sweep ended.
     swept: Position,
@@ -22,11 +22,11 @@ pub struct FairQueue {
 
 impl FairQueue {
     /// A job keeps its number through all its steps, so a caller's oldest transfer ends first.
-    pub fn push(&mut self, job: Job) {
-        self.jobs.insert((job.caller().number(), job.number), job);
+    pub fn push(&mut self, group: u64, job: Job) {
+        self.jobs.insert((group, job.number), job);
     }
 
-    /// Takes the oldest job of the next caller.
+    /// Takes the oldest job of the next group.
     pub fn pop(&mut self) -> Option<Job> {
         let mut later = self.jobs.range((Excluded((self.served, u64::MAX)), Unbounded));
         let position = *later.next().or_else(|| self.jobs.first_key_value())?.0;

@@ -5,6 +5,7 @@ use super::fault::Cause;
 use super::job::{Job, Settled};
 use super::queue::FairQueue;
 use super::resp::Value;
+use super::slot::{RANGES, range_of_slot};
 use super::window::{ByClass, Charge, Class, Window};
 use crate::clock::Timestamp;
 
@@ -12,6 +13,8 @@ use crate::clock::Timestamp;
 const SMALL_RESPONSE: usize = 1024;
 /// The most expired jobs that wait for the next tick. Until then, no further job is taken from a queue.
 const MAX_EXPIRED: usize = 1024;
+/// The most jobs that one call finds to be for a failing range.
+const MAX_DEMOTED: usize = 1024;
 /// The most downloads that one call admits.
 const MAX_ADMITTED: usize = 16;
 
@@ -33,8 +36,31 @@ pub struct Scheduler {
     last_number: u64,
     /// When Redis last answered on this way.
     replied_at: Timestamp,
-    /// An attempt has failed since then.
+    ticked_at: Option<Timestamp>,
+    /// When the worker was last too busy to read replies in time. The silence before that is not that of Redis.
+    busy_at: Timestamp,
+    /// An attempt has failed since the last reply.
     is_failing: bool,
+    failing_ranges: Ranges,
+    /// The latest attempt got a reply, if only an error.
+    is_connected: bool,
+}
+
+/// A set of ranges of slots.
+#[derive(Debug, Default, Clone, Copy)]
+struct Ranges(u64);
+
+const _: () = assert!(RANGES <= u64::BITS as usize);
+
+impl Ranges {
+    const fn has(self, slot: u16) -> bool {
+        self.0 >> range_of_slot(slot) & 1 == 1
+    }
+
+    const fn set(&mut self, slot: u16, is_member: bool) {
+        let bit = 1 << range_of_slot(slot);
+        self.0 = if is_member { self.0 | bit } else { self.0 & !bit };
+    }
 }
 
 impl Scheduler {
@@ -43,7 +69,15 @@ impl Scheduler {
             self.last_number += 1;
             job.number = self.last_number;
         }
-        if job.needs_memory() { self.downloads.push(job) } else { self.queues.get_mut(job.class()).push(job) }
+        if job.needs_memory() {
+            self.downloads.push(job.caller().number(), job);
+        } else if self.failing_ranges.has(job.slot()) {
+            // Ranges take turns, so that each is soon found to work again.
+            let class = if job.class() == Class::Write { Class::SuspectWrite } else { Class::Suspect };
+            self.queues.get_mut(class).push(range_of_slot(job.slot()) as u64, job);
+        } else {
+            self.queues.get_mut(job.class()).push(job.caller().number(), job);
+        }
     }
 
     /// Whether no job waits.
@@ -58,23 +92,44 @@ impl Scheduler {
     pub fn pop(&mut self, context: &Context, now: Timestamp) -> Option<Attempt> {
         self.admit_downloads(context);
         self.window.age(now);
+        let mut demoted = 0;
         for class in Class::ALL {
             while self.expired.len() < MAX_EXPIRED
+                && demoted < MAX_DEMOTED
                 && self.window.is_open(class)
                 && let Some(mut job) = self.queues.get_mut(class).pop()
             {
-                if job.has_expired(self.replied_at, context, now) {
+                let is_failing = self.failing_ranges.has(job.slot());
+                let replied_at = if is_failing && class.is_suspect() {
+                    self.busy_at
+                } else {
+                    self.replied_at.max(self.busy_at)
+                };
+                if job.has_expired(replied_at, context, now) {
                     self.expired.push(job);
                     continue;
                 }
-                job.end_wait(self.replied_at, context);
-                let room = match class {
+                job.end_wait(replied_at, context);
+                if is_failing && !class.is_suspect() {
+                    self.push(job);
+                    demoted += 1;
+                    continue;
+                }
+                // An attempt that is overdue early ends a connection that works, and with it the attempts of others.
+                if is_failing
+                    && self.is_connected
+                    && job.time_for_try(context, now) < context.attempt_timeout()
+                {
+                    self.expired.push(job);
+                    continue;
+                }
+                let room = match job.class() {
                     // Under a backlog, every outcome goes before any large response.
-                    Class::Write => {
+                    Class::Write | Class::SuspectWrite | Class::Suspect => {
                         (self.window.free() / (1 + self.queues.get(class).len())).max(SMALL_RESPONSE)
                     }
                     Class::Claim => self.window.offer(),
-                    Class::Bulk => self.window.part(),
+                    Class::Download | Class::Upload => self.window.part(),
                 };
                 let (bytes, offered) = job.fit(room, context);
                 return Some(Attempt { job, charge: self.window.charge(class, bytes, offered, now) });
@@ -104,12 +159,15 @@ impl Scheduler {
         now: Timestamp,
     ) -> Result<Option<Settled>, Attempt> {
         let Attempt { job, charge } = attempt;
+        let slot = job.slot();
         let settled = match job.settle(reply, context, now) {
             Settled::Strayed(job) => return Err(Attempt { job, charge }),
             settled @ (Settled::Answered(..) | Settled::Eviction(_) | Settled::Again(_)) => settled,
         };
         // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is there.
         self.is_failing = matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT"));
+        self.failing_ranges.set(slot, self.is_failing);
+        self.is_connected = true;
         if !self.is_failing {
             self.replied_at = now;
         }
@@ -129,14 +187,15 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        self.is_failing = true;
+        (self.is_failing, self.is_connected) = (true, false);
+        self.failing_ranges.set(attempt.job.slot(), true);
         self.window.on_lost(&attempt.charge);
         self.go_on(attempt.job.fail(cause, context, now))
     }
 
     /// Handles an attempt that never left this process. Returns `None` if the job goes on.
     pub fn on_unsent(&mut self, attempt: Attempt, context: &mut Context, now: Timestamp) -> Option<Settled> {
-        self.is_failing = true;
+        (self.is_failing, self.is_connected) = (true, false);
         self.window.refund(&attempt.charge);
         self.go_on(attempt.job.fail_unsent(Cause::NoAnswer, context, now))
     }
@@ -158,12 +217,19 @@ impl Scheduler {
         settled.extend(self.expired.drain(..).map(Job::give_up));
         // After a long iteration of the event loop, a tick may precede replies that have already arrived.
         let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
-        let replied_at = if awaits_reply { now } else { self.replied_at };
-        let mut sweep = |queue: &mut FairQueue| {
-            let expired = queue.sweep(|job| job.has_expired(replied_at, context, now));
+        if self.ticked_at.replace(now).is_some_and(|before| now.since(before) > context.attempt_timeout()) {
+            self.busy_at = now;
+        }
+        let Self { busy_at, failing_ranges, .. } = *self;
+        let replied_at = if awaits_reply { now } else { self.replied_at.max(busy_at) };
+        let mut sweep = |queue: &mut FairQueue, is_suspect: bool| {
+            let expired = queue.sweep(|job| {
+                let is_failing = is_suspect && failing_ranges.has(job.slot());
+                job.has_expired(if is_failing { busy_at } else { replied_at }, context, now)
+            });
             settled.extend(expired.into_iter().map(Job::give_up));
         };
-        Class::ALL.into_iter().for_each(|class| sweep(self.queues.get_mut(class)));
-        sweep(&mut self.downloads);
+        Class::ALL.into_iter().for_each(|class| sweep(self.queues.get_mut(class), class.is_suspect()));
+        sweep(&mut self.downloads, false);
     }
 }

@@ -55,7 +55,7 @@ macro_rules! script {
 ///
 /// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was changed.
 pub const SCRIPTS: Scripts = Scripts {
-    claim: script!("claim.lua", "11fd71bbd0ddb9ee27d25ca492ba4a4d93925a8d"),
+    claim: script!("claim.lua", "e2223e5f650017cf8f6479b9ba6173d35b2911ab"),
     renew: script!("renew.lua", "84e9d30ce95fd13c1192e04404e0c8a5dd44851e"),
     complete: script!("complete.lua", "bf2c2b9c6c3a589ebaa47cf6770211f77a3a13dc"),
     fail: script!("fail.lua", "be174dda20aba2f412893dd5f396b1d573661304"),

@@ -83,6 +83,39 @@ impl<'a> Upload<'a> {
     }
 }
 
+/// A response that a claim finds on its way to the record.
+///
+/// A client may retry as soon as it has the response. On a free path the last part is then a few round trips away, so the claim is
+/// repeated for as long as parts arrive at that pace.
+#[derive(Debug)]
+pub struct Arrival {
+    /// The result if the claim goes no further. As for a download, that must not be a store error.
+    pub reply: ClaimReply,
+    received: u64,
+    claims: u8,
+    stalls: u8,
+}
+
+impl Arrival {
+    const MAX_CLAIMS: u8 = 12;
+    const MAX_STALLS: u8 = 2;
+
+    /// Reads a reply of `claim.lua`. Returns `None` unless the claim is to be repeated.
+    pub fn follow(before: Option<Self>, reply: &ClaimReply, words: &[Value<'_>]) -> Option<Self> {
+        let [Value::Bulk(b"in_flight"), _, _, _, received] = words else { return None };
+        let received = received.number()?;
+        let (claims, stalls) = before.map_or((1, 0), |before| {
+            (before.claims + 1, before.stalls + u8::from(before.received == received))
+        });
+        (claims < Self::MAX_CLAIMS && stalls < Self::MAX_STALLS).then(|| Self {
+            reply: reply.clone(),
+            received,
+            claims,
+            stalls,
+        })
+    }
+}
+
 /// A response on its way from Redis.
 #[derive(Debug)]
 pub struct Download {

@@ -21,43 +21,63 @@ const MEMORY: Duration = Duration::from_secs(1);
 /// A response of this size costs no more than the command around it, so it always comes with the reply to a claim.
 const MIN_OFFER: usize = 512;
 
-/// The kinds of commands, in the order in which they get the free part of the window. Each is sure of a quarter.
+/// The kinds of commands, in the order in which they get the free part of the window. Each is sure of a quarter or more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Renewals and outcomes. A request runs again if they are too late.
     Write,
+    /// Writes for a range of slots whose latest command has failed. A shard that hangs must not fill the window of the others.
+    SuspectWrite,
     /// Claims, releases and probes.
     Claim,
-    /// Parts of large responses, in either direction.
-    Bulk,
+    /// Parts of large replays.
+    Download,
+    /// Parts of large responses.
+    Upload,
+    /// All other commands for such a range.
+    Suspect,
 }
 
 /// One value for each [`Class`].
 #[derive(Debug, Default)]
 pub struct ByClass<T> {
     write: T,
+    suspect_write: T,
     claim: T,
-    bulk: T,
+    download: T,
+    upload: T,
+    suspect: T,
 }
 
 impl Class {
-    pub const ALL: [Self; 3] = [Self::Write, Self::Claim, Self::Bulk];
+    pub const ALL: [Self; 6] =
+        [Self::Write, Self::SuspectWrite, Self::Claim, Self::Download, Self::Upload, Self::Suspect];
+
+    pub const fn is_suspect(self) -> bool {
+        matches!(self, Self::SuspectWrite | Self::Suspect)
+    }
 }
 
 impl<T> ByClass<T> {
     pub const fn get(&self, class: Class) -> &T {
         match class {
             Class::Write => &self.write,
+            Class::SuspectWrite => &self.suspect_write,
             Class::Claim => &self.claim,
-            Class::Bulk => &self.bulk,
+            Class::Download => &self.download,
+            Class::Upload => &self.upload,
+            Class::Suspect => &self.suspect,
         }
     }
 
     pub const fn get_mut(&mut self, class: Class) -> &mut T {
         match class {
             Class::Write => &mut self.write,
+            Class::SuspectWrite => &mut self.suspect_write,
             Class::Claim => &mut self.claim,
-            Class::Bulk => &mut self.bulk,
+            Class::Download => &mut self.download,
+            Class::Upload => &mut self.upload,
+            Class::Suspect => &mut self.suspect,
         }
     }
 }
@@ -90,6 +110,8 @@ pub struct Window {
     shortest_round_trip: Duration,
     /// When the path last carried a good part of the window.
     confirmed_at: Timestamp,
+    /// When a reply last met the target, or could blame the window for missing it.
+    explained_at: Timestamp,
 }
 
 impl Default for Window {
@@ -103,6 +125,7 @@ impl Default for Window {
             counted_at: Timestamp::default(),
             shortest_round_trip: Duration::MAX,
             confirmed_at: Timestamp::default(),
+            explained_at: Timestamp::default(),
         }
     }
 }
@@ -112,15 +135,19 @@ impl Window {
     pub fn age(&mut self, now: Timestamp) {
         if now.since(self.confirmed_at) > MEMORY {
             self.size = self.size.min(INITIAL);
-            (self.shortest_round_trip, self.confirmed_at) = (Duration::MAX, now);
+            (self.shortest_round_trip, self.confirmed_at, self.explained_at) = (Duration::MAX, now, now);
         }
     }
 
     /// Whether a command of this class may be sent.
     pub fn is_open(&self, class: Class) -> bool {
         let own = *self.in_flight.get(class);
-        // Each claim leads to a write, so writes must outrun claims.
-        let has_room = if class == Class::Write { own + self.lost < self.size } else { self.free() > 0 };
+        let has_room = match class {
+            // Each claim leads to a write, so writes must outrun claims.
+            Class::Write => own + self.lost < self.size,
+            Class::Claim | Class::Download | Class::Upload => self.free() > 0,
+            Class::SuspectWrite | Class::Suspect => self.free() > 0 && own < self.size / 3,
+        };
         has_room || own < self.size / 4
     }
 
@@ -170,11 +197,19 @@ impl Window {
         let target = self.target(timeout);
         let carried = self.delivered.wrapping_sub(charge.delivered).min(charge.size as u64) as usize;
         if round_trip > target {
-            self.size = self.size.min(scaled(charge.size, target, round_trip).max(MIN_AFTER_DELAY));
+            // After a loss, the window returns to its floor reply by reply.
+            let floor = MIN_AFTER_DELAY.min(self.size + charge.bytes);
+            self.size = self.size.min(scaled(charge.size, target, round_trip)).max(floor);
         } else {
             // A short round trip may end right after a large part that took much longer.
             let time = now.since(charge.counted_at).max(target / 2);
             self.size = self.size.max(scaled(carried, target, time).min(MAX));
+        }
+        if round_trip <= target || charge.size > MIN_AFTER_DELAY {
+            self.explained_at = now;
+        } else if now.since(self.explained_at) > MEMORY {
+            // The path itself has become longer.
+            (self.shortest_round_trip, self.explained_at) = (round_trip, now);
         }
         if carried >= charge.size / 4 {
             self.confirmed_at = now;
@@ -193,6 +228,10 @@ impl Window {
     /// Ends an attempt without a reply.
     pub fn on_lost(&mut self, charge: &Charge) {
         self.refund(charge);
+        // Others were answered since it was sent, so its shard is at fault and not the path.
+        if charge.class.is_suspect() && self.delivered != charge.delivered {
+            return;
+        }
         self.lost = (self.lost + charge.bytes).min(MAX);
         self.size = self.size.min((charge.size / 2).clamp(MIN_AFTER_LOSS, MIN_AFTER_DELAY));
     }
@@ -219,7 +258,7 @@ mod tests {
     fn transfer(window: &mut Window, now: &mut Timestamp, bytes_per_milli: usize, delay: u64) -> Vec<u64> {
         let mut send = || {
             window.age(*now);
-            let charge = window.charge(Class::Bulk, window.part(), 0, *now);
+            let charge = window.charge(Class::Upload, window.part(), 0, *now);
             let time = delay + (charge.bytes / bytes_per_milli) as u64;
             *now = now.after(Duration::from_millis(time));
             window.on_delivered(&charge, TIMEOUT, *now);
@@ -241,9 +280,21 @@ mod tests {
     }
 
     #[test]
+    fn the_window_grows_again_on_a_path_that_has_become_longer() {
+        let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
+        transfer(&mut window, &mut now, 125_000, 1);
+        for _ in 0..3 {
+            let charge = window.charge(Class::Upload, window.part(), 0, now);
+            window.on_lost(&charge);
+        }
+        transfer(&mut window, &mut now, 125_000, 55);
+        assert!(window.free() > 1 << 20, "{window:?}");
+    }
+
+    #[test]
     fn bytes_without_a_reply_count_until_redis_answers_again() {
         let (mut window, now) = (Window::default(), Timestamp::default());
-        let charge = window.charge(Class::Bulk, window.part(), 0, now);
+        let charge = window.charge(Class::Upload, window.part(), 0, now);
         window.on_lost(&charge);
         assert_eq!((window.free(), window.part()), (0, MIN_AFTER_DELAY / 4));
         assert!(Class::ALL.into_iter().all(|class| window.is_open(class)));

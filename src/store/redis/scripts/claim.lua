@@ -27,9 +27,10 @@ local function time_left(deadline)
     return suspects_outage and cluster_enabled ~= '1' and grace or left
 end
 
-local function in_flight(left)
+-- `received`: the bytes so far of a response that is on its way.
+local function in_flight(left, received)
     -- A clock that was set back makes no negative time.
-    return { 'in_flight', record.fingerprint, decimal(math.max(0, now - record.created)), decimal(left) }
+    return { 'in_flight', record.fingerprint, decimal(math.max(0, now - record.created)), decimal(left), received }
 end
 
 local attempt = 1
@@ -41,7 +42,7 @@ if record then
     if record.state == 'completed' then
         local left = record.response_until and time_left(record.response_until) or 0
         if left > 0 then
-            return in_flight(left)
+            return in_flight(left, redis.call('HGET', key, 'part:bytes') or '0')
         end
         local response = redis.call('HGET', key, 'response')
         if not response then
