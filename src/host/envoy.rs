@@ -33,8 +33,15 @@ pub struct Envoy {
     /// The root's wake-up queue. Items trigger a callback on its thread, outside stream callbacks.
     queue: u32,
     is_woken: bool,
+    /// The replies and resumes of the running callback of the root; absent in other callbacks.
+    postponed: Option<Vec<(StreamId, StreamAction)>>,
     /// A request's route has had metadata, of any filter.
     has_seen_route_metadata: Cell<bool>,
+}
+
+enum StreamAction {
+    Reply(LocalReply),
+    Resume(Direction),
 }
 
 impl Envoy {
@@ -60,6 +67,7 @@ impl Envoy {
             handover_state,
             queue,
             is_woken: false,
+            postponed: None,
             has_seen_route_metadata: Cell::new(false),
         })
     }
@@ -73,6 +81,37 @@ impl Envoy {
     pub fn enter_root(&self) {
         if sdk::set_effective_context(self.root).is_ok() {
             self.current.set(self.root);
+        }
+    }
+
+    /// Keeps replies and resumes back until [`Self::run_postponed`].
+    ///
+    /// Envoy queues them, and runs the queue when any callback returns. A stream to Redis that fails within its host call has such a
+    /// callback, so a queued reply would re-enter the worker.
+    pub fn postpone_actions(&mut self) {
+        self.postponed = Some(Vec::new());
+    }
+
+    pub fn run_postponed(&mut self) {
+        for (stream, action) in self.postponed.take().unwrap_or_default() {
+            if self.act(stream, action).is_err() {
+                self.count(Counter::HostErrors, 1);
+            }
+        }
+    }
+
+    fn act(&mut self, stream: StreamId, action: StreamAction) -> Result<(), HostError> {
+        if let Some(postponed) = &mut self.postponed {
+            postponed.push((stream, action));
+            return Ok(());
+        }
+        self.on(stream)?;
+        match action {
+            StreamAction::Reply(reply) => {
+                let status = u32::from(reply.status);
+                hostcalls::send_local_response(status, reply.code_details, &reply.headers, reply.body())
+            }
+            StreamAction::Resume(held) => hostcalls::resume(u32::from(held == Direction::Response)),
         }
     }
 
@@ -273,14 +312,11 @@ impl Host for Envoy {
     }
 
     fn reply(&mut self, stream: StreamId, reply: LocalReply) -> Result<(), HostError> {
-        self.on(stream)?;
-        let status = u32::from(reply.status);
-        hostcalls::send_local_response(status, reply.code_details, &reply.headers, reply.body())
+        self.act(stream, StreamAction::Reply(reply))
     }
 
     fn resume(&mut self, stream: StreamId, held: Direction) -> Result<(), HostError> {
-        self.on(stream)?;
-        hostcalls::resume(u32::from(held == Direction::Response))
+        self.act(stream, StreamAction::Resume(held))
     }
 
     fn count(&mut self, counter: Counter, many: u64) {
