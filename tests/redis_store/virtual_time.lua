@@ -1,13 +1,16 @@
 -- Goes before a script under test, which stays as it is: for it, `redis` is this table.
 --
 -- TIME is the key "clock", in milliseconds. PEXPIRE keeps a deadline beside the key instead of its expiry, PTTL reads
--- it, and a key whose deadline is past is gone before the script looks. Everything else is Redis.
+-- it, and a key whose deadline is past is gone before the script looks. INFO reports a single server, because
+-- the grace on a cluster is beyond the contract and has tests of its own. Everything else is Redis.
 local real = redis
 local clock = tonumber(real.call('GET', 'clock'))
 
 local function substitute(call, command, key, ...)
     if command == 'TIME' then
         return { string.format('%.0f', math.floor(clock / 1000)), string.format('%.0f', clock % 1000 * 1000 + 999) }
+    elseif command == 'INFO' then
+        return 'cluster_enabled:0'
     elseif command == 'PEXPIRE' then
         return real.call('ZADD', 'deadlines', string.format('%.0f', clock + select(1, ...)), key)
     elseif command == 'PTTL' then
