@@ -47,8 +47,16 @@ static TABLES: Mutex<BTreeMap<String, Arc<Table>>> = Mutex::new(BTreeMap::new())
 type Kept = Record<Arc<[u8]>>;
 
 struct Entry {
-    key: StoreKey,
+    /// The parts of a [`StoreKey`] that must be kept. The whole would take 16 bytes more of the allocator.
+    key: [u8; 32],
+    caller: u64,
     record: Kept,
+}
+
+impl Entry {
+    const fn caller(&self) -> Caller {
+        Caller::from_number(self.caller)
+    }
 }
 
 struct Shard {
@@ -343,9 +351,11 @@ impl Table {
         record: Kept,
         limits: Limits,
     ) -> Result<(), Lack> {
-        let found = shard.entries.find_mut(hash, |entry| entry.key == key);
-        let (before, caller) =
-            found.as_ref().map_or((0, key.caller()), |entry| (size_of(&entry.record), entry.key.caller()));
+        let found = shard.entries.find_mut(hash, |entry| entry.key == *key.bytes());
+        let before = found.as_ref().map_or(0, |entry| size_of(&entry.record));
+        // Only the caller of an operation knows its share. That of an adopted write may be unknown.
+        let stored = found.as_ref().map(|entry| entry.caller());
+        let caller = stored.filter(|stored| *stored != key.caller()).unwrap_or(key.caller());
         let after = size_of(&record);
         let lack = |room| move |(of, error)| Lack { room, of, error };
         if found.is_none() {
@@ -364,8 +374,8 @@ impl Table {
         match found {
             Some(entry) => entry.record = record,
             None => {
-                let entry = Box::new(Entry { key, record });
-                shard.entries.insert_unique(hash, entry, |entry| self.hash(&entry.key));
+                let entry = Box::new(Entry { key: *key.bytes(), caller: caller.number(), record });
+                shard.entries.insert_unique(hash, entry, |entry| self.hash(&StoreKey::from_bytes(entry.key)));
             }
         }
         shard.first_end = shard.first_end.min(end);
@@ -378,14 +388,14 @@ impl Table {
     fn remove(&self, shard: &mut Shard, place: usize) {
         let Ok(found) = shard.entries.get_bucket_entry(place) else { return };
         let (entry, _) = found.remove();
-        self.records.give_back(entry.key.caller(), 1);
-        self.bytes.give_back(entry.key.caller(), size_of(&entry.record));
+        self.records.give_back(entry.caller(), 1);
+        self.bytes.give_back(entry.caller(), size_of(&entry.record));
     }
 
     /// The record stays, so that its key is not run again.
     fn drop_response(&self, shard: &mut Shard, place: usize) {
         let Some(entry) = shard.entries.get_bucket_mut(place) else { return };
-        self.bytes.give_back(entry.key.caller(), size_of(&entry.record));
+        self.bytes.give_back(entry.caller(), size_of(&entry.record));
         if let RecordState::Completed { response } = &mut entry.record.state {
             *response = status_of(response).unwrap_or_default().into();
         }
@@ -394,11 +404,11 @@ impl Table {
 
 impl Shard {
     fn place_of(&self, hash: u64, key: &StoreKey) -> Option<usize> {
-        self.entries.find_bucket_index(hash, |entry| entry.key == *key)
+        self.entries.find_bucket_index(hash, |entry| entry.key == *key.bytes())
     }
 
     fn find(&self, hash: u64, key: &StoreKey) -> Option<&Kept> {
-        self.entries.find(hash, |entry| entry.key == *key).map(|entry| &entry.record)
+        self.entries.find(hash, |entry| entry.key == *key.bytes()).map(|entry| &entry.record)
     }
 
     /// Advances the cursor over at most `most` distinct buckets.
@@ -418,7 +428,7 @@ impl Shard {
             (Room::Bytes, Some(response)) => size(response),
         };
         let mut found: Vec<_> = looked_at
-            .map(|(place, entry)| (entry.key.caller(), takes(entry), entry.record.created, place))
+            .map(|(place, entry)| (entry.caller(), takes(entry), entry.record.created, place))
             .filter(|(caller, takes, ..)| *takes > 0 && lack.of.is_none_or(|of| *caller == of))
             .collect();
         found.sort_unstable_by_key(|(caller, _, created, _)| (caller.number(), *created));
