@@ -295,7 +295,15 @@ impl KeyAudit<'_> {
                 // If the client disconnects after the response's headers, only the status is stored.
                 let has_left =
                     self.key.tries.iter().any(|it| it.id == run.by && matches!(it.got, Got::HungUp));
+                // A crash between the outcome and the last part of a response loses the response.
+                let is_cut_off = self.history.store == Store::Redis
+                    && run.length > 200
+                    && self.history.faults.iter().any(|it| {
+                        let by = self.key.tries.iter().find(|by| by.id == run.by).map(|by| by.envoy);
+                        by.is_some() && kills(it.fault) == by && it.until >= run.start && it.from <= one.ended
+                    });
                 run.length > self.history.largest_kept
+                    || is_cut_off
                     || has_left && run.answered.is_some() && self.key.rule != Rule::Detached
             }),
             (422, "mismatch") => others(),
