@@ -285,6 +285,9 @@ impl Claiming {
             }
             Err(StoreError::Full) => ("store_full", Problem::StoreFull, Counter::StoreFull),
             Err(StoreError::OverShare) => ("over_share", Problem::OverShare, Counter::OverShare),
+            Err(StoreError::Interrupted) => {
+                ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
+            }
             Err(StoreError::Unreadable) => {
                 cx.push(Effect::Warn(Warning::UnreadableRecord));
                 ("store_unreadable", Problem::StoreUnavailable, Counter::StoreErrors)
@@ -321,7 +324,9 @@ impl Claiming {
                 | ClaimReply::Completed { .. }
                 | ClaimReply::Failed { .. },
             )
-            | Err(StoreError::Full | StoreError::OverShare | StoreError::Unreadable) => return State::Done,
+            | Err(
+                StoreError::Full | StoreError::OverShare | StoreError::Unreadable | StoreError::Interrupted,
+            ) => return State::Done,
         };
         cx.count(Counter::ReleasedNotSent);
         let claim = ClaimRef { key: request.key, owner: request.owner, fingerprint, attempt };
@@ -347,11 +352,12 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &Cx<'_>) -> Opti
 impl Request {
     /// `error` comes from the redirect lookup. If that failed, a 422 could make the client pay again under a new key.
     fn refuse_mismatch(&self, key: &StoreKey, error: Option<StoreError>, cx: &mut Cx<'_>) -> State {
-        let (outcome, problem, counter) = if error == Some(StoreError::Unavailable) {
-            ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
-        } else {
-            ("mismatch", Problem::Mismatch, Counter::Mismatches)
-        };
+        let (outcome, problem, counter) =
+            if matches!(error, Some(StoreError::Unavailable | StoreError::Interrupted)) {
+                ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
+            } else {
+                ("mismatch", Problem::Mismatch, Counter::Mismatches)
+            };
         cx.count(counter);
         cx.publish(outcome, &self.rule, 0, key);
         cx.refuse_key(problem, &self.client_key, key)

@@ -281,7 +281,9 @@ impl Shadow {
                 Err(_) => Counter::StoreErrors,
             },
             Err(StoreError::Full | StoreError::OverShare) => Counter::ShadowRejected,
-            Err(StoreError::Unavailable | StoreError::Unreadable) => Counter::StoreErrors,
+            Err(StoreError::Unavailable | StoreError::Unreadable | StoreError::Interrupted) => {
+                Counter::StoreErrors
+            }
         };
         cx.count(counter);
     }

@@ -178,6 +178,8 @@ pub enum StoreError {
     Unavailable,
     /// The record's format is unknown. It never counts as absent or fails open.
     Unreadable,
+    /// The store has shown a completed record, and failed while its response was read. This never fails open.
+    Interrupted,
 }
 
 impl StoreError {
@@ -189,6 +191,7 @@ impl StoreError {
             Self::OverShare => "over_share",
             Self::Unavailable => "unavailable",
             Self::Unreadable => "unreadable",
+            Self::Interrupted => "interrupted",
         }
     }
 }

@@ -3,7 +3,7 @@
 use idempotency::record::Reason;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::store::redis::Answer;
-use idempotency::store::{ClaimRef, ClaimReply, Write, WriteReply};
+use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use testkit::RedisServer;
 
 use crate::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, complete, name, only, write_reply};
@@ -136,7 +136,7 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed() {
     }
     redis.command(&["FLUSHALL"]);
     worker.run(complete(&claim_ref(1, 2), &large(300_000)));
-    assert!(matches!(claim_reply(only(reader.run_all(), ticket)), Ok(ClaimReply::InFlight { .. })));
+    assert_eq!(claim_reply(only(reader.run_all(), ticket)), Err(StoreError::Interrupted));
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
         decide(&mut proxy, &mut path, &retries, needed + 5 * SECOND);
         let replay = format!("replayed 201 {}", response.trim_end());
         let replays = retries.iter().filter(|id| proxy.outcome(**id) == replay).count();
-        let refusals = retries.iter().filter(|id| proxy.outcome(**id) == "409 in-flight").count();
+        let refusals = retries.iter().filter(|id| proxy.outcome(**id) == "503 store-unavailable").count();
         assert!(
             replays + refusals == 40 && replays >= if megabits > 10 { 40 } else { 5 },
             "{replays}, {refusals}"
@@ -282,7 +282,7 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     let reply = redis.answer(&claim, proxy.memory.now());
     proxy.receive_from(pipe, &reply);
     proxy.pass(SECOND);
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("409 in-flight", 1));
+    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("503 store-unavailable", 1));
 }
 
 #[test]

@@ -395,7 +395,7 @@ impl Job {
     fn answer_error(self, error: StoreError) -> Settled {
         let Errand::Operation { ticket, operation } = self.errand else { return Settled::Eviction(None) };
         let answer = match (self.step, operation) {
-            (Step::Download(download), _) => Answer::Claim(Ok(download.unfinished())),
+            (Step::Download(_), _) => Answer::Claim(Err(StoreError::Interrupted)),
             (_, Operation::Claim(_)) => Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error)),
             (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
         };

@@ -23,8 +23,6 @@ use crate::store::{ClaimRef, ClaimReply};
 pub const MAX_OUTCOME_BYTES: usize = 200;
 /// Exceeds the largest stored response, which is about 17 MiB.
 pub const MAX_RESPONSE_BYTES: usize = 32 << 20;
-/// When to retry after a download has failed.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What a job sends next.
 #[derive(Debug)]
@@ -89,7 +87,7 @@ impl<'a> Upload<'a> {
 /// repeated for as long as parts arrive at that pace.
 #[derive(Debug)]
 pub struct Arrival {
-    /// The result if the claim goes no further. As for a download, that must not be a store error.
+    /// The result if the claim goes no further. A store error could let the request run unprotected.
     pub reply: ClaimReply,
     received: u64,
     claims: u8,
@@ -161,7 +159,7 @@ impl Download {
     /// Reads the reply of `download.lua`. Returns the claim's result, or `None` while parts are missing.
     ///
     /// # Errors
-    /// Returns a [`Fault`] for an invalid reply.
+    /// Returns a [`Fault`] for an invalid reply, or a record that has changed.
     pub fn on_reply(&mut self, words: &[Value<'_>]) -> Result<Option<ClaimReply>, Fault> {
         match words {
             [Value::Bulk(b"part"), Value::Bulk(part)] if (1..=self.missing()).contains(&part.len()) => {
@@ -173,17 +171,8 @@ impl Download {
                     response: std::mem::take(&mut self.response),
                 }))
             }
-            [Value::Bulk(b"changed" | b"unreadable")] => Ok(Some(self.unfinished())),
+            [Value::Bulk(b"changed" | b"unreadable")] => Err(Fault::Unreadable),
             _ => Err(Fault::Unavailable(Cause::UnexpectedReply)),
-        }
-    }
-
-    /// The result of a download that has failed. It is no store error, because the request has run and must not be forwarded.
-    pub const fn unfinished(&self) -> ClaimReply {
-        ClaimReply::InFlight {
-            fingerprint: self.fingerprint,
-            elapsed: Duration::ZERO,
-            remaining: RETRY_AFTER,
         }
     }
 }
