@@ -65,9 +65,24 @@ fn a_retry_waits_for_the_response_and_then_gets_its_tombstone() {
     let tombstone = stored(&redis);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
     assert_eq!((tombstone.status, tombstone.body, tombstone.headers.len()), (201, None, 1));
-    let renew = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
-    assert_eq!(Worker::of(&redis).write(&holder, renew), Ok(WriteReply::Applied));
+}
+
+#[test]
+fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone() {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    let renew = || Worker::of(&redis).write(&holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE });
+    begin_upload(&redis, &holder, &large(300_000));
+    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    assert_eq!(renew(), Ok(WriteReply::Applied));
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
+
+    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    let tombstone = stored(&redis);
+    assert_eq!(renew(), Ok(WriteReply::Stale));
+    let late = Worker::of(&redis).run(complete(&holder, &large(300_000)));
+    assert_eq!(write_reply(late), Ok(WriteReply::AppliedAsTombstone));
+    assert_eq!(stored(&redis), tombstone);
+    assert!(fields(&redis, &holder).iter().all(|field| !field.starts_with("part")));
 }
 
 #[test]

@@ -213,6 +213,7 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
 pub fn read_write(words: &[Value<'_>]) -> Result<WriteReply, Fault> {
     match words {
         [Value::Bulk(b"applied")] => Ok(WriteReply::Applied),
+        [Value::Bulk(b"tombstone")] => Ok(WriteReply::AppliedAsTombstone),
         [Value::Bulk(b"stale")] => Ok(WriteReply::Stale),
         [Value::Bulk(b"unreadable")] => Err(Fault::Unreadable),
         _ => Err(Fault::Unavailable(Cause::UnexpectedReply)),

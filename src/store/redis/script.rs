@@ -55,12 +55,12 @@ macro_rules! script {
 ///
 /// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was changed.
 pub const SCRIPTS: Scripts = Scripts {
-    claim: script!("claim.lua", "e2223e5f650017cf8f6479b9ba6173d35b2911ab"),
+    claim: script!("claim.lua", "eb7d9fe54d90adb869e4dc742c7448ba1ee5a898"),
     renew: script!("renew.lua", "84e9d30ce95fd13c1192e04404e0c8a5dd44851e"),
     complete: script!("complete.lua", "bf2c2b9c6c3a589ebaa47cf6770211f77a3a13dc"),
     fail: script!("fail.lua", "be174dda20aba2f412893dd5f396b1d573661304"),
     release: script!("release.lua", "afe0c8461ee157816516396963b7ecb861f8689f"),
-    upload: script!("upload.lua", "271505cd227605458bbefb5f8627b36718522b1b"),
+    upload: script!("upload.lua", "cb0407d9baf800b31684627ae1317d0bda3b654b"),
     download: script!("download.lua", "f3bb341499e06c5b9e3637637be565fb60131d74"),
 };
 

@@ -40,9 +40,13 @@ if record then
         return { 'unreadable' }
     end
     if record.state == 'completed' then
-        local left = record.response_until and time_left(record.response_until) or 0
-        if left > 0 then
-            return in_flight(left, redis.call('HGET', key, 'part:bytes') or '0')
+        if record.response_until then
+            local left = time_left(record.response_until)
+            if left > 0 then
+                return in_flight(left, redis.call('HGET', key, 'part:bytes') or '0')
+            end
+            -- The tombstone is a final answer, so neither a late owner nor a later grace may take it back.
+            end_upload()
         end
         local response = redis.call('HGET', key, 'response')
         if not response then

@@ -7,7 +7,7 @@ if record and (record.owner ~= owner or record.state == 'failed') then
     return { 'stale' }
 end
 if record and record.state == 'completed' and not record.response_until then
-    return { 'applied' }
+    return { #(redis.call('HGET', key, 'response') or '') < tonumber(total) and 'tombstone' or 'applied' }
 end
 
 local parts = redis.call('HMGET', key, 'part:count', 'part:bytes', 'part:total')
