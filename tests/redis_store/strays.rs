@@ -130,7 +130,8 @@ proptest! {
             }
             for settled in settled {
                 let Settled::Answered(ticket, answer, _) = settled else { panic!("{settled:?}") };
-                let is_within = |since, limit| now.since(since) <= limit + Duration::from_millis(30);
+                // A last attempt gets its whole time, which is half the timeout.
+                let is_within = |since, limit| now.since(since) <= limit + TIMEOUT / 2 + Duration::from_millis(30);
                 let in_time =
                     is_within(asked[&ticket].max(replied_at), TIMEOUT) && is_within(asked[&ticket], 9 * TIMEOUT);
                 prop_assert!(in_time, "{ticket}: {:?}", now.since(asked[&ticket]));

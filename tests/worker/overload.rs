@@ -91,6 +91,18 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
 }
 
 #[test]
+fn a_stall_shorter_than_the_timeout_refuses_no_request() {
+    for stall in [130, 160, 190] {
+        let (mut proxy, mut path) = on_path(1000, 1);
+        path.stall(&proxy, Duration::from_millis(stall));
+        let ids: Vec<_> = (0..200).map(|caller| proxy.send(&of(&format!("c{caller}"), "k"))).collect();
+        decide(&mut proxy, &mut path, &ids, SECOND);
+        let forwarded = ids.iter().filter(|id| proxy.forwarded.contains_key(id)).count();
+        assert_eq!(forwarded, ids.len(), "{stall} ms");
+    }
+}
+
+#[test]
 fn hundreds_of_waiters_and_late_bodies_end_in_one_tick() {
     let mut proxy = with_rule(json!({"in_flight": "wait"}));
     let first = proxy.post("k", "b");

@@ -224,6 +224,11 @@ impl Job {
         self.deadline = self.deadline_after(replied_at, context);
     }
 
+    /// Moves the deadline so that an attempt that starts now has its whole time.
+    pub(super) fn allow_whole_attempt(&mut self, context: &Context, now: Timestamp) {
+        self.deadline = self.deadline.max(now.after(context.attempt_timeout()));
+    }
+
     fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
         if self.failures == 0 { self.deadline.max(replied_at.after(context.timeout)) } else { self.deadline }
     }
@@ -316,12 +321,14 @@ impl Job {
         if let Step::Download(download) = &mut self.step {
             return Ok(download.on_reply(words)?.map(|reply| Answer::Claim(Ok(reply))));
         }
-        self.step = if let Some(Operation::Claim(_)) = self.operation() {
+        self.step = if let Some(Operation::Claim(claim)) = self.operation() {
+            let asked = claim.terms.fingerprint;
             match Download::begin(words)? {
                 Some(download) => Step::Download(Box::new(download)),
                 None => {
                     let reply = read_claim(words)?;
-                    self.arrival = Arrival::follow(self.arrival.take(), &reply, words);
+                    let is_same = reply.fingerprint() == Some(asked);
+                    self.arrival = Arrival::follow(self.arrival.take(), &reply, words).filter(|_| is_same);
                     if self.arrival.is_none() {
                         return Ok(Some(Answer::Claim(Ok(reply))));
                     }

@@ -63,6 +63,22 @@ impl Ranges {
     }
 }
 
+/// Since when Redis has been silent, which is what a waiting job's timeout counts.
+#[derive(Clone, Copy)]
+struct Silence {
+    replied_at: Timestamp,
+    busy_at: Timestamp,
+    failing_ranges: Ranges,
+}
+
+impl Silence {
+    /// The replies for other ranges don't count for a job that waits apart.
+    fn since_for(self, job: &Job, is_suspect: bool) -> Timestamp {
+        let is_failing = is_suspect && self.failing_ranges.has(job.slot());
+        if is_failing { self.busy_at } else { self.replied_at.max(self.busy_at) }
+    }
+}
+
 impl Scheduler {
     pub fn push(&mut self, mut job: Job) {
         if job.number == 0 {
@@ -100,11 +116,7 @@ impl Scheduler {
                 && let Some(mut job) = self.queues.get_mut(class).pop()
             {
                 let is_failing = self.failing_ranges.has(job.slot());
-                let replied_at = if is_failing && class.is_suspect() {
-                    self.busy_at
-                } else {
-                    self.replied_at.max(self.busy_at)
-                };
+                let replied_at = self.silence(self.replied_at).since_for(&job, class.is_suspect());
                 if job.has_expired(replied_at, context, now) {
                     self.expired.push(job);
                     continue;
@@ -116,12 +128,8 @@ impl Scheduler {
                     continue;
                 }
                 // An attempt that is overdue early ends a connection that works, and with it the attempts of others.
-                if is_failing
-                    && self.is_connected
-                    && job.time_for_try(context, now) < context.attempt_timeout()
-                {
-                    self.expired.push(job);
-                    continue;
+                if is_failing && self.is_connected {
+                    job.allow_whole_attempt(context, now);
                 }
                 let room = match job.class() {
                     // Under a backlog, every outcome goes before any large response.
@@ -136,6 +144,10 @@ impl Scheduler {
             }
         }
         None
+    }
+
+    const fn silence(&self, replied_at: Timestamp) -> Silence {
+        Silence { replied_at, busy_at: self.busy_at, failing_ranges: self.failing_ranges }
     }
 
     fn admit_downloads(&mut self, context: &Context) {
@@ -220,13 +232,10 @@ impl Scheduler {
         if self.ticked_at.replace(now).is_some_and(|before| now.since(before) > context.attempt_timeout()) {
             self.busy_at = now;
         }
-        let Self { busy_at, failing_ranges, .. } = *self;
-        let replied_at = if awaits_reply { now } else { self.replied_at.max(busy_at) };
+        let silence = self.silence(if awaits_reply { now } else { self.replied_at });
         let mut sweep = |queue: &mut FairQueue, is_suspect: bool| {
-            let expired = queue.sweep(|job| {
-                let is_failing = is_suspect && failing_ranges.has(job.slot());
-                job.has_expired(if is_failing { busy_at } else { replied_at }, context, now)
-            });
+            let expired =
+                queue.sweep(|job| job.has_expired(silence.since_for(job, is_suspect), context, now));
             settled.extend(expired.into_iter().map(Job::give_up));
         };
         Class::ALL.into_iter().for_each(|class| sweep(self.queues.get_mut(class), class.is_suspect()));

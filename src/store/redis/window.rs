@@ -239,6 +239,8 @@ impl Window {
     /// The round trip that a full window should take.
     fn target(&self, timeout: Duration) -> Duration {
         let shortest = Some(self.shortest_round_trip).filter(|known| *known < timeout).unwrap_or_default();
+        // The queues of other workers look like a longer path, and each would raise the target of the next.
+        let shortest = shortest.min(timeout / 2);
         shortest + ((timeout - shortest) / 3).min(MAX_QUEUEING)
     }
 }
@@ -289,6 +291,13 @@ mod tests {
         }
         transfer(&mut window, &mut now, 125_000, 55);
         assert!(window.free() > 1 << 20, "{window:?}");
+    }
+
+    #[test]
+    fn the_queues_of_other_workers_never_raise_the_target_to_the_timeout_of_the_link() {
+        let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
+        transfer(&mut window, &mut now, 125_000, 95);
+        assert!(window.target(TIMEOUT) < Duration::from_millis(90), "{window:?}");
     }
 
     #[test]
