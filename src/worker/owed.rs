@@ -216,7 +216,7 @@ impl Owed {
         let Ok(slot) = shared.load(name) else { return };
         // Of two workers that see it, one empties it.
         if !slot.bytes().is_empty() && can_reach(host) && shared.swap(name, slot.seen(), &[]).is_ok() {
-            self.adopted.push((slot.bytes().to_vec(), 0));
+            self.adopted.push((slot.into_bytes(), 0));
             self.announce(&shared, name, now);
         }
     }

@@ -27,6 +27,8 @@ const FAIL: u8 = 2;
 const RELEASE: u8 = 3;
 /// The bytes of an entry before its response.
 const FIXED: usize = 118;
+/// The bytes of an entry's caller, and of the lengths of both.
+const FRAMING: usize = 16;
 /// The longest timeout of any store operation.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
@@ -46,7 +48,12 @@ impl Outbox {
     /// degraded.
     #[must_use]
     pub fn spill(&self, earlier: &[u8], room: u64, now: Timestamp) -> Spill {
-        let bytes = if earlier.is_empty() { vec![VERSION] } else { earlier.to_vec() };
+        // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
+        let responses: u64 = self.entries.iter().map(|(_, entry)| entry.room.bytes()).sum();
+        let mut bytes = Vec::with_capacity(
+            1 + earlier.len() + self.len() * (FRAMING + FIXED + 2) + responses.min(room) as usize,
+        );
+        bytes.extend_from_slice(if earlier.is_empty() { &[VERSION] } else { earlier });
         let mut spill = Spill { bytes, writes: 0, tombstones: 0 };
         let (budget, mut reserved) = (Budget::new(room), Vec::new());
         for (caller, entry) in encoded_entries(earlier) {

@@ -43,6 +43,14 @@ impl Slot {
             Self::Present { bytes, .. } => bytes,
         }
     }
+
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        match self {
+            Self::Absent | Self::Emptied { .. } => Vec::new(),
+            Self::Present { bytes, .. } => bytes,
+        }
+    }
 }
 
 /// Why a [`Cas`] call did nothing.

@@ -16,7 +16,9 @@ pub const BURST: usize = 2000;
 /// The default of `max_response_body_bytes`.
 const MAX_KEPT: usize = 256 * 1024;
 /// Responses up to this total fit one caller's share of each budget, and what a replaced configuration can hand over.
-pub const MAX_FITTING: usize = 28 * MIB;
+const MAX_FITTING: usize = 28 * MIB;
+/// The same for all responses in the embedded table, whose parts fill unevenly.
+const MAX_FITTING_TABLE: usize = 16 * MIB;
 const CALLERS: usize = 50;
 
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +100,12 @@ impl Round {
         let execution = rng.pick(&[Execution::Inline, Execution::Detached]);
         let speed = Speed::new(rng.pick(&[10, 100, 1000]), rng.pick(&[0, 1, 5, 10, 20]));
         let speed = if kind == Kind::Embedded { Speed::UNLIMITED } else { speed };
-        let mut volume = || speed.bytes_in(millis(rng.pick(&[0, 1000, 3000, 8000]))).min(24 * MIB);
+        let mut volume = || match kind {
+            Kind::Embedded => rng.pick(&[0, 8, 8, 24]) * MIB,
+            Kind::Server | Kind::Cluster => {
+                speed.bytes_in(millis(rng.pick(&[0, 1000, 3000, 8000]))).min(24 * MIB)
+            }
+        };
         let (mut writes, replays) = (volume(), volume());
         // More than the budgets. A detached rule would refuse to start that many executions.
         if speed.megabits >= 100 && execution == Execution::Inline && rng.one_in(4) {
@@ -117,6 +124,18 @@ impl Round {
         let mut faults: Vec<_> = faults.into_iter().map(|fault| (moment(), fault)).collect();
         faults.sort_by_key(|(at, _)| *at);
         Round { seed, kind, execution, speed, writes, replays, release: moment(), faults }
+    }
+
+    /// Whether the limits let the filter keep every response.
+    pub fn fits(&self) -> bool {
+        match self.kind {
+            Kind::Embedded => self.writes + self.replays <= MAX_FITTING_TABLE,
+            Kind::Server | Kind::Cluster => self.writes <= MAX_FITTING,
+        }
+    }
+
+    pub fn has_push(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Push))
     }
 
     pub fn load(&self) -> Load {

@@ -12,7 +12,7 @@ use tokio::time::sleep_until;
 use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{DRAIN_TIME, Flaw, Outcome};
 use super::light::LightCaller;
-use super::plan::{BURST, Fault, Load, MAX_FITTING, Round};
+use super::plan::{BURST, Fault, Load, Round};
 use super::site::{Site, push, shipped_for_cluster};
 use super::storage::Kind;
 
@@ -20,6 +20,9 @@ use super::storage::Kind;
 const OPERATION_BYTES: usize = 1500;
 /// What Envoy itself needs for a connection and its request.
 const CONNECTION_BYTES: usize = 40 * 1024;
+/// The responses that a replaced configuration hands over. The VM has one copy of them, and Envoy up to two.
+const MAX_SPILL: usize = 32 * MIB;
+const COPIES_OF_A_SPILL: usize = 3;
 /// From this length on, a hang must make operations fail.
 const NOTICEABLE: Duration = Duration::from_secs(1);
 
@@ -179,8 +182,10 @@ fn sending_time(round: &Round, load: &Load) -> Duration {
 
 fn allowance(round: &Round, load: &Load) -> Allowance {
     let table = if round.kind == Kind::Embedded { round.writes + burst_bytes(load) } else { 0 };
+    let spills = round.has_push() && round.kind != Kind::Embedded;
+    let spill = if spills { COPIES_OF_A_SPILL * round.writes.min(MAX_SPILL) } else { 0 };
     Allowance {
-        bytes: (BURST + load.held.len()) * CONNECTION_BYTES + table,
-        drops_responses: round.writes > MAX_FITTING,
+        bytes: (BURST + load.held.len()) * CONNECTION_BYTES + table + spill,
+        drops_responses: !round.fits(),
     }
 }
