@@ -67,7 +67,9 @@ pub struct Verdict {
 /// The allowed memory growth after warm-up, excluding stored records.
 const RSS_SLACK: u64 = 64 << 20;
 /// How long the filter holds a response's end for Redis, plus slack for a busy machine.
-const UNWRITTEN: Millis = 2500;
+const UNWRITTEN: Millis = 4500;
+/// The longest end of a response that the filter holds.
+const MAX_HELD: usize = 16 << 10;
 
 pub fn audit(history: &History) -> Verdict {
     let mut verdict = Verdict::default();
@@ -215,12 +217,23 @@ impl KeyAudit<'_> {
         matches!(own.got, Got::HungUp | Got::Lost).then_some(own.ended)
     }
 
+    /// When the client of the run had its whole response, if it did.
+    fn heard_at(&self, run: &Execution) -> Option<Millis> {
+        let own = self.key.tries.iter().find(|one| one.id == run.by)?;
+        match &own.got {
+            Got::Whole(Answer { body: Body::Made { nth, .. }, .. }) if *nth == run.nth => Some(own.ended),
+            Got::Whole(_) | Got::Cut(_) | Got::Lost | Got::HungUp => None,
+        }
+    }
+
+    /// Whether the run's response was stored before its client had it.
+    fn is_written(&self, run: &Execution) -> bool {
+        run.length <= MAX_HELD && self.heard_at(run).is_some_and(|at| !self.may_be_unwritten(at))
+    }
+
     fn licence(&self, before: &Execution, next: &Execution) -> Option<Licence> {
         let own = self.key.tries.iter().find(|one| one.id == before.by);
-        let heard = own.and_then(|own| match &own.got {
-            Got::Whole(Answer { body: Body::Made { nth, .. }, .. }) if *nth == before.nth => Some(own.ended),
-            Got::Whole(_) | Got::Cut(_) | Got::Lost | Got::HungUp => None,
-        });
+        let heard = self.heard_at(before);
         let answered = !before.broken && before.answered.is_some_and(|at| at <= next.start);
         if answered && is_released(self.key.rule, before.status) {
             return Some(Licence::Released);
@@ -234,8 +247,7 @@ impl KeyAudit<'_> {
         let own = own?;
         let lease_over = next.start >= own.sent + self.history.lock_ttl;
         let told = next.attempt > before.attempt;
-        let written = heard.is_some_and(|at| !self.may_be_unwritten(at));
-        if self.key.rule.retains() || !lease_over || written {
+        if self.key.rule.retains() || !lease_over || self.is_written(before) {
             return None;
         }
         let between = |one: &&Try| {
@@ -295,9 +307,9 @@ impl KeyAudit<'_> {
                 // If the client disconnects after the response's headers, only the status is stored.
                 let has_left =
                     self.key.tries.iter().any(|it| it.id == run.by && matches!(it.got, Got::HungUp));
-                // A crash between the outcome and the last part of a response loses the response.
+                // A crash between the outcome and the last part loses the response. After a failed write, small ones go in parts too.
                 let is_cut_off = self.history.store == Store::Redis
-                    && run.length > 200
+                    && !self.is_written(run)
                     && self.history.faults.iter().any(|it| {
                         let by = self.key.tries.iter().find(|by| by.id == run.by).map(|by| by.envoy);
                         by.is_some() && kills(it.fault) == by && it.until >= run.start && it.from <= one.ended

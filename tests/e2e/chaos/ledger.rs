@@ -38,6 +38,14 @@ impl Ledger {
         self.faults.lock().unwrap().push(Happened { fault, from, until });
     }
 
+    /// Lets the latest trap at a response last until now. The upstream notes it before it sends that response.
+    pub fn trap_was_seen(&self) {
+        let mut faults = self.faults.lock().unwrap();
+        if let Some(trap) = faults.iter_mut().rfind(|it| matches!(it.fault, Fault::TrapAtResponse(_))) {
+            trap.until = self.clock.now();
+        }
+    }
+
     pub fn faults(&self) -> Vec<Happened> {
         self.faults.lock().unwrap().clone()
     }

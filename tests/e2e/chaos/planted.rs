@@ -238,6 +238,14 @@ fn audit_finds_refusals_without_a_cause() {
 }
 
 #[test]
+fn a_crash_excuses_a_lost_response_only_before_its_client_had_it() {
+    let tries = vec![try_of(1, 1000, Got::Lost), try_of(2, 9000, refused(409, "response-not-kept", None))];
+    let mut cut_off = history(Store::Redis, Rule::Takeover, vec![run(1, 1, 1005)], tries);
+    cut_off.faults.push(Happened { fault: Fault::EnvoyKilled(0), from: 1030, until: 1031 });
+    spoiled("its client had it", cut_off, Kind::UnjustRefusal, |it| key(it).tries[0].got = made(1, false));
+}
+
+#[test]
 fn audit_finds_what_is_left_behind() {
     spoiled("a wedge", healthy(), Kind::Wedged, |it| key(it).wedged = Some(9000));
     spoiled("a crash", healthy(), Kind::Crash, |it| it.crashes.push("Envoy 0".into()));

@@ -18,6 +18,8 @@ use testkit::*;
 const PUSH_PAUSE: Duration = Duration::from_secs(4);
 /// The lease is renewed after a third. The rest absorbs stalls of a busy machine.
 pub const LOCK_TTL: Duration = Duration::from_secs(3);
+/// How long retries wait for a response that a crash has cut off: eight timeouts and the grace. It exceeds the lease.
+const UPLOAD_WAIT: Duration = Duration::from_secs(7);
 /// Slack beyond the lease for client back-off, VM reloads and a busy machine.
 const WEDGE_SLACK: Duration = Duration::from_secs(4);
 /// The number of concurrent probes after the storm.
@@ -261,7 +263,10 @@ impl Storm {
                 self.upstream.armed.store(1, Ordering::Relaxed);
                 // There is no response if the client disconnects or Redis is unresponsive.
                 let trapped = self.within_a_second(|storm| storm.traps_logged() > before).await;
-                self.upstream.armed.store(0, Ordering::Relaxed);
+                if self.upstream.armed.swap(0, Ordering::Relaxed) > 0 {
+                    return false;
+                }
+                self.ledger.trap_was_seen();
                 return trapped;
             }
             Act::Reload(envoy) => {
@@ -448,7 +453,7 @@ impl Crowd {
         for envoy in 0..self.envoys.len() {
             let begin = Instant::now();
             while !is_final(&self.probe(key, rule, variant, envoy).await) {
-                if begin.elapsed() > LOCK_TTL + WEDGE_SLACK {
+                if begin.elapsed() > UPLOAD_WAIT + WEDGE_SLACK {
                     self.ledger.key(key, |it| it.wedged = Some(millis(begin.elapsed())));
                     return;
                 }
