@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use testkit::configuration::{Parts, SNIPPET};
-use testkit::envoy::Builder;
 use testkit::envoy::config::{cluster, repository};
 use testkit::merge::value_of;
 use testkit::{
@@ -87,7 +86,7 @@ impl Variant {
         self
     }
 
-    /// Returns a copy that uses version 0.1.0, if `OLD` names its module.
+    /// Returns a copy that uses another Wasm module, if `OLD` names one.
     pub fn old(&self, name: &'static str) -> Option<Self> {
         Some(Self { name, build: Some(text("OLD")?.into()), ..self.clone() })
     }
@@ -214,9 +213,6 @@ impl Proxy {
         builder = with_execution(builder, &[forward()]);
         builder = with_direct_link(builder, "redis-direct", around.redis.addr());
         builder = with_link(builder, around.redis.addr(), &json!({"settings": {"op_timeout": "0.5s"}}));
-        if let Some(old) = variants.iter().find_map(|variant| variant.build.as_deref()) {
-            builder = with_old_link(builder, old);
-        }
         let start = Instant::now();
         let envoy = wait(builder.start());
         Self { envoy, started_in: start.elapsed() }
@@ -244,15 +240,6 @@ impl Proxy {
     pub fn subjects(&self, variants: &[Variant]) -> Vec<Subject> {
         variants.iter().map(|variant| self.subject(variant)).collect()
     }
-}
-
-/// Adds the link of version 0.1.0 as the cluster `old-link`. The module is a part of it.
-fn with_old_link(mut builder: Builder, module: &Path) -> Builder {
-    let link = include_str!("../../bench/old-link.yaml").replace("MODULE", &module.display().to_string());
-    let link = value_of(&link.replace("SOCKET", &format!("@bench-{}", fastrand::u64(..))));
-    let each = |kind: &str| link[kind].as_array().into_iter().flatten().cloned();
-    builder = each("listeners").fold(builder, Builder::extra_listener);
-    each("clusters").fold(builder, Builder::extra_cluster)
 }
 
 fn forward() -> Value {

@@ -1,5 +1,5 @@
 //! Envoy's processor time for each kind of request, as a multiple of the same work without the filter: in Wasm and natively. `OLD=FILE`
-//! measures the module of version 0.1.0 beside them.
+//! measures an earlier Wasm module beside them.
 
 use serde_json::{Value, json};
 
@@ -44,8 +44,6 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::floor("filter_that_holds"),
         get.matched("matched_get"),
         uncovered.matched("matched_uncovered"),
-        redis_first.native("native_redis_first"),
-        redis_first,
         lua.against("redis_first"),
         redis_replay,
         Variant::first("sealed_first", sealed).against("first"),
@@ -55,6 +53,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         (get, "old_get", "native_get"),
         (uncovered, "old_uncovered", "native_uncovered"),
         (first, "old_first", "native_first"),
+        (redis_first, "old_redis_first", "native_redis_first"),
         (replay, "old_replay", "native_replay"),
     ] {
         variants.extend(variant.old(old));

@@ -17,7 +17,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let short = json!({"record_ttl": "20s"});
     let first = Variant::first("first", plugin(embedded(), short.clone()));
     let redis_first = Variant::first("redis_first", plugin(on_redis("bench:"), short.clone()));
-    let old = Variant::first("", plugin(through("old-link", "old:"), short.clone())).old("old_redis_first");
+    let old = redis_first.old("old_redis_first");
     let direct = Variant::first("direct_redis_first", plugin(through("redis-direct", "bench:"), short));
     let native = [first.native("native_first"), redis_first.native("native_redis_first")];
     let variants: Vec<Variant> =
