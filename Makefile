@@ -22,7 +22,7 @@ NATIVE_TESTS := $(filter-out e2e,$(ALL_TESTS))
 # With one selection of packages and features, Cargo compiles each dependency once for all tests.
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
 CARGO_TEST := cargo test $(WORKSPACE)
-DEMO := cargo build $(WORKSPACE) --example demo && ENVOY_PATH=$$(scripts/install-envoy.sh) "$(TARGET_DIR)/debug/examples/demo"
+DEMO := cargo build --locked --package idempotency-demo && ENVOY_PATH=$$(scripts/install-envoy.sh) "$(TARGET_DIR)/debug/demo"
 # Tests that wait for processes leave cores idle, so one more of them runs at a time.
 WITH_ENVOY := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} ENVOY_PATH=$$(scripts/install-envoy.sh)
 WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-hooks"
@@ -95,13 +95,13 @@ native: ## build dist/libidempotency.so: the filter as a native Envoy module (ex
 	scripts/build-native.sh dist/libidempotency.so
 
 .PHONY: native-profile
-native-profile: setup setup-redis build ## record native/profile.profdata, which guides the compiler in `make native`; installs rustup's llvm-tools
+native-profile: setup setup-redis build ## record crates/native/profile.profdata, which guides the compiler in `make native`; installs rustup's llvm-tools
 	rustup component add llvm-tools
 	CARGO_TARGET_DIR=target/profile scripts/build-native.sh target/profile/libidempotency.so --instrumented
 	@rm -f target/profile/*.profraw
 	ENVOY_PATH=$$(scripts/install-envoy.sh) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/profile" \
-	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 cargo run --quiet --locked --release --example bench
-	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output native/profile.profdata target/profile/*.profraw
+	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 cargo run --quiet --locked --release --package idempotency-bench --bin bench
+	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/profile.profdata target/profile/*.profraw
 
 .PHONY: build-tests
 build-tests: ## build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection
@@ -111,7 +111,7 @@ build-tests: ## build all tests, and target/test-hooks/libidempotency.so: the na
 .PHONY: native-test
 native-test: setup setup-redis build build-test-hooks build-tests ## test the native module, alone and on one Redis with the Wasm module
 	@$(WITH_TEST_MODULE) "$$(scripts/install-envoy.sh)" --mode validate -c envoy/native.yaml -l warning
-	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard native/tests/*.rs))))
+	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native/tests/*.rs))))
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(ON_NATIVE) $(WASM_ONLY)
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- $(ON_BOTH) records::envoy::
 
@@ -153,7 +153,7 @@ test: setup setup-redis setup-webdis setup-node ## run all checks: format, lints
 fmt-check: ## check the formatting
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
-	rustfmt --check cli/tests/released/record_memory.rs
+	rustfmt --check crates/cli/tests/released/record_memory.rs
 
 .PHONY: lint
 lint: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
@@ -178,7 +178,7 @@ model: ## run the random model with a larger budget; RUNS=… (50000), STEPS=…
 	    cargo test --locked --release --test worker -- model::random model::late --nocapture
 
 .PHONY: configurations
-configurations: ## regenerate the files of envoy/ and deploy/ from testkit/configuration
+configurations: ## regenerate the files of envoy/ and deploy/ from crates/envoy-config
 	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy the_shipped_configurations
 
 .PHONY: validate
@@ -208,7 +208,7 @@ compat: setup setup-redis build ## build the released commits; run them beside t
 	@$(WITH_ENVOY) $(CARGO_TEST) --test compat -- $(ARGS)
 
 .PHONY: released-fixtures
-released-fixtures: setup setup-redis build ## produce the fixtures in cli/tests/released/ again, with the released commits
+released-fixtures: setup setup-redis build ## produce the fixtures in crates/cli/tests/released/ again, with the released commits
 	@scripts/build-releases.sh
 	@$(WITH_ENVOY) RECORD_RELEASED=1 $(CARGO_TEST) --test released -- $(ARGS)
 
@@ -244,18 +244,18 @@ story: ## run the demo once and exit
 	@$(MAKE) run ONCE=1
 
 .PHONY: bench
-bench: setup setup-redis setup-webdis build native ## run the benchmarks and write bench/results/; SECTIONS=cpu,body,grid,shards,peers,growth,memory,callgrind FULL=1 ROUNDS=5 SECONDS_EACH=1
-	@cargo build --quiet --locked --release --example bench --example core_costs
-	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
+bench: setup setup-redis setup-webdis build native ## run the benchmarks and write crates/bench/results/; SECTIONS=cpu,body,grid,shards,peers,growth,memory,callgrind FULL=1 ROUNDS=5 SECONDS_EACH=1
+	@cargo build --quiet --locked --release --package idempotency-bench
+	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" crates/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds
-	@rustc --edition 2024 --crate-type cdylib -O bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
-	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/release/examples/core_costs" "$(TARGET_DIR)/release/examples/bench"
+	@rustc --edition 2024 --crate-type cdylib -O crates/bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
+	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/release/core_costs" "$(TARGET_DIR)/release/bench"
 
 .PHONY: callgrind
-callgrind: ## compare the core's instruction counts with bench/results/callgrind.json
+callgrind: ## compare the core's instruction counts with crates/bench/results/callgrind.json
 	@command -v valgrind >/dev/null || { echo 'make: no valgrind: apt-get install valgrind' >&2; exit 1; }
-	@cargo build --quiet --locked --release --example bench --example core_costs
-	@SECTIONS=callgrind CHECK=1 CORE_COSTS="$(TARGET_DIR)/release/examples/core_costs" "$(TARGET_DIR)/release/examples/bench"
+	@cargo build --quiet --locked --release --package idempotency-bench
+	@SECTIONS=callgrind CHECK=1 CORE_COSTS="$(TARGET_DIR)/release/core_costs" "$(TARGET_DIR)/release/bench"
 
 .PHONY: fuzz
 fuzz: ## look for inputs that break a parser's properties: 20 s a target; TARGET=resp, and SECONDS=600 or RUNS=10000000

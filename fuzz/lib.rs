@@ -2,7 +2,7 @@
 
 extern crate self as testkit;
 
-#[path = "../testkit/src/fake_cas.rs"]
+#[path = "../crates/testkit/src/fake_cas.rs"]
 #[allow(missing_docs, dead_code, clippy::unwrap_used)]
 pub mod fake_cas;
 mod properties;

@@ -39,7 +39,7 @@ fn yaml_files(folders: &[&str]) -> Vec<PathBuf> {
     files
 }
 
-/// `UPDATE_CONFIGURATIONS=1 cargo test --test deploy` writes them anew from testkit/configuration.
+/// `UPDATE_CONFIGURATIONS=1 cargo test --test deploy` writes them anew from crates/envoy-config.
 #[test]
 fn the_shipped_configurations_are_those_of_their_parts() {
     for (path, files) in configuration::SHIPPED {
@@ -57,7 +57,7 @@ fn the_shipped_configurations_are_those_of_their_parts() {
 /// The link's gRPC framing module is embedded as unreadable base64.
 #[test]
 fn the_framing_of_the_link_is_its_source() {
-    let module = wat::parse_file(root().join("testkit/configuration/parts/framing.wat")).unwrap();
+    let module = wat::parse_file(root().join("crates/envoy-config/parts/framing.wat")).unwrap();
     let text = BASE64_STANDARD.encode(module);
     assert_eq!(
         configuration::Parts::new(&[configuration::LINK]).text("framing"),

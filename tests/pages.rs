@@ -246,7 +246,7 @@ fn pages_comments_and_messages_use_plain_words() {
     assert_eq!(unclear("Nobody knows.\nIt is nonesuch.", &UNCLEAR).len(), 1);
     assert_eq!(unclear("Der Client, der auflegt", &UNCLEAR_IN_GERMAN).len(), 1);
     let mut paths = files("", "md");
-    for folder in ["src", "cli/src", "native/src", "testkit", "examples"] {
+    for folder in ["src", "crates/cli/src", "crates/native/src", "crates/testkit"] {
         paths.extend(files(folder, "rs"));
     }
     paths.push("Makefile".into());
@@ -318,7 +318,7 @@ fn every_command_that_is_shown_exists() {
 
 /// The subcommands of the `idempotency` command.
 fn subcommands() -> BTreeSet<String> {
-    let text = read("cli/src/main.rs");
+    let text = read("crates/cli/src/main.rs");
     let body = text.split("(Subcommand").nth(1).or_else(|| text.split("Subcommand)]").nth(1)).unwrap();
     let body = body.split("\n}").next().unwrap();
     let variants =

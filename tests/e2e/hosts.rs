@@ -164,7 +164,7 @@ async fn an_update_by_ecds_ends_an_execution_without_a_client_only_in_the_native
 
 /// A bootstrap as a release shipped it, in front of this service.
 fn released(version: &str, path: &str, origin: &Origin) -> Value {
-    let all = files::read(format!("cli/tests/released/{version}/configurations.txt"));
+    let all = files::read(format!("crates/cli/tests/released/{version}/configurations.txt"));
     let text = all.split("\n======== ").find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'));
     let mut bootstrap = merge::value_of(text.expect(path));
     move_cluster(&mut bootstrap, "payments", origin.addr());

@@ -1,0 +1,125 @@
+//! Records fixtures with a release, and compares today's behaviour with them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+use testkit::files::{project, read};
+
+use crate::build::{Build, SECRETS, released};
+
+/// Statements about a build, one a line. Today's build may have more of them than a release.
+pub type Facts = BTreeSet<String>;
+
+/// Describes a member that is null, and that a later version may give a value.
+const PRESENT: &str = "present";
+
+/// Reads a fixture. Under `make released-fixtures`, `record` first produces it with the release.
+pub async fn fixture(version: &'static str, name: &str, record: impl AsyncFnOnce(Build) -> String) -> String {
+    let path = project(format!("crates/cli/tests/released/{version}/{name}.txt"));
+    if std::env::var_os("RECORD_RELEASED").is_some() {
+        std::fs::write(&path, record(Build::Released(version)).await).unwrap();
+    }
+    read(path)
+}
+
+/// Asserts that each fact that `observe` found in a release holds today. Returns their number.
+///
+/// `changed` has the beginnings of those facts of 0.1.0 that 0.2.0 changed. CHANGELOG.md has an update step for each.
+pub async fn assert_kept(
+    version: &'static str,
+    name: &str,
+    changed: &[&str],
+    observe: impl AsyncFn(Build) -> Facts,
+) -> usize {
+    let record = async |build| observe(build).await.into_iter().map(|fact| fact + "\n").collect();
+    let (recorded, today) = (fixture(version, name, record).await, observe(Build::Today).await);
+    let holds = |fact: &str| match fact.strip_suffix(PRESENT) {
+        Some(member) => today.iter().any(|own| own.starts_with(member)),
+        None => today.contains(fact),
+    };
+    let mut lost: Vec<&str> = recorded.lines().filter(|fact| !holds(fact)).collect();
+    for beginning in changed.iter().filter(|_| version == "0.1.0") {
+        let before = lost.len();
+        lost.retain(|fact| !fact.starts_with(beginning));
+        assert!(lost.len() < before, "{name}: {beginning:?} has not changed since {version}");
+    }
+    assert!(lost.is_empty(), "{name}: these facts of {version} don't hold:\n{}", lost.join("\n"));
+    recorded.lines().count()
+}
+
+/// Adds the type of each member below `path`, or its value if `exact` has its name.
+pub fn describe(path: &str, json: &Value, exact: &[&str], facts: &mut Facts) {
+    let is_exact = path.rsplit_once('.').is_some_and(|(_, name)| exact.contains(&name));
+    let kind = match json {
+        _ if is_exact => &json.to_string(),
+        Value::Object(members) => {
+            return members
+                .iter()
+                .for_each(|(name, value)| describe(&format!("{path}.{name}"), value, exact, facts));
+        }
+        Value::Array(items) => {
+            items.iter().for_each(|item| describe(&format!("{path}[]"), item, exact, facts));
+            "a list"
+        }
+        Value::Null => PRESENT,
+        Value::Bool(_) => "a boolean",
+        Value::Number(_) => "a number",
+        Value::String(_) => "a string",
+    };
+    facts.insert(format!("{path} is {kind}"));
+}
+
+/// How a run of the command ended.
+pub struct Output {
+    pub code: i32,
+    pub text: String,
+}
+
+impl Output {
+    /// The JSON values that it printed.
+    pub fn values(&self) -> Vec<Value> {
+        let values = serde_json::Deserializer::from_str(&self.text).into_iter();
+        values.map(|value| value.unwrap_or_else(|error| panic!("{error}: {}", self.text))).collect()
+    }
+
+    /// Adds the exit code and the JSON members.
+    pub fn describe(&self, case: &str, exact: &[&str], facts: &mut Facts) {
+        facts.insert(format!("{case}: exit code {}", self.code));
+        self.values().iter().for_each(|value| describe(&format!("{case}: "), value, exact, facts));
+    }
+}
+
+/// Runs a build's command in `folder`. `line` has its arguments, quoted as in a shell.
+pub fn command(build: Build, folder: &Path, line: &str) -> Output {
+    let program = match build {
+        Build::Today => PathBuf::from(env!("CARGO_BIN_EXE_idempotency")),
+        Build::Released(version) => released(version, "idempotency"),
+    };
+    let mut command = Command::new(program);
+    command.args(shlex::split(line).unwrap()).current_dir(folder).env_clear().envs(SECRETS);
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    Output { code: output.status.code().unwrap(), text: String::from_utf8(output.stdout).unwrap() }
+}
+
+/// Compiles a file of this folder against a release's library, and returns the result of its `report()`.
+pub fn report_of(version: &str, file: &str) -> String {
+    let (folder, built) = (tempfile::tempdir().unwrap(), released(version, "build/debug"));
+    std::fs::copy(project("crates/cli/tests/released").join(file), folder.path().join("program.rs")).unwrap();
+    let main = r#"mod program; fn main() { print!("{}", program::report()); }"#;
+    std::fs::write(folder.path().join("main.rs"), main).unwrap();
+    let mut rustc = Command::new("rustc");
+    rustc.current_dir(folder.path()).args([
+        "--edition=2024",
+        "main.rs",
+        &format!("--cfg=release={version:?}"),
+    ]);
+    rustc.arg(format!("--extern=idempotency={}/libidempotency.rlib", built.display()));
+    testkit::process::run(rustc.arg("-L").arg(built.join("deps")));
+    testkit::process::run(&mut Command::new(folder.path().join("main")))
+}
+
+pub fn unhex(digits: &str) -> Vec<u8> {
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+}

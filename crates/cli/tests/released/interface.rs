@@ -1,0 +1,168 @@
+//! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
+
+use serde_json::{Value, json};
+use testkit::files::{files, project, read};
+use testkit::{Origin, Pace, Redis, deep_merge, default_plugin, first_payment};
+
+use crate::build::{Build, VERSIONS, released};
+use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
+
+/// A plugin configuration on Redis whose one rule has these settings.
+fn plugin(settings: &Value) -> String {
+    let mut rule = json!({"name": "payments", "scope": [{"header": "x-account-id"}]});
+    deep_merge(&mut rule, settings);
+    json!({"store": {"redis": {"cluster": "redis-link"}}, "rules": [rule]}).to_string()
+}
+
+#[tokio::test]
+async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
+    let (cases, folder) = (read("crates/cli/tests/released/requests.txt"), tempfile::tempdir().unwrap());
+    let cases: Vec<Vec<&str>> =
+        cases.lines().filter(|line| !line.starts_with('#')).map(|line| line.split(" | ").collect()).collect();
+    let observe = async |build| {
+        let mut facts = Facts::new();
+        for case in &cases {
+            let [name, settings, arguments] = case[..] else { panic!("{case:?}") };
+            std::fs::write(folder.path().join("plugin.json"), plugin(&settings.parse().unwrap())).unwrap();
+            let arguments = arguments.replace(r"\r\n", "\r\n");
+            let output = command(build, folder.path(), &format!("explain --json plugin.json {arguments}"));
+            for member in ["redis_key", "fingerprint"] {
+                // Version 0.1.0 refuses the settings that it doesn't have.
+                if let Some(value) = output.values()[0]["claim"][member].as_str() {
+                    facts.insert(format!("{name}: {member} {value}"));
+                }
+            }
+        }
+        facts
+    };
+    let changed = ["host with a final dot: fingerprint"];
+    assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
+    assert_eq!(assert_kept("0.2.0", "requests", &[], &observe).await, 2 * cases.len());
+}
+
+/// The flags in a short help text, each with the words that it takes.
+fn flags(help: &str) -> Vec<String> {
+    let help = help.split("Example").next().unwrap();
+    let words: Vec<&str> = help.split_whitespace().collect();
+    let mut flags: Vec<String> = Vec::new();
+    for line in help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --")) {
+        let names = line.trim_start().split("  ").next().unwrap();
+        let (names, value) = names.split_once(" <").map_or((names, ""), |(names, _)| (names, " VALUE"));
+        flags.extend(names.split(", ").map(|name| format!("{name}{value}")));
+    }
+    for (at, _) in words.windows(2).enumerate().filter(|(_, pair)| *pair == ["[possible", "values:"]) {
+        let before =
+            words[..at].windows(2).rfind(|pair| pair[0].starts_with("--") && pair[1].starts_with('<'));
+        let list = words[at + 2..].join(" ");
+        let values = list.split(']').next().unwrap().split(", ");
+        flags.extend(values.map(|value| format!("{} {value}", before.map_or("ARGUMENT", |pair| pair[0]))));
+    }
+    flags
+}
+
+#[tokio::test]
+async fn the_command_has_every_released_flag() {
+    let observe = async |build| {
+        let help = |subcommand: &str| command(build, &project(""), &format!("{subcommand} -h")).text;
+        let top = help("");
+        let listed = top.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
+        let names = listed.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let mut facts = Facts::from_iter(flags(&top));
+        for name in names.filter(|name| !["", "help"].contains(name)) {
+            facts.extend(flags(&help(name)).iter().map(|flag| format!("{name} {flag}")));
+        }
+        facts
+    };
+    for version in VERSIONS {
+        assert!(assert_kept(version, "flags", &[], &observe).await > 100);
+    }
+}
+
+#[tokio::test]
+async fn the_command_prints_the_released_members_about_configurations() {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in [
+        ("redis.json", plugin(&json!({}))),
+        ("embedded.json", default_plugin().to_string()),
+        ("warning.json", plugin(&json!({"on_failure": "release"}))),
+        ("wrong.json", plugin(&json!({"lock_ttl": 60}))),
+    ] {
+        std::fs::write(folder.path().join(name), text).unwrap();
+    }
+    let observe = async |build| {
+        let mut facts = Facts::new();
+        for line in [
+            "validate embedded.json",
+            "validate warning.json",
+            "validate --strict warning.json",
+            "validate wrong.json",
+            "validate absent.json",
+            "validate --no-such-flag",
+            "explain redis.json --path /pay -H idempotency-key:1 -H x-account-id:alice --data 1",
+            "explain embedded.json --path /pay -H x-account-id:alice",
+            "explain embedded.json --path /pay -X GET",
+            "explain wrong.json --path /pay",
+            "envoy-snippet redis.json --whole",
+            "envoy-snippet wrong.json",
+        ] {
+            let output = command(build, folder.path(), &format!("--json {line}"));
+            output.describe(line, &["severity", "code", "kind", "status", "valid"], &mut facts);
+        }
+        facts
+    };
+    for version in VERSIONS {
+        assert!(assert_kept(version, "output", &[], &observe).await > 100);
+    }
+    let snippet = |more| command(Build::Today, folder.path(), &format!("envoy-snippet redis.json {more}"));
+    let (plain, with_socket) = (snippet(""), snippet("--socket @redis"));
+    assert_eq!((with_socket.code, with_socket.text), (0, plain.text));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_filter_has_every_released_metric() {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let observe = async |build: Build| {
+        let envoy = build.envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin).await;
+        first_payment(&envoy).await;
+        let mut facts = Facts::new();
+        for kind in ["Counters", "Gauges", "Histograms"] {
+            let stats = envoy.admin_get(&format!("/stats?type={kind}")).await;
+            let names = stats.lines().filter_map(|line| line.strip_prefix("wasmcustom.")?.split(':').next());
+            facts.extend(names.map(|name| format!("{name} is among the {kind}")));
+        }
+        facts
+    };
+    for version in VERSIONS {
+        let removed =
+            ["idempotency.near_cache.hits ", "idempotency.near_cache.misses ", "idempotency.batch_size "];
+        assert!(assert_kept(version, "metrics", &removed, &observe).await > 50);
+    }
+}
+
+#[tokio::test]
+async fn every_released_make_target_and_shipped_path_exists() {
+    let observe = async |build| {
+        let root = match build {
+            Build::Today => project(""),
+            Build::Released(version) => released(version, "source"),
+        };
+        let makefile = read(root.join("Makefile"));
+        let targets =
+            makefile.lines().filter(|line| line.contains(" ## ")).filter_map(|line| line.split_once(':'));
+        let mut facts: Facts = targets.map(|(target, _)| format!("make {target}")).collect();
+        for folder in ["envoy", "deploy", "observability"] {
+            let paths = ["yaml", "json", "service", "py"].map(|kind| files(root.join(folder), kind)).concat();
+            facts.extend(paths.iter().map(|path| path.strip_prefix(&root).unwrap().display().to_string()));
+        }
+        facts
+    };
+    for version in VERSIONS {
+        assert!(assert_kept(version, "project", &["make simulate"], &observe).await > 40);
+    }
+}
+
+#[tokio::test]
+async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
+    let printed = fixture("0.2.0", "program", async |_| report_of("0.2.0", "program.rs")).await;
+    assert_eq!(crate::program::report(), printed);
+}

@@ -1,0 +1,82 @@
+//! Measures the native embedded store under a million keys. It runs alone because it measures memory.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "a test ends by panicking"
+)]
+
+#[path = "../../../tests/store_contract/operation.rs"]
+#[allow(dead_code, reason = "for the tests of all stores")]
+mod operation;
+#[path = "../src/table.rs"]
+mod table;
+
+use idempotency::config::{SharedDataConfig, WhenFull};
+use idempotency::record::codec::EMPTY;
+use idempotency::share::Caller;
+use idempotency::store::{ClaimReply, Store as _, Write, WriteReply};
+
+use self::operation::{Operation, Reply, at, claim, complete};
+use self::table::TableStore;
+
+const KEYS: u64 = 1_000_000;
+const MAX_RECORDS: u32 = 100_000;
+/// Key, fingerprint, owner, caller, attempt, and two times; and what is not counted of a response: status and lengths.
+const FIELDS: u64 = 32 + 32 + 16 + 8 + 4 + 8 + 8 + EMPTY as u64;
+
+fn resident_bytes() -> u64 {
+    let sizes = std::fs::read_to_string("/proc/self/statm").unwrap();
+    sizes.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4_096
+}
+
+/// One of a thousand callers.
+fn by_caller(number: u64, operation: Operation) -> Operation {
+    let key = operation.key().of_caller(Caller::from_number(1 + number % 1_000));
+    operation.on(key)
+}
+
+#[test]
+fn a_million_keys_fill_the_table_and_no_more() {
+    let Write::Complete { response: kept, .. } = testkit::record::completion(&[b'x'; 200]) else { panic!() };
+    let bytes = u64::from(MAX_RECORDS) * (320 + kept.len() as u64);
+    let settings = SharedDataConfig {
+        namespace: None,
+        max_records: MAX_RECORDS,
+        max_bytes: bytes,
+        when_full: WhenFull::EvictCompleted,
+    };
+    let mut store = TableStore::open("flood", &settings);
+    let running = u64::from(MAX_RECORDS) / 10;
+    let before = resident_bytes();
+    for key in 0..KEYS {
+        let claimed = by_caller(key, claim(key, key)).run(&mut store, at(0));
+        assert_eq!(claimed, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })), "{key}");
+        if key >= running {
+            let saved = by_caller(key, complete(key, key, &kept)).run(&mut store, at(0));
+            assert_eq!(saved, Reply::Write(Ok(WriteReply::Applied)), "{key}");
+        }
+        let (records, bytes) = store.taken();
+        assert!(records <= settings.max_records.into() && bytes + 320 * records <= settings.max_bytes);
+    }
+    let (records, bytes) = store.taken();
+    let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
+    println!("{records} records hold {held} bytes and take {resident}; {:?}", store.take_events());
+    assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
+    // The index and the allocator add less than a third to the payload.
+    assert!(resident * 10 <= held * 13, "{resident} for {held}");
+    // No in-flight record was evicted.
+    for key in 0..running {
+        let again = by_caller(key, claim(key, KEYS)).run(&mut store, at(1));
+        assert!(matches!(again, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{key}: {again:?}");
+    }
+    // Expired records are removed before any eviction.
+    for key in KEYS..KEYS + records * 9 / 10 {
+        by_caller(key, claim(key, key)).run(&mut store, at(operation::LIFE.as_secs()));
+        by_caller(key, complete(key, key, &kept)).run(&mut store, at(operation::LIFE.as_secs()));
+    }
+    assert_eq!(store.take_events().evictions, 0);
+}

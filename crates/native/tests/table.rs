@@ -1,0 +1,255 @@
+//! The embedded store of the native module against the contract of all stores.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "a test ends by panicking"
+)]
+
+#[path = "../../../tests/store_contract/callers.rs"]
+mod callers;
+#[path = "../../../tests/store_contract/operation.rs"]
+mod operation;
+#[path = "../../../tests/store_contract/suite.rs"]
+mod suite;
+#[path = "../src/table.rs"]
+mod table;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use idempotency::clock::Timestamp;
+use idempotency::config::{LEAST_BYTES_PER_RECORD, OnAbandoned, SharedDataConfig, WhenFull};
+use idempotency::fingerprint::Fingerprint;
+use idempotency::key::StoreKey;
+use idempotency::record::codec::{ResponseEncoder, StoredResponse};
+use idempotency::record::{ClaimTerms, Owner};
+use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+
+use self::operation::{Reply, at, claim, complete, response};
+use self::suite::Subject;
+use self::table::TableStore;
+
+const LIFE: Duration = Duration::from_secs(3_600);
+
+/// Opens a worker on a new table.
+fn open(max_records: u32, max_bytes: u64, when_full: WhenFull) -> TableStore {
+    static OPENED: AtomicU64 = AtomicU64::new(0);
+    let namespace = format!("{}", OPENED.fetch_add(1, Ordering::Relaxed));
+    TableStore::open(&namespace, &SharedDataConfig { namespace: None, max_records, max_bytes, when_full })
+}
+
+/// Two workers that alternate on a new table.
+struct Workers {
+    workers: [TableStore; 2],
+    turn: usize,
+    now: Timestamp,
+}
+
+impl Workers {
+    fn open(max_records: u32, max_bytes: u64, when_full: WhenFull) -> Self {
+        let worker = open(max_records, max_bytes, when_full);
+        let workers = [worker.another_worker(), worker];
+        Self { workers, turn: 0, now: Timestamp::from_millis(1_000) }
+    }
+
+    fn next(&mut self) -> &mut TableStore {
+        self.turn += 1;
+        &mut self.workers[self.turn % 2]
+    }
+
+    fn take(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
+        let ClaimRef { key, owner, fingerprint, .. } = claim_ref(key, owner);
+        let on_abandoned = OnAbandoned::Takeover;
+        let lock_ttl = LIFE / 2;
+        self.claim(&Claim {
+            key,
+            terms: ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: LIFE, on_abandoned },
+            provenance: Default::default(),
+        })
+    }
+
+    fn complete(&mut self, key: u32, owner: u8, body: usize) -> Result<WriteReply, StoreError> {
+        let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
+        encoder.push(&vec![b'x'; body]);
+        let write = Write::Complete { response: encoder.finish().into(), record_ttl: LIFE };
+        self.write(&claim_ref(key, owner), &write)
+    }
+
+    /// Returns a completed record's status, body length and header count.
+    fn kept(&mut self, key: u32) -> (u16, Option<usize>, usize) {
+        let reply = self.take(key, 0xff).unwrap();
+        let ClaimReply::Completed { response, .. } = reply else { panic!("{key}: {reply:?}") };
+        let response = StoredResponse::decode(&response).unwrap();
+        (response.status, response.body.map(<[u8]>::len), response.headers.len())
+    }
+}
+
+fn claim_ref(key: u32, owner: u8) -> ClaimRef {
+    let mut bytes = [0; 32];
+    bytes[..4].copy_from_slice(&key.to_le_bytes());
+    bytes[31] = key.wrapping_mul(37).to_le_bytes()[0];
+    let (key, owner) = (StoreKey::from_bytes(bytes), Owner::from_bytes([owner; 16]));
+    ClaimRef { key, owner, fingerprint: Fingerprint::from_bytes([1; 32]), attempt: 1 }
+}
+
+impl Subject for Workers {
+    fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
+        let now = self.now;
+        self.next().claim(claim, now)
+    }
+
+    fn write(&mut self, claim_ref: &ClaimRef, write: &Write) -> Result<WriteReply, StoreError> {
+        let now = self.now;
+        self.next().write(claim_ref, write, now)
+    }
+
+    fn advance(&mut self, by: Duration) {
+        self.now = self.now.after(by);
+    }
+}
+
+#[test]
+fn the_table_keeps_the_contract() {
+    for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
+        let mut workers = Workers::open(1_000, 64 << 20, when_full);
+        for _ in 0..3 {
+            suite::run_all(&mut workers);
+        }
+    }
+}
+
+#[test]
+fn a_full_table_refuses_new_keys_until_a_record_expires() {
+    let mut workers = Workers::open(100, 1 << 20, WhenFull::Reject);
+    for key in 0..100 {
+        assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
+    }
+    assert_eq!(workers.take(100, 1), Err(StoreError::Full));
+    assert_eq!(workers.kept(7), (201, Some(10), 1));
+    workers.advance(LIFE);
+    for key in 100..200 {
+        assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
+    }
+    assert_eq!(workers.take(200, 1), Err(StoreError::Full));
+}
+
+#[test]
+fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
+    let mut workers = Workers::open(100, 1 << 20, WhenFull::EvictCompleted);
+    for key in 0..50 {
+        workers.take(key, 1).unwrap();
+    }
+    for key in 50..5_000 {
+        assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
+    }
+    for key in 0..50 {
+        assert!(matches!(workers.take(key, 2), Ok(ClaimReply::InFlight { .. })), "{key}");
+    }
+    let evictions: u64 = workers.workers.iter_mut().map(|worker| worker.take_events().evictions).sum();
+    assert_eq!(evictions, 5_000 - 100);
+}
+
+#[test]
+fn a_response_without_room_leaves_a_tombstone() {
+    let mut workers = Workers::open(100, 320 * 100 + 1_000, WhenFull::Reject);
+    for key in 0..100 {
+        workers.take(key, 1).unwrap();
+    }
+    assert_eq!(workers.complete(0, 1, 900), Ok(WriteReply::Applied));
+    assert_eq!(workers.complete(1, 1, 900), Ok(WriteReply::AppliedAsTombstone));
+    assert_eq!((workers.kept(0), workers.kept(1)), ((201, Some(900), 1), (201, None, 1)));
+    // If not even a header fits, the status is kept.
+    for key in 2..100 {
+        assert_eq!(workers.complete(key, 1, 900), Ok(WriteReply::AppliedAsTombstone));
+    }
+    assert_eq!(workers.kept(99), (201, None, 0));
+}
+
+#[test]
+fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
+    let mut workers = Workers::open(100, 320 * 100 + 10_000, WhenFull::EvictCompleted);
+    for key in 0..100 {
+        workers.take(key, 1).unwrap();
+        assert_eq!(workers.complete(key, 1, 1_000), Ok(WriteReply::Applied));
+    }
+    let bodies = (0..100).filter(|key| workers.kept(*key).1.is_some()).count();
+    assert!((8..=10).contains(&bodies), "{bodies}");
+    // A response that can never fit evicts nothing.
+    workers.advance(LIFE);
+    workers.take(100, 1).unwrap();
+    assert_eq!(workers.complete(100, 1, 1 << 20), Ok(WriteReply::AppliedAsTombstone));
+}
+
+#[test]
+fn a_flood_of_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
+    for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
+        let mut store = open(2_000, 8 << 20, when_full);
+        callers::flood_with_keys(&mut store, when_full, 4_000, |operation| operation);
+    }
+}
+
+#[test]
+fn large_answers_of_one_caller_leave_room_for_the_others() {
+    for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
+        callers::flood_with_answers(&mut open(2_000, 8 << 20, when_full));
+    }
+}
+
+#[test]
+fn many_callers_together_get_what_the_limits_say() {
+    for (max_records, max_bytes, length) in [(10, 1 << 20, 100_000), (4_096, 4 << 20, 2_048)] {
+        let mut store = open(max_records, max_bytes, WhenFull::Reject);
+        let (mut ran, mut kept) = (0, 0);
+        for number in 0..u64::from(max_records) + 10 {
+            let mut run = |operation| callers::by(1 + number % 100, operation).run(&mut store, at(0));
+            if run(claim(number, number)) == Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })) {
+                let saved = run(complete(number, number, &response(1, length)));
+                ran += 1;
+                kept += if saved == Reply::Write(Ok(WriteReply::Applied)) { length as u64 } else { 0 };
+            }
+        }
+        let room = max_bytes - u64::from(max_records) * LEAST_BYTES_PER_RECORD;
+        assert!((max_records / 10 * 9..=max_records).contains(&ran), "{ran} of {max_records}");
+        assert!((room / 10 * 9..=room).contains(&kept), "{kept} of {room}");
+    }
+}
+
+#[test]
+fn of_many_threads_one_executes() {
+    let settings = SharedDataConfig {
+        namespace: None,
+        max_records: 1_000,
+        max_bytes: 1 << 20,
+        when_full: WhenFull::Reject,
+    };
+    let now = Timestamp::from_millis(1);
+    for round in 0..200 {
+        let claimed: usize = std::thread::scope(|scope| {
+            let race = |owner: u8| {
+                let settings = &settings;
+                scope.spawn(move || {
+                    let ClaimRef { key, owner, fingerprint, .. } = claim_ref(round, owner);
+                    let terms = ClaimTerms {
+                        owner,
+                        fingerprint,
+                        lock_ttl: LIFE,
+                        record_ttl: LIFE,
+                        on_abandoned: OnAbandoned::Takeover,
+                    };
+                    let reply = TableStore::open("race", settings)
+                        .claim(&Claim { key, terms, provenance: Default::default() }, now);
+                    usize::from(matches!(reply, Ok(ClaimReply::Claimed { .. })))
+                })
+            };
+            let threads: Vec<_> = (0..4).map(race).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+        });
+        assert_eq!(claimed, 1);
+    }
+}
