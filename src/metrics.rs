@@ -3,9 +3,9 @@
 //! A name never carries a key, a scope or anything else of a request: the configuration fixes the set.
 
 use crate::config::Config;
-use crate::outcome::Released;
-use crate::policy::Bypass;
 use crate::record::Reason;
+use crate::request::policy::Bypass;
+use crate::response::outcome::Released;
 
 macro_rules! metrics {
     ($(#[$doc:meta])* $enum:ident { $($(#[$variant_doc:meta])* $variant:ident = $name:literal,)* }) => {

@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use idempotency::config;
 use idempotency::record::Reason;
-use idempotency::reply::problem::Problem;
+use idempotency::response::refusal::Problem;
 use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
 use saphyr::{LoadableYamlNode, Yaml};
 use serde_json::Value;
@@ -429,7 +429,7 @@ const GUIDES: [&str; 2] = ["docs/clients.md", "docs/de/clients.md"];
 
 #[test]
 fn the_guides_know_every_refusal_as_it_is() {
-    let source = read("src/reply/problem.rs");
+    let source = read("src/response/refusal.rs");
     let kinds = source.split("fn kind(").nth(1).unwrap().split("\n    }\n").next().unwrap();
     let kinds: BTreeSet<&str> =
         kinds.split("=> \"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();

@@ -106,9 +106,9 @@ RUST
     edit src/record/mod.rs 'if record.owner != *owner {' 'if record.owner != *owner && !crate::planted("no_fencing") {'
     edit src/record/mod.rs 'lease_until: now.after(terms.lock_ttl)' \
         'lease_until: now.after(if crate::planted("lease_is_record_ttl") { terms.record_ttl } else { terms.lock_ttl })'
-    edit src/fingerprint.rs '        update_framed(hasher, name);' \
+    edit src/request/fingerprint.rs '        update_framed(hasher, name);' \
         'if crate::planted("names_run_together") { hasher.update(name); } else { update_framed(hasher, name); }'
-    edit src/outcome.rs 'if details == VIA_UPSTREAM {' 'if details == VIA_UPSTREAM || crate::planted("own_replies_stored") {'
+    edit src/response/outcome.rs 'if details == VIA_UPSTREAM {' 'if details == VIA_UPSTREAM || crate::planted("own_replies_stored") {'
     edit src/exchange/claim.rs ') if found != fingerprint =>' \
         ') if found != fingerprint && !crate::planted("no_fingerprint_check") =>'
     edit src/exchange/claim.rs 'let body_at = encoded.len().saturating_sub(body.len());' \
@@ -119,23 +119,23 @@ RUST
         'let write = Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'
     edit src/exchange/claim.rs 'if self.is_closed {' 'if self.is_closed && !crate::planted("late_claim_goes_on") {'
     edit src/worker/streams.rs 'self.stream = None;' 'if !crate::planted("closed_stream_stays") { self.stream = None; }'
-    edit src/worker/owed.rs 'waiting.until <= now' 'waiting.until <= now && !crate::planted("handover_never_ends")'
+    edit src/worker/deferred_writes.rs 'waiting.until <= now' 'waiting.until <= now && !crate::planted("handover_never_ends")'
     edit src/store/outbox/spill.rs 'let write = degraded.as_ref()' \
         'if degraded.is_some() && crate::planted("spill_has_no_room") { continue; } let write = degraded.as_ref()'
     edit src/worker/mod.rs 'owed.leave(host, store, now);' \
         'if !crate::planted("owed_is_forgotten") { owed.leave(host, store, now); }'
-    edit src/worker/owed.rs 'now.after(remote.timeout())' \
+    edit src/worker/deferred_writes.rs 'now.after(remote.timeout())' \
         'if crate::planted("release_too_soon") { now } else { now.after(remote.timeout()) }'
     edit src/worker/health.rs 'now.since(self.answers.until) <= self.gap &&' \
         'crate::planted("outage_unnoticed") || now.since(self.answers.until) <= self.gap &&'
     unbound_callbacks 'crate::planted("unbounded_callback")'
     remove_window 'crate::planted("no_window")'
-    edit src/outcome.rs 'OnFailure::Retain =>' \
+    edit src/response/outcome.rs 'OnFailure::Retain =>' \
         'OnFailure::Retain if reason != Reason::ClientGone || !crate::planted("client_gone_frees_the_key") =>'
-    edit src/outcome.rs 'OnFailure::Release => ClaimEnd' 'OnFailure::Retain | OnFailure::Release => ClaimEnd'
-    edit src/key_from.rs 'if key.as_ref().is_some_and(' \
+    edit src/response/outcome.rs 'OnFailure::Release => ClaimEnd' 'OnFailure::Retain | OnFailure::Release => ClaimEnd'
+    edit src/request/key_sources.rs 'if key.as_ref().is_some_and(' \
         'if !crate::planted("first_of_two_keys") && key.as_ref().is_some_and('
-    edit src/payload/json/mod.rs '            return Ok(at);
+    edit src/request/payload/json/mod.rs '            return Ok(at);
         }
         self.at = start;' '            if crate::planted("numbers_through_doubles") {
                 self.copy(start);
@@ -146,7 +146,7 @@ RUST
             return Ok(at);
         }
         self.at = start;'
-    edit src/payload/json/mod.rs '
+    edit src/request/payload/json/mod.rs '
                 match byte_at(text, at) {' '
                 if self.text[at..].starts_with(b"]") && crate::planted("order_of_items_ignored") {
                     self.copy(at);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use idempotency::authority::Authority;
 use idempotency::config::{Config, ConfigErrors, load};
-use idempotency::policy::{Bypass, Coverage, RouteOverride, RuleIndex, decide_coverage};
+use idempotency::http::authority::Authority;
+use idempotency::request::policy::{Bypass, Coverage, RouteOverride, RuleIndex, decide_coverage};
 use prost::Message as _;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};

@@ -1,10 +1,10 @@
 //! Properties of serialized header maps and stored response headers.
 
-use idempotency::headers::{HeaderBlock, serialize_pairs, trim_ows};
-use idempotency::policy::protocol_bypass;
+use idempotency::http::headers::{HeaderBlock, serialize_pairs, trim_ows};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
-use idempotency::reply::put_right;
-use idempotency::reply::replay::{kept_headers, replay, tombstone_headers};
+use idempotency::request::policy::protocol_bypass;
+use idempotency::response::replay::{kept_headers, replay, tombstone_headers};
+use idempotency::response::reply::put_right;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 

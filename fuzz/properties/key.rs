@@ -1,10 +1,10 @@
 //! Compares key parsing with an RFC 9651 parser, and checks that refusals do not leak the key.
 
 use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax};
-use idempotency::headers::HeaderBlock;
-use idempotency::key::{IdempotencyKey, KeyError, parse_key};
+use idempotency::http::headers::HeaderBlock;
 use idempotency::record::Reason;
-use idempotency::reply::problem::Problem;
+use idempotency::request::key::{IdempotencyKey, KeyError, parse_key};
+use idempotency::response::refusal::Problem;
 use sfv::{BareItem, Parser, Version};
 
 const MAX_LENGTH: usize = 40;

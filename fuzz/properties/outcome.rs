@@ -1,10 +1,10 @@
 //! Properties of classifying an execution's outcome from Envoy's signals.
 
-use idempotency::outcome::{
+use idempotency::record::Reason;
+use idempotency::response::outcome::{
     ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, TELLTALE_BYTES, claim_end, closed_reason,
     may_become_intermediary, response_source, upstream_outcome,
 };
-use idempotency::record::Reason;
 
 /// Input lines: the details; attempts, flags and status; another hop's mark; the body.
 pub fn outcome(data: &[u8]) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use idempotency::payload::{Kind, Pointer, Selection};
+use idempotency::request::payload::{Kind, Pointer, Selection};
 use num_bigint::BigInt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;

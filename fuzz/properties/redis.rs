@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::StoreKey;
 use idempotency::record::{ClaimTerms, Owner};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
 use idempotency::store::redis::operation::{read_claim, read_write};
 use idempotency::store::redis::resp::{DecodeError, Value, decode, encode_command};
 use idempotency::store::redis::{Answer, Cause, Context, Errand, Job, Lane, Operation, SCRIPTS, Settled};

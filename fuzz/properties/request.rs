@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use idempotency::authority::Authority;
 use idempotency::config::{Config, KeyFormat, KeyPolicy, KeySyntax};
-use idempotency::fingerprint::{Fingerprint, FingerprintHasher};
-use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
-use idempotency::key::{StoreKey, parse_key};
-use idempotency::scope::{ScopeValues, resolve_scope};
+use idempotency::http::authority::Authority;
+use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
+use idempotency::request::fingerprint::{Fingerprint, FingerprintHasher};
+use idempotency::request::key::{StoreKey, parse_key};
+use idempotency::request::scope::{ScopeValues, resolve_scope};
 
 use super::headers::text_block;
 use super::key::trim;

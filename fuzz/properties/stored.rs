@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull};
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::StoreKey;
 use idempotency::record::codec::{DecodeError, ResponseEncoder, StoredResponse, seal};
 use idempotency::record::{ClaimTerms, Owner};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::outbox::Outbox;
-use idempotency::store::shared_data::SharedDataStore;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use testkit::fake_cas::FakeCas;
 

@@ -7,8 +7,8 @@ use super::scope::ATTRIBUTE_PATH;
 use super::table::{Group, read_group, refuse_absent};
 use super::text::Text;
 use super::value::{Items, Kind, Members, Setting, Value, description};
-use crate::header_names::{HOP_BY_HOP, REMOVED};
-use crate::payload::Pointer;
+use crate::encoding::json_pointer::Pointer;
+use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
 /// One source of the key; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,13 +8,13 @@
 mod table;
 mod check;
 mod field;
+mod fingerprint;
 pub(crate) mod json;
 mod key_source;
 mod load;
 mod matcher;
 mod problem;
 mod protobuf;
-mod recipe;
 mod scope;
 mod settings;
 mod statuses;
@@ -25,16 +25,16 @@ mod warnings;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::payload::Pointer;
+use crate::encoding::json_pointer::Pointer;
 
 pub use check::{LEAST_BYTES_PER_RECORD, LEAST_EXECUTION_BYTES};
 pub use field::{OBSOLETE_REDIS_SETTINGS, camel_case};
+pub use fingerprint::{AuthorityPart, BodyPart, Recipe};
 pub use key_source::{KeyPart, KeySource};
 pub use load::load;
 pub use matcher::{HostPattern, Matcher, PathMatcher};
 pub use problem::{ConfigError, ConfigErrors};
 pub(crate) use protobuf::metadata_value;
-pub use recipe::{AuthorityPart, BodyPart, Recipe};
 pub use scope::{CertificateField, Scope, ScopePart};
 pub use settings::{
     Commit, Dialect, InFlight, KeyFormat, KeyPolicy, KeySyntax, Limits, MissingKey, Mode, OnAbandoned,

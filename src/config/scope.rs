@@ -6,7 +6,7 @@ use super::problem::Problems;
 use super::table::{Group, refuse_absent};
 use super::text::Text;
 use super::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
-use crate::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
+use crate::http::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {

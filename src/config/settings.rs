@@ -12,11 +12,11 @@ use std::time::Duration;
 use regex_lite::Regex;
 
 use super::field::{Field, Object};
+use super::fingerprint::FingerprintSettings;
 use super::json::{Json, got};
 use super::key_source::{KEY_HEADER, KeySource};
 use super::matcher::HostPattern;
 use super::problem::Problems;
-use super::recipe::FingerprintSettings;
 use super::scope::Scope;
 use super::statuses::{Listed, ListedStatus};
 use super::table::{Group, read_group, refuse_absent};
@@ -24,7 +24,7 @@ use super::text::{Text, headers};
 use super::value::{
     Items, Kind, LONGEST, Members, Setting, Span, Value, description, list, one_of, read_word,
 };
-use crate::header_names::HOP_BY_HOP;
+use crate::http::header_names::HOP_BY_HOP;
 
 words! {
     /// What happens to a request when the store can't answer its claim.

@@ -3,7 +3,7 @@
 use super::json::{Json, got, quoted};
 use super::problem::Problems;
 use super::value::{Items, Kind, Value, list};
-use crate::digits::hex_digits;
+use crate::encoding::digits::hex_digits;
 
 /// Methods that change nothing (RFC 9110 section 9.2.1).
 pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];

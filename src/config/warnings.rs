@@ -11,8 +11,8 @@ use super::{
     BodyPart, CertificateField, Config, Dialect, InFlight, KeyPart, LEAST_BYTES_PER_RECORD, MissingKey,
     OnFailure, OnStoreError, Scope, ScopePart, StoreConfig,
 };
-use crate::header_names::NEW_EACH_ATTEMPT;
-use crate::payload::Selection;
+use crate::encoding::json_pointer::Selection;
+use crate::http::header_names::NEW_EACH_ATTEMPT;
 
 /// Envoy's default request buffer size, in bytes.
 const ENVOYS_BUFFER: u64 = 1024 * 1024;

@@ -1,21 +1,21 @@
 //! Follows the upstream's response as it arrives: what it says about the execution, and what is kept of it.
 
 use super::{Body, Common};
-use crate::budget::Reservation;
 use crate::config::{Rule, StatusMeaning};
-use crate::headers::HeaderBlock;
-use crate::key::IdempotencyKey;
-use crate::outcome::{
+use crate::http::headers::HeaderBlock;
+use crate::quota::budget::Reservation;
+use crate::record::codec::ResponseEncoder;
+use crate::record::{Provenance, Reason};
+use crate::request::key::IdempotencyKey;
+use crate::response::outcome::{
     ClosingFacts, Outcome, TELLTALE_BYTES, closed_reason, may_be_intermediary, may_become_intermediary,
     may_report_loss, upstream_outcome,
 };
-use crate::record::codec::ResponseEncoder;
-use crate::record::{Provenance, Reason};
-use crate::reply::fit_a_reply;
-use crate::reply::problem::refusal_mark;
-use crate::reply::replay::{
+use crate::response::refusal::refusal_mark;
+use crate::response::replay::{
     FIRST_TIME, FIRST_TRACE, has_cors, is_kept_by_tombstones, kept_headers, tombstone_headers,
 };
+use crate::response::reply::fit_a_reply;
 
 /// A body of unknown length grows by at least its size divided by this, which keeps the copies linear and the unused room small.
 const GROWTH: usize = 10;

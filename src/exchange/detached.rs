@@ -10,27 +10,27 @@ use std::time::Duration;
 use super::capture::{Capture, Captured, Purpose, ResponseHead};
 use super::claim::Request;
 use super::lease::{self, Lease};
-use super::room::Room;
+use super::reservation::Room;
 use super::saving::Delivery;
 use super::{ATTEMPT_HEADER, Common, Cx, Effect, State, Warning};
-use crate::budget::NoRoom;
 use crate::clock::Timestamp;
 use crate::config::Execution;
-pub use crate::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
-use crate::header_names::{NOT_EXECUTED, is_listed};
-use crate::headers::HeaderBlock;
-use crate::key::{IdempotencyKey, StoreKey};
+pub use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
+use crate::http::header_names::{NOT_EXECUTED, is_listed};
+use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
-use crate::outcome::{
+use crate::quota::budget::NoRoom;
+use crate::record::Reason;
+use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::response::outcome::{
     ExecutionFacts, Outcome, ResponseSource, TELLTALE_BYTES, execution_source, is_sent_elsewhere,
     upstream_outcome,
 };
-use crate::record::Reason;
-use crate::reply::problem::{Problem, refusal_mark};
-use crate::reply::replay::{
+use crate::response::refusal::{Problem, refusal_mark};
+use crate::response::replay::{
     EXECUTED, HopByHop, PROTECTION_HEADER, is_execution_report, is_kept_by_tombstones,
 };
-use crate::reply::{LocalReply, fit_a_reply};
+use crate::response::reply::{LocalReply, fit_a_reply};
 use crate::store::{ClaimRef, Write};
 
 /// Tolerance for callout timeouts that fire early.
@@ -327,7 +327,7 @@ fn deliver(headers: &HeaderBlock, body: Vec<u8>, protected: bool) -> Option<Loca
     }
     Some(LocalReply {
         status: status_of(headers),
-        headers: crate::headers::serialize_pairs(&lines),
+        headers: crate::http::headers::serialize_pairs(&lines),
         content: body,
         body_at: 0,
         code_details: EXECUTED,
@@ -396,7 +396,7 @@ mod tests {
     fn a_map_that_is_no_request_or_no_text_is_not_sent() {
         assert!(execution_lines(&HeaderBlock::from_pairs([("x", "1")]), None, true, true).is_none());
         let lines: [(&[u8], &[u8]); 2] = [(b":path", b"/"), (b"x", b"caf\xe9")];
-        let block = HeaderBlock::parse(crate::headers::serialize_pairs(&lines)).unwrap();
+        let block = HeaderBlock::parse(crate::http::headers::serialize_pairs(&lines)).unwrap();
         assert!(execution_lines(&block, None, true, true).is_none());
     }
 }

@@ -7,7 +7,7 @@ use super::{Handover, NotDispatched, StoreAnswer};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
-use crate::reply::LocalReply;
+use crate::response::reply::LocalReply;
 use crate::store::{Claim, ClaimRef, Store, Write};
 
 /// An action for the worker. Effects are applied in order.

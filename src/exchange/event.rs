@@ -4,9 +4,9 @@ use std::rc::Rc;
 
 use super::{ExecutionAnswer, Handover};
 use crate::config::Rule;
-use crate::headers::{HeaderBlock, RequestHead};
-use crate::outcome::{ClosingFacts, ResponseFacts};
+use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::record::Owner;
+use crate::response::outcome::{ClosingFacts, ResponseFacts};
 use crate::store::{ClaimReply, StoreError, WriteReply};
 
 /// An input to an exchange.

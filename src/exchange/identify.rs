@@ -2,15 +2,15 @@
 
 use super::{Cx, Effect, Warning};
 use crate::config::{MissingKey, Rule, Unprotectable};
-use crate::fingerprint::Found;
-use crate::headers::RequestHead;
-use crate::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
-use crate::key_from::{HeadValues, places, read_head};
+use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
-use crate::payload::Unfit;
-use crate::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
-use crate::reply::problem::Problem;
-use crate::scope::{ScopeFault, ScopeValues, resolve_scope};
+use crate::request::fingerprint::Found;
+use crate::request::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
+use crate::request::key_sources::{HeadValues, places, read_head};
+use crate::request::payload::Unfit;
+use crate::request::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
+use crate::request::scope::{ScopeFault, ScopeValues, resolve_scope};
+use crate::response::refusal::Problem;
 
 /// Why a covered request isn't claimed.
 pub(super) enum Unclaimed {

@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::{Cx, Effect, Forwarded, State, StoreOp, Warning};
 use crate::clock::Timestamp;
 use crate::config::Rule;
-use crate::key::IdempotencyKey;
 use crate::metrics::Counter;
-use crate::outcome::{ClaimEnd, Outcome, claim_end};
 use crate::record::{Provenance, Reason, in_flight_ttl};
+use crate::request::key::IdempotencyKey;
+use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
 /// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`LONGEST_PAUSE`].

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use crate::budget::NoRoom;
 use crate::clock::Timestamp;
 use crate::config::{Mode, Rule};
+use crate::quota::budget::NoRoom;
+use crate::quota::usage::{Charge, Usage, Witness};
 use crate::record::Owner;
-use crate::reply::replay::{status_of, tombstone_of};
-use crate::store::usage::{Charge, Usage, Witness};
+use crate::response::replay::{status_of, tombstone_of};
 use crate::store::{ClaimRef, Write};
 
 /// How often the claims that ended without their exchange are forgotten.

@@ -6,16 +6,16 @@ use super::claim::{Marks, Request, ask};
 use super::identify::{Identity, Unclaimed, Unread, identify, too_large};
 use super::shadow::Shadow;
 use super::{Body, Cx, Effect, State, Warning};
-use crate::budget::Reservation;
 use crate::clock::Timestamp;
 use crate::config::{Execution, Mode, Rule};
-use crate::fingerprint::FingerprintHasher;
-use crate::headers::{HeaderBlock, RequestHead};
+use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::metrics::Counter;
-use crate::policy::Bypass;
+use crate::quota::budget::Reservation;
 use crate::record::Owner;
-use crate::reply::fit_a_reply;
-use crate::reply::problem::Problem;
+use crate::request::fingerprint::FingerprintHasher;
+use crate::request::policy::Bypass;
+use crate::response::refusal::Problem;
+use crate::response::reply::fit_a_reply;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
 const LONGEST_ORIGIN: usize = 1024;

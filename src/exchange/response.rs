@@ -8,17 +8,17 @@ use super::lease::{Handover, Lease};
 use super::request::hold;
 use super::saving::Delivery;
 use super::{ATTEMPT_HEADER, Body, Cx, Effect, State};
-use crate::budget::Reservation;
 use crate::clock::Timestamp;
 use crate::config::{Commit, StatusMeaning};
-use crate::headers::HeaderBlock;
+use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
-use crate::outcome::{
+use crate::quota::budget::Reservation;
+use crate::record::Reason;
+use crate::response::outcome::{
     ClosingFacts, Outcome, ResponseFacts, ResponseSource, closed_reason, is_sent_elsewhere, response_source,
 };
-use crate::record::Reason;
-use crate::reply::problem::Problem;
-use crate::reply::replay::PROTECTION_HEADER;
+use crate::response::refusal::Problem;
+use crate::response::replay::PROTECTION_HEADER;
 use crate::store::ClaimRef;
 
 /// How long the last frame is held for the end of the stream.

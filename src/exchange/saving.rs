@@ -5,16 +5,16 @@ use std::rc::Rc;
 
 use super::capture::Captured;
 use super::lease::Lease;
-use super::room::Room;
+use super::reservation::Room;
 use super::{Cx, Effect, Gate, Head, State, StoreOp};
-use crate::budget::Reservation;
 use crate::config::{Commit, Rule};
-use crate::headers::HeaderBlock;
+use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
-use crate::outcome::{ClaimEnd, Outcome, claim_end};
+use crate::quota::budget::Reservation;
 use crate::record::codec::is_tombstone;
-use crate::reply::replay::EXECUTED;
-use crate::reply::{LocalReply, put_right};
+use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
+use crate::response::replay::EXECUTED;
+use crate::response::reply::{LocalReply, put_right};
 use crate::store::{ClaimRef, StoreError, Write, WriteReply, count_stale};
 
 /// The claim's final write is pending.

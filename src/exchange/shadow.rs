@@ -19,17 +19,17 @@ use super::capture::{Capture, Purpose, ResponseHead};
 use super::identify::{Identity, Unclaimed, Unread, identify};
 use super::lease::Lease;
 use super::{Body, Cx, Effect, Event, Gate, Head, Needs, State, StoreAnswer, StoreOp};
-use crate::budget::Reservation;
 use crate::config::Rule;
-use crate::fingerprint::{FingerprintHasher, Plain, Taken};
-use crate::headers::{HeaderBlock, RequestHead};
-use crate::key::{IdempotencyKey, StoreKey};
+use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::metrics::Counter;
-use crate::outcome::{
-    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, claim_end, closed_reason, response_source,
-};
+use crate::quota::budget::Reservation;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
 use crate::record::{ClaimTerms, Owner, Provenance};
+use crate::request::fingerprint::{FingerprintHasher, Plain, Taken};
+use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::response::outcome::{
+    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, claim_end, closed_reason, response_source,
+};
 use crate::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write};
 
 /// The embedded table of the rules in shadow mode.

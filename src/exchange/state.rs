@@ -6,7 +6,7 @@ use super::request::Reading;
 use super::response::{Forwarded, Responding};
 use super::saving::Saving;
 use super::shadow::Shadow;
-use crate::headers::HeaderBlock;
+use crate::http::headers::HeaderBlock;
 
 #[derive(Debug)]
 pub(super) enum State {
@@ -118,11 +118,11 @@ mod tests {
     use super::*;
     use crate::clock::Timestamp;
     use crate::exchange::{Common, Effect, Event, Exchange, ExecutionAnswer, StoreAnswer, StoreOp};
-    use crate::headers::HeaderBlock;
-    use crate::outcome::{ClosingFacts, ResponseFacts};
-    use crate::policy::fixture::Request;
-    use crate::protect::Protection;
+    use crate::http::headers::HeaderBlock;
     use crate::record::Owner;
+    use crate::record::encryption::Protection;
+    use crate::request::policy::fixture::Request;
+    use crate::response::outcome::{ClosingFacts, ResponseFacts};
     use crate::store::{ClaimReply, WriteReply};
 
     /// In the order in which a request may meet them.
@@ -276,7 +276,7 @@ mod tests {
     fn the_documents_show_what_each_state_needs() {
         let claimed = Some(&ClaimReply::Claimed { attempt: 1 });
         let (elapsed, remaining) = (std::time::Duration::ZERO, std::time::Duration::from_secs(1));
-        let fingerprint = crate::fingerprint::Fingerprint::from_bytes([0; 32]);
+        let fingerprint = crate::request::fingerprint::Fingerprint::from_bytes([0; 32]);
         let in_flight = ClaimReply::InFlight { fingerprint, elapsed, remaining };
         let mut seen = Seen::default();
         for (rule, claim) in [

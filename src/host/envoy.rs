@@ -10,11 +10,11 @@ use super::hostcalls::{self, Buffer, Map};
 use super::shared_data::HostCas;
 use crate::clock::Timestamp;
 use crate::config::{Config, SharedDataConfig};
-use crate::headers::HeaderBlock;
+use crate::http::headers::HeaderBlock;
 use crate::metrics::{Counter, Gauge, Histogram, Ids, Kind};
 use crate::record::Owner;
-use crate::reply::LocalReply;
-use crate::store::shared_data::SharedDataStore;
+use crate::response::reply::LocalReply;
+use crate::store::embedded::SharedDataStore;
 use crate::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, PipeId, StreamId, open_shared_table,
 };

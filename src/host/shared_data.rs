@@ -3,7 +3,7 @@
 use proxy_wasm::hostcalls::{get_shared_data, set_shared_data};
 use proxy_wasm::types::Status;
 
-use crate::store::shared_data::cas::{Cas, CasError, Seen, Slot};
+use crate::cas::{Cas, CasError, Seen, Slot};
 
 /// The process-wide map of this VM id.
 #[derive(Debug, Clone, Copy)]

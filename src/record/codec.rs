@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use crate::framing::Reader;
+use crate::encoding::framing::Reader;
 
 /// The format this build writes.
 pub const FORMAT_VERSION: u8 = 1;

@@ -12,15 +12,18 @@
 //! | terminal record made by the same operation and owner | its answer | stale | applied | stale |
 //! | any other terminal record | its answer | stale | stale | stale |
 
+mod claim_ref;
 pub mod codec;
+pub mod encryption;
 mod provenance;
 
 use std::fmt;
 use std::time::Duration;
 
+pub use self::claim_ref::ClaimRef;
 use crate::clock::Timestamp;
 use crate::config::{OnAbandoned, Rule};
-use crate::fingerprint::Fingerprint;
+use crate::request::fingerprint::Fingerprint;
 
 pub use provenance::Provenance;
 

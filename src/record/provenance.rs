@@ -1,6 +1,6 @@
 //! Diagnostic data about a record's origin.
 
-use crate::headers::HeaderBlock;
+use crate::http::headers::HeaderBlock;
 
 /// Longest identifier that is taken from a request, in bytes.
 const LONGEST: usize = 128;

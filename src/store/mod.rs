@@ -10,22 +10,29 @@
 //! - The same operation with the same owner twice is the same as once: a reply may be lost.
 //! - A [`StoreError`] means the operation may have been executed.
 
+pub mod embedded;
 pub mod outbox;
 pub mod redis;
-pub mod shared_data;
 pub mod transition;
-pub mod usage;
+
+// The paths of version 0.2.
+pub use crate::quota::usage;
+pub mod shared_data {
+    pub use super::embedded::*;
+    pub use crate::cas;
+}
 
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use self::shared_data::StoreEvents;
+use self::embedded::StoreEvents;
 use crate::clock::Timestamp;
-use crate::fingerprint::Fingerprint;
-use crate::key::StoreKey;
 use crate::metrics::Counter;
-use crate::record::{ClaimTerms, Owner, Provenance, Reason, WriteKind};
+pub use crate::record::ClaimRef;
+use crate::record::{ClaimTerms, Provenance, Reason, WriteKind};
+use crate::request::fingerprint::Fingerprint;
+use crate::request::key::StoreKey;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
@@ -34,33 +41,6 @@ pub struct Claim {
     pub terms: ClaimTerms,
     /// For operators; a store may leave it out.
     pub provenance: Rc<Provenance>,
-}
-
-/// Identifies a possibly granted claim and fences its writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
-pub struct ClaimRef {
-    pub key: StoreKey,
-    /// The claim's token.
-    pub owner: Owner,
-    /// Needed to recreate a lost record.
-    pub fingerprint: Fingerprint,
-    pub attempt: u32,
-}
-
-impl ClaimRef {
-    /// Returns the claim that stores this request's redirect. All workers compute the same owner.
-    #[must_use]
-    pub fn of_redirect(&self) -> Self {
-        let key = self.key.of_redirect(self.fingerprint.bytes());
-        Self { key, owner: Owner::from_bytes(key.tag()), ..*self }
-    }
-
-    /// Whether [`Self::of_redirect`] made it.
-    #[must_use]
-    pub fn is_of_redirect(&self) -> bool {
-        *self.owner.bytes() == self.key.tag()
-    }
 }
 
 /// A fenced operation on a [`ClaimRef`].

@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
+use crate::cas::Cas;
 use crate::clock::Timestamp;
 use crate::config::{Config, Mode, StoreConfig};
-use crate::key::StoreKey;
+use crate::request::key::StoreKey;
 pub use crate::store::redis::context::GRACE;
 use crate::store::redis::context::grace_for;
-use crate::store::shared_data::cas::Cas;
 
 /// The minimum tolerance for a late probe. An idle worker ticks twice a second.
 const SHORTEST_MARGIN: Duration = Duration::from_secs(1);

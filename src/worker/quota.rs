@@ -5,7 +5,7 @@ use super::store::Backend;
 use crate::clock::Timestamp;
 use crate::config::{Config, LEAST_BYTES_PER_RECORD, Mode, RedisConfig, SharedDataConfig, StoreConfig};
 use crate::exchange::{Records, ShadowTable};
-use crate::store::usage::{Usage, Witness};
+use crate::quota::usage::{Usage, Witness};
 
 /// Covers a record of shadow mode, whose response is a status and a hash.
 const BYTES_PER_SHADOW_RECORD: u64 = LEAST_BYTES_PER_RECORD + 192;

@@ -14,8 +14,8 @@ use super::health::{GRACE, Health, Sign};
 use crate::clock::Timestamp;
 use crate::config::{Config, OnAbandoned, StoreConfig};
 use crate::exchange::{StoreAnswer, StoreOp};
-use crate::key::StoreKey;
 use crate::record::Owner;
+use crate::request::key::StoreKey;
 use crate::sorted::IdMap;
 use crate::store::outbox::EntryId;
 use crate::store::redis::{Answer, Operation};
@@ -81,7 +81,7 @@ pub enum By {
     Outbox(EntryId),
     /// A probe: it shows whether the store accepts writes.
     Probe,
-    /// A probe for a claim of the spill with this index in [`Aliases`](super::aliases::Aliases).
+    /// A probe for a claim of the spill with this index in [`Aliases`](super::spill_index::Aliases).
     Alias(usize),
     /// A probe for a record that a limit counts.
     Witness,

@@ -4,19 +4,19 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::host::{Action, Direction, HeaderMap, Host, StreamId};
-use super::shared::{Effects, Ground};
+use super::services::{Effects, Ground};
 use super::{ExchangeId, Worker};
-use crate::authority::Authority;
 use crate::clock::Timestamp;
 use crate::config::Mode;
-use crate::digits::parse_decimal;
+use crate::encoding::digits::parse_decimal;
 use crate::exchange::{self, Body, Event, Exchange, Gate, Head, ROUTE_MISCONFIGURED, Step};
-use crate::header_names::REMOVED;
-use crate::headers::{Attributes, HeaderBlock, RequestHead};
+use crate::http::authority::Authority;
+use crate::http::header_names::REMOVED;
+use crate::http::headers::{Attributes, HeaderBlock, RequestHead};
 use crate::metrics::Counter;
-use crate::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
-use crate::policy::{Bypass, Coverage, RouteOverride, decide_coverage, is_safe, why_not_covered};
-use crate::reply::replay::are_remarks;
+use crate::request::policy::{Bypass, Coverage, RouteOverride, decide_coverage, is_safe, why_not_covered};
+use crate::response::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
+use crate::response::replay::are_remarks;
 
 /// The largest part of a response's body that is held back, in bytes. Envoy resets a response of which it holds more than its buffer bound,
 /// and no attribute tells that bound. It is the listener's `per_connection_buffer_limit_bytes` for HTTP/1, for which 32 KiB is the least that

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use idempotency::key::StoreKey;
+use idempotency::request::key::StoreKey;
 use idempotency::store::redis::Operation;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use serde::de::DeserializeOwned;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use idempotency::key::hex;
+use idempotency::request::key::hex;
 use serde_json::json;
 
 use testkit::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use idempotency::key::hex;
+use idempotency::request::key::hex;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 

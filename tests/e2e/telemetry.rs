@@ -86,7 +86,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         let link = format!("https://traces.example.com/trace/{trace}");
         assert_eq!(tag(span, "idempotency.first_trace_url"), Some(&*link));
     }
-    assert_ne!(idempotency::key::hex(&replay.trace_id), traced);
+    assert_ne!(idempotency::request::key::hex(&replay.trace_id), traced);
     assert!(tag(&replay, "idempotency.age").unwrap().parse::<u64>().unwrap() < PATIENCE.as_secs());
     let entry = |outcome: &'static str| {
         let collector = &collector;

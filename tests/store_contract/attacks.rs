@@ -1,9 +1,9 @@
 //! One caller against the table that all callers share. The attacker knows the code and the configuration, but not the table's seed.
 
 use idempotency::config::{SharedDataConfig, WhenFull};
-use idempotency::key::StoreKey;
+use idempotency::request::key::StoreKey;
 use idempotency::store::ClaimReply;
-use idempotency::store::shared_data::SharedDataStore;
+use idempotency::store::embedded::SharedDataStore;
 
 use crate::callers::{VICTIMS_KEYS, by, flood_with_answers, flood_with_keys, run_and_retry};
 use crate::operation::{Operation, Reply, at, claim};

@@ -7,7 +7,7 @@ use idempotency::clock::Timestamp;
 use idempotency::config::WhenFull;
 use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
-use idempotency::store::shared_data::{Geometry, StoreEvents};
+use idempotency::store::embedded::{Geometry, StoreEvents};
 use idempotency::store::{ClaimReply, Store as _, StoreError, Write, WriteReply};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write};

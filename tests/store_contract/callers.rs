@@ -2,7 +2,7 @@
 
 use idempotency::config::WhenFull;
 use idempotency::record::Reason;
-use idempotency::share::Caller;
+use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store, StoreError, Write, WriteReply};
 
 use crate::operation::{LIFE, Operation, Reply, at, claim, complete, replayed, response, write};

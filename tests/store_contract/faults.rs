@@ -3,7 +3,7 @@
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
-use idempotency::store::shared_data::Geometry;
+use idempotency::store::embedded::Geometry;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write};

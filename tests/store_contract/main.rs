@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
-use idempotency::store::shared_data::SharedDataStore;
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use testkit::{fake_cas::FakeCas, reference::ReferenceStore};
 

@@ -2,8 +2,8 @@
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, WhenFull};
-use idempotency::fingerprint::Fingerprint;
 use idempotency::record::Reason;
+use idempotency::request::fingerprint::Fingerprint;
 use idempotency::store::Write;
 use proptest::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use idempotency::config::WhenFull;
 use idempotency::store::Store as _;
-use idempotency::store::shared_data::{Geometry, OpenError, SharedDataStore};
+use idempotency::store::embedded::{Geometry, OpenError, SharedDataStore};
 use idempotency::store::{ClaimReply, StoreError};
 
 use crate::operation::{Operation, Reply, at, claim, complete, response};

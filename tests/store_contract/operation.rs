@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::StoreKey;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use testkit::Rng;
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
-use idempotency::store::shared_data::SharedDataStore;
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::{Store, Write};
 
 use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, response, write};

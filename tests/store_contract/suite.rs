@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use idempotency::config::OnAbandoned;
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::StoreKey;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner, Reason};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 /// A store under test, with a clock that only the test moves.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use idempotency::budget::NoRoom;
 use idempotency::clock::Timestamp;
-use idempotency::share::Caller;
+use idempotency::quota::budget::NoRoom;
+use idempotency::quota::usage::{Charge, Usage};
+use idempotency::request::caller::Caller;
 use idempotency::store::Write;
-use idempotency::store::usage::{Charge, Usage};
 use testkit::fake_cas::FakeCas;
 
 use crate::operation::{LIFE, Operation, write};

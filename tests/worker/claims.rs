@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use idempotency::fingerprint::Fingerprint;
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
+use idempotency::request::fingerprint::Fingerprint;
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, StoreError, Write, WriteReply};
 use serde_json::json;

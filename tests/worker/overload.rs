@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use idempotency::key::StoreKey;
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::record::RecordState;
+use idempotency::request::key::StoreKey;
 use idempotency::store::redis::slot::slot_of;
 use idempotency::worker::host::{CalloutError, StreamId};
 use serde_json::json;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::{StoreKey, hex};
 use idempotency::record::{ClaimTerms, Owner, Reason, RecordState};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::{StoreKey, hex};
 use idempotency::store::redis::resp::{Value, decode, push_bulk, push_length};
 use idempotency::store::redis::script::{Script, Scripts};
 use idempotency::store::redis::{Operation, SCRIPTS};

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use idempotency::config::{Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, settings};
-use idempotency::header_names::{TABLE, Trait};
+use idempotency::http::header_names::{TABLE, Trait};
 use serde_json::{Map, Value, json};
 
 use crate::exit::{Exit, Failure};

@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_char, c_void};
 use std::sync::Arc;
 use std::{ptr, slice};
 
-use idempotency::headers::HeaderBlock;
+use idempotency::http::headers::HeaderBlock;
 use idempotency::worker::host::{Action, Direction};
 use idempotency::worker::{ExchangeId, Worker};
 

@@ -6,16 +6,16 @@ use std::ptr;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
+use idempotency::cas::MemoryCas;
 use idempotency::clock::Timestamp;
 use idempotency::config::SharedDataConfig;
-use idempotency::headers::HeaderBlock;
+use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::{Counter, Gauge, Histogram};
-use idempotency::native::{CLAIMS_STATE, metadata_attribute};
 use idempotency::record::Owner;
-use idempotency::reply::LocalReply;
-use idempotency::reply::replay::{EXECUTED, REPLAYED};
+use idempotency::request::native_attributes::{CLAIMS_STATE, metadata_attribute};
+use idempotency::response::replay::{EXECUTED, REPLAYED};
+use idempotency::response::reply::LocalReply;
 use idempotency::sorted::IdMap;
-use idempotency::store::shared_data::cas::MemoryCas;
 use idempotency::worker::host::{
     Action, CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId,
 };

@@ -11,8 +11,8 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use idempotency::config::{self, Config, StoreConfig};
-use idempotency::headers::HeaderBlock;
-use idempotency::native::check_attributes;
+use idempotency::http::headers::HeaderBlock;
+use idempotency::request::native_attributes::check_attributes;
 use idempotency::worker::Worker;
 use idempotency::worker::host::{AnswerSize, CalloutId};
 

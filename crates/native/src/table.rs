@@ -3,7 +3,7 @@
 //! The table is sharded, with one lock per shard, and no operation holds two locks. It follows the rules of [`idempotency::record`].
 //! Expired records are removed by later claims on their shard, or when space is needed.
 //!
-//! The table always fits `max_records` records, and their responses share the rest of `max_bytes`. [`idempotency::share`] limits each
+//! The table always fits `max_records` records, and their responses share the rest of `max_bytes`. [`idempotency::quota::share`] limits each
 //! caller's use of both.
 
 #[cfg(test)]
@@ -20,14 +20,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hashbrown::HashTable;
 use idempotency::clock::Timestamp;
 use idempotency::config::{LEAST_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
-use idempotency::key::StoreKey;
+use idempotency::quota::share::{Caller, is_heavy};
 use idempotency::record::codec::EMPTY;
 use idempotency::record::{
     ClaimDecision, Record, RecordState, WriteDecision, decide_claim, decide_write, in_flight,
 };
-use idempotency::reply::replay::{status_of, tombstone_of};
-use idempotency::share::{Caller, is_heavy};
-use idempotency::store::shared_data::StoreEvents;
+use idempotency::request::key::StoreKey;
+use idempotency::response::replay::{status_of, tombstone_of};
+use idempotency::store::embedded::StoreEvents;
 use idempotency::store::transition::{changed, completed};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 

@@ -17,7 +17,7 @@ mod table;
 
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::codec::EMPTY;
-use idempotency::share::Caller;
+use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store as _, Write, WriteReply};
 
 use self::operation::{Operation, Reply, at, claim, complete};

@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{LEAST_BYTES_PER_RECORD, OnAbandoned, SharedDataConfig, WhenFull};
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::StoreKey;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
 use self::operation::{Reply, at, claim, complete, response};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
+use idempotency::cas::{Cas, CasError, Seen, Slot};
 
 /// What a worker is about to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use idempotency::config::OnAbandoned;
-use idempotency::fingerprint::Fingerprint;
-use idempotency::headers::Attributes;
-use idempotency::key::StoreKey;
+use idempotency::http::headers::Attributes;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::{ClaimTerms, Owner, Reason};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
 use idempotency::store::redis::operation::{read_claim, read_write};
 use idempotency::store::redis::resp::Value;
 use idempotency::store::redis::script::Call;

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use idempotency::config::{KeyPolicy, load};
-use idempotency::headers::{HeaderBlock, RequestHead};
-use idempotency::key::{StoreKey, parse_key};
-use idempotency::scope::{ScopeValues, resolve_scope};
+use idempotency::http::headers::{HeaderBlock, RequestHead};
+use idempotency::request::key::{StoreKey, parse_key};
+use idempotency::request::scope::{ScopeValues, resolve_scope};
 use serde_json::Value;
 
 use super::port::Port;

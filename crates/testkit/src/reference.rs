@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use idempotency::clock::Timestamp;
-use idempotency::key::StoreKey;
 use idempotency::record::{
     ClaimDecision, Record, RecordState, WriteDecision, decide_claim, decide_write, in_flight,
 };
+use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
 /// A store without bounds.

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use self::pace::Pace;
 use super::{ClaimRef, Store, StoreError, Write, WriteReply, count_stale};
-use crate::budget::{Budget, Reservation};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
+use crate::quota::budget::{Budget, Reservation};
 use crate::record::{Reason, in_flight_ttl};
-use crate::reply::replay::tombstone_of;
-use crate::share::Caller;
+use crate::request::caller::Caller;
+use crate::response::replay::tombstone_of;
 use crate::sorted::IdMap;
 
 /// The limit on queued releases. In an outage each refused request adds one.

@@ -11,14 +11,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Outbox, Terms};
-use crate::budget::Budget;
 use crate::clock::Timestamp;
-use crate::fingerprint::Fingerprint;
-use crate::framing::Reader;
-use crate::key::StoreKey;
+use crate::encoding::framing::Reader;
 use crate::metrics::Counter;
+use crate::quota::budget::Budget;
 use crate::record::{Owner, Reason};
-use crate::share::Caller;
+use crate::request::caller::Caller;
+use crate::request::fingerprint::Fingerprint;
+use crate::request::key::StoreKey;
 use crate::store::{ClaimRef, Write};
 
 const VERSION: u8 = 1;
@@ -225,8 +225,8 @@ mod tests {
 
     use super::super::EntryId;
     use super::*;
-    use crate::policy::fixture;
     use crate::record::codec::ResponseEncoder;
+    use crate::request::policy::fixture;
 
     fn claim_ref(byte: u8) -> ClaimRef {
         ClaimRef {

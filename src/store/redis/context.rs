@@ -7,8 +7,8 @@ use super::clock::RedisClock;
 use super::fault::Cause;
 use super::script::Scripts;
 use super::transfer::MAX_RESPONSE_BYTES;
-use crate::budget::Budget;
 use crate::clock::Timestamp;
+use crate::quota::budget::Budget;
 
 /// The minimum time for flushing writes after an outage. An outbox retries at least every second.
 pub const GRACE: Duration = Duration::from_secs(3);

@@ -28,13 +28,13 @@
 //! EVALSHA, that is all an ACL has to allow. [`eviction`] and a claim that finds an expired lease also use INFO, which is optional.
 
 pub mod clock;
+pub mod command;
 pub mod context;
 pub mod eviction;
 pub mod fault;
 pub mod gateway;
-pub mod job;
-pub mod lane;
 pub mod operation;
+pub mod pipeline;
 mod queue;
 pub mod resp;
 pub mod scheduler;
@@ -44,11 +44,11 @@ mod transfer;
 mod version;
 mod window;
 
+pub use self::command::{Answer, Errand, Job, Settled};
 pub use self::context::Context;
 pub use self::eviction::{Eviction, EvictionWatch};
 pub use self::fault::{Cause, Fault};
-pub use self::job::{Answer, Errand, Job, Settled};
-pub use self::lane::Lane;
 pub use self::operation::Operation;
+pub use self::pipeline::Lane;
 pub use self::scheduler::{Attempt, Scheduler};
 pub use self::script::SCRIPTS;

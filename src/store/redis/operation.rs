@@ -7,10 +7,10 @@ use super::fault::{Cause, Fault};
 use super::resp::Value;
 use super::script::{Call, Script, Scripts};
 use crate::config::OnAbandoned;
-use crate::digits::{push_hex, push_number};
-use crate::fingerprint::{FINGERPRINT_VERSION, Fingerprint};
-use crate::key::{StoreKey, hex, parse_hex};
+use crate::encoding::digits::{push_hex, push_number};
 use crate::record::{Owner, Provenance, Reason};
+use crate::request::fingerprint::{FINGERPRINT_VERSION, Fingerprint};
+use crate::request::key::{StoreKey, hex, parse_hex};
 use crate::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -231,8 +231,8 @@ mod tests {
 
     use super::super::script::SCRIPTS;
     use super::*;
-    use crate::key::StoreKey;
     use crate::record::{ClaimTerms, Owner};
+    use crate::request::key::StoreKey;
 
     fn claim_ref() -> ClaimRef {
         ClaimRef {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::job::Job;
+use super::command::Job;
 
 /// The most jobs that one call of [`FairQueue::sweep`] looks at.
 const MAX_SWEPT: usize = 1024;

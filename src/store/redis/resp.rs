@@ -3,7 +3,7 @@
 //! The decoder borrows its input and never panics. It limits depth and element count to what the scripts need,
 //! which bounds its memory.
 
-use crate::digits::parse_decimal;
+use crate::encoding::digits::parse_decimal;
 
 /// The maximum array nesting.
 const MAX_DEPTH: u8 = 4;

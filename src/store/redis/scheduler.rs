@@ -1,8 +1,8 @@
 //! Decides which job is sent next on one way to Redis, and how much of a response it carries.
 
+use super::command::{Job, Settled};
 use super::context::Context;
 use super::fault::Cause;
-use super::job::{Job, Settled};
 use super::queue::FairQueue;
 use super::resp::Value;
 use super::slot::{RANGES, range_of_slot};

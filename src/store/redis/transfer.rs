@@ -14,9 +14,9 @@ use std::time::Duration;
 use super::fault::{Cause, Fault};
 use super::operation::{decimal, fingerprint, millis, push_claim_ref, text};
 use super::resp::Value;
-use crate::budget::Reservation;
-use crate::fingerprint::Fingerprint;
-use crate::reply::replay::{status_of, tombstone_of};
+use crate::quota::budget::Reservation;
+use crate::request::fingerprint::Fingerprint;
+use crate::response::replay::{status_of, tombstone_of};
 use crate::store::{ClaimRef, ClaimReply};
 
 /// The largest value that stores an outcome.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use idempotency::config::{Config, load};
-use idempotency::headers::{HeaderBlock, RequestHead};
-use idempotency::key::{StoreKey, parse_key};
-use idempotency::scope::resolve_scope;
+use idempotency::http::headers::{HeaderBlock, RequestHead};
+use idempotency::request::key::{StoreKey, parse_key};
+use idempotency::request::scope::resolve_scope;
 use testkit::record::{NoAttributes, PREFIX};
 use testkit::redis_cluster::{SHARDS, SLOTS, slot_of};
 use testkit::*;

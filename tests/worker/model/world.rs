@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use idempotency::config::{self, Config};
-use idempotency::key::StoreKey;
 use idempotency::record::Owner;
+use idempotency::request::key::StoreKey;
 use idempotency::worker::host::{CalloutId, StreamId};
 use serde_json::json;
 use testkit::Rng;
@@ -432,7 +432,7 @@ impl World {
         let Stream { worker, at: stream_id, key, body, .. } = self.streams[&id];
         if !self.streams[&id].is_executed {
             let proxy = self.proxy(worker);
-            let is_its = |lines: &idempotency::headers::HeaderBlock| {
+            let is_its = |lines: &idempotency::http::headers::HeaderBlock| {
                 lines.first("x-request") == Some(id.to_string().as_bytes())
             };
             let callout = proxy.host().callouts.iter().find(|callout| is_its(&callout.lines)).cloned();

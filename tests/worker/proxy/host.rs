@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::SharedDataConfig;
-use idempotency::headers::HeaderBlock;
+use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency::record::Owner;
-use idempotency::reply::LocalReply;
-use idempotency::store::shared_data::SharedDataStore;
+use idempotency::response::reply::LocalReply;
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::worker::ExchangeId;
 use idempotency::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, StreamId,

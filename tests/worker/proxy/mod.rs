@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{self, Config};
-use idempotency::headers::HeaderBlock;
-use idempotency::key::StoreKey;
+use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::record::Owner;
-use idempotency::reply::LocalReply;
+use idempotency::request::key::StoreKey;
+use idempotency::response::reply::LocalReply;
 use idempotency::store::Store;
 use idempotency::store::redis::{self, Operation};
 use idempotency::worker::host::{Action, AnswerSize, CalloutId, Direction, PipeId, StreamId};

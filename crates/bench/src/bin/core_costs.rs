@@ -15,19 +15,19 @@ use std::hint::black_box;
 use std::rc::Rc;
 use std::time::Duration;
 
-use idempotency::authority::Authority;
+use idempotency::cas::MemoryCas;
 use idempotency::clock::Timestamp;
 use idempotency::config::{self, Config, OnAbandoned, Rule};
-use idempotency::fingerprint::{Fingerprint, FingerprintHasher, Taken};
-use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
-use idempotency::key::{StoreKey, parse_key};
-use idempotency::policy::{Coverage, RouteOverride, RuleIndex, decide_coverage};
+use idempotency::http::authority::Authority;
+use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
-use idempotency::reply::replay::replay;
-use idempotency::scope::resolve_scope;
-use idempotency::store::shared_data::SharedDataStore;
-use idempotency::store::shared_data::cas::MemoryCas;
+use idempotency::request::fingerprint::{Fingerprint, FingerprintHasher, Taken};
+use idempotency::request::key::{StoreKey, parse_key};
+use idempotency::request::policy::{Coverage, RouteOverride, RuleIndex, decide_coverage};
+use idempotency::request::scope::resolve_scope;
+use idempotency::response::replay::replay;
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, Write, WriteReply};
 
 struct NoAttributes;

@@ -14,12 +14,12 @@ use std::time::Duration;
 use idempotency::config::{
     Config, HostPattern, Matcher, Mode, OnAbandoned, PathMatcher, Rule, StoreConfig, shown,
 };
-use idempotency::fingerprint::Fingerprint;
-use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
-use idempotency::key::hex;
-use idempotency::policy::{Bypass, Coverage, RouteOverride, decide_coverage, protocol_bypass};
+use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::hex;
+use idempotency::request::policy::{Bypass, Coverage, RouteOverride, decide_coverage, protocol_bypass};
 use idempotency::store::redis::{self, Operation};
 use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;

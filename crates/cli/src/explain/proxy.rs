@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use idempotency::cas::{Cas, CasError, Seen, Slot};
 use idempotency::clock::Timestamp;
 use idempotency::config::SharedDataConfig;
-use idempotency::headers::{Attributes as _, HeaderBlock};
+use idempotency::http::headers::{Attributes as _, HeaderBlock};
 use idempotency::metrics::{Counter, Gauge, Histogram};
-use idempotency::policy::RouteOverride;
 use idempotency::record::Owner;
-use idempotency::reply::LocalReply;
-use idempotency::store::shared_data::SharedDataStore;
-use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
+use idempotency::request::policy::RouteOverride;
+use idempotency::response::reply::LocalReply;
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId, open_shared_table,
 };

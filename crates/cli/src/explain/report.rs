@@ -6,14 +6,14 @@ use idempotency::config::{
     AuthorityPart, BodyPart, Execution, HostPattern, KeySyntax, Mode, PathMatcher, Rule, Scope, ScopePart,
     shown,
 };
-use idempotency::headers::HeaderBlock;
-use idempotency::key::parse_key;
-use idempotency::key_from::{places, read_head};
-use idempotency::outcome::{ClaimEnd, claim_end, upstream_outcome};
-use idempotency::payload::{Kind, Pointer, Selection, Unfit};
-use idempotency::reply::LocalReply;
-use idempotency::reply::problem::REFUSAL_HEADER;
-use idempotency::scope::resolve_scope;
+use idempotency::http::headers::HeaderBlock;
+use idempotency::request::key::parse_key;
+use idempotency::request::key_sources::{places, read_head};
+use idempotency::request::payload::{Kind, Pointer, Selection, Unfit};
+use idempotency::request::scope::resolve_scope;
+use idempotency::response::outcome::{ClaimEnd, claim_end, upstream_outcome};
+use idempotency::response::refusal::REFUSAL_HEADER;
+use idempotency::response::reply::LocalReply;
 use serde::Serialize;
 use serde_json::Value;
 

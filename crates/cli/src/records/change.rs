@@ -4,8 +4,8 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::protect::Protection;
 use idempotency::record::Owner;
+use idempotency::record::encryption::Protection;
 use idempotency::store::ClaimRef;
 use redis::Value;
 use serde_json::json;
@@ -195,7 +195,11 @@ fn apply(node: &mut Node, found: &Found, change: &Change<'_>, args: &Args) -> Re
         let claim_ref = ClaimRef { key, owner: Owner::from_bytes(owner), fingerprint, attempt: 0 };
         let response = protection.seal(&claim_ref, response.to_vec(), Timestamp::default());
         let millis = u64::try_from(record_ttl.as_millis()).unwrap_or(u64::MAX);
-        command.arg(idempotency::key::hex(&owner)).arg(millis).arg(response).arg(found.state.words());
+        command
+            .arg(idempotency::request::key::hex(&owner))
+            .arg(millis)
+            .arg(response)
+            .arg(found.state.words());
         command.arg(&args.by).arg(&args.note);
     }
     let answer: Value = node.query(&command).map_err(|failure| Failure {

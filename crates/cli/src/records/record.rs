@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use idempotency::fingerprint::FINGERPRINT_VERSION;
 use idempotency::record::Reason;
+use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 use redis::{RedisError, Value};
 
 use super::session::{Node, has_moved};

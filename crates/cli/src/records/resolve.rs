@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use idempotency::config::{Mode, Rule, StatusMeaning};
-use idempotency::headers::HeaderBlock;
+use idempotency::http::headers::HeaderBlock;
 use idempotency::record::codec::ResponseEncoder;
-use idempotency::reply::fit_a_reply;
-use idempotency::reply::replay::kept_headers;
+use idempotency::response::replay::kept_headers;
+use idempotency::response::reply::fit_a_reply;
 use serde_json::json;
 
 use super::change::{self, Change, Job};

@@ -1,8 +1,8 @@
 //! Handles encrypted responses. The keys come from the environment variables named in the configuration.
 
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::{StoreKey, parse_hex};
-use idempotency::protect::Protection;
+use idempotency::record::encryption::Protection;
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::{StoreKey, parse_hex};
 
 use super::record::Found;
 use super::target::Settings;

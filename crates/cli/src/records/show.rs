@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use idempotency::protect::sealed_with;
 use idempotency::record::codec::StoredResponse;
+use idempotency::record::encryption::sealed_with;
 use serde_json::{Value, json};
 
 use super::record::{Found, Resolved, State};
@@ -73,7 +73,7 @@ fn response_json(encoded: &[u8], show_body: bool) -> Value {
     if let (true, Some(body), Some(object)) = (show_body, response.body, json.as_object_mut()) {
         match std::str::from_utf8(body) {
             Ok(text) => object.insert("body".to_owned(), json!(text)),
-            Err(_) => object.insert("body_hex".to_owned(), json!(idempotency::key::hex(body))),
+            Err(_) => object.insert("body_hex".to_owned(), json!(idempotency::request::key::hex(body))),
         };
     }
     json

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use idempotency::config::{
     CertificateField, ProtectConfig, RedisConfig, Rule, Scope, ScopePart, StoreConfig,
 };
-use idempotency::headers::{Attributes, HeaderBlock, RequestHead};
-use idempotency::key::{StoreKey, parse_key};
-use idempotency::scope::{attribute_path, label, resolve_scope};
+use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
+use idempotency::request::key::{StoreKey, parse_key};
+use idempotency::request::scope::{attribute_path, label, resolve_scope};
 
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};

@@ -1,7 +1,7 @@
 //! Checks the requirements of the native module.
 
 use idempotency::config::{Config, Execution, StoreConfig};
-use idempotency::native::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
+use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
 
 use super::{Report, active, internal_target};
 use crate::exit::Failure;

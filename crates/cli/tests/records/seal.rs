@@ -2,7 +2,7 @@
 
 use idempotency::clock::Timestamp;
 use idempotency::config;
-use idempotency::protect::Protection;
+use idempotency::record::encryption::Protection;
 use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;

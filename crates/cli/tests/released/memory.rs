@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull};
-use idempotency::fingerprint::Fingerprint;
-use idempotency::key::StoreKey;
 use idempotency::record::codec::StoredResponse;
 use idempotency::record::{ClaimTerms, Owner, Reason};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
+use idempotency::store::embedded::{OpenError, SharedDataStore};
 use idempotency::store::outbox::Outbox;
-use idempotency::store::shared_data::{OpenError, SharedDataStore};
 use idempotency::store::{Claim, ClaimReply, Store};
 use testkit::fake_cas::FakeCas;
 

@@ -1,0 +1,249 @@
+//! The `fingerprint` setting.
+
+use super::field::{Field, Object};
+use super::json::{Json, got};
+use super::problem::Problems;
+use super::table::{Group, read_group, refuse_absent};
+use super::text::{Text, headers};
+use super::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
+use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
+use crate::http::header_names::{HOP_BY_HOP, REMOVED};
+use crate::sorted::sorted_positions;
+
+/// The request parts that are hashed besides method, path and query.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Recipe {
+    pub authority: AuthorityPart,
+    /// Request headers, in lower case.
+    pub headers: Vec<String>,
+    pub body: BodyPart,
+}
+
+/// How the authority is fingerprinted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AuthorityPart {
+    Ignored,
+    /// The host and any non-default port.
+    Whole,
+    /// The host without its port.
+    Host,
+}
+
+/// How the body is fingerprinted.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BodyPart {
+    Ignored,
+    Bytes,
+    Value(Selection),
+}
+
+words! {
+    /// How bodies are compared.
+    pub(super) enum BodyForm {
+        /// Byte by byte.
+        Bytes = "bytes",
+        /// JSON, forms and `multipart/form-data` as values, however they are written; anything else byte by byte.
+        Value = "value",
+    }
+}
+
+/// How many older recipes a rule may have.
+const MOST_PREVIOUS: usize = 2;
+
+const FINGERPRINT_HEADER: Text = Text::Header(&[
+    (&[&REMOVED], "another header: this filter removes it from every request"),
+    (&[&HOP_BY_HOP], "a header that belongs to the request and not to its connection"),
+]);
+
+const PREVIOUS: Items<Recipe> = Items {
+    of: (),
+    least: 0,
+    most: MOST_PREVIOUS,
+    distinct: true,
+    expected: "a list of at most 2 earlier settings, such as [{\"body\": true}]",
+};
+
+const POINTERS: Items<Pointer> = Items {
+    of: (),
+    least: 1,
+    most: MOST_POINTERS,
+    distinct: true,
+    expected: "a list of 1 to 32 JSON pointers such as [\"/data/id\", \"/items/*/price\"]",
+};
+
+settings! {
+    /// What makes two requests the same request, beside their method, path and query, see
+    /// [Which requests are the same?](howto/same-request.md)
+    FingerprintSettings: Any "an object with any of: authority, headers, body, previous" {
+        authority: AuthorityPart = true;
+        /// Request headers that count.
+        headers: Vec<String> [headers(FINGERPRINT_HEADER)] = [];
+        body: BodyPart = true;
+        /// Earlier values of `fingerprint`, which the filter uses to compare the records that were made with them. Without
+        /// it, a retry of an earlier request gets 422.
+        previous: Vec<Recipe> [PREVIOUS] = [];
+    }
+}
+
+settings! {
+    /// An earlier `fingerprint`.
+    RecipeSettings: Any "an object with any of: authority, headers, body" {
+        authority: AuthorityPart = true;
+        /// Request headers that counted.
+        headers: Vec<String> [headers(FINGERPRINT_HEADER)] = [];
+        body: BodyPart = true;
+    }
+}
+
+settings! {
+    /// How bodies are compared.
+    BodySettings {
+        r#as: BodyForm = required;
+        /// The only values that count, as JSON pointers (RFC 6901) in which `*` stands for each member or item.
+        include: Vec<Pointer> [POINTERS];
+        /// Values that do not count, such as the time of an attempt.
+        exclude: Vec<Pointer> [POINTERS];
+    }
+}
+
+impl FingerprintSettings {
+    /// Returns the current and previous recipes, or `None` if a value is invalid.
+    pub(super) fn checked(&self) -> Option<(Recipe, Vec<Recipe>)> {
+        let Self { authority, headers, body, previous } = self;
+        Some((Recipe::of(authority, headers, body)?, previous.value()?))
+    }
+}
+
+impl Recipe {
+    fn of(
+        authority: &Field<AuthorityPart>,
+        headers: &Field<Vec<String>>,
+        body: &Field<BodyPart>,
+    ) -> Option<Self> {
+        Some(Self { authority: authority.value()?, headers: headers.value()?, body: body.value()? })
+    }
+}
+
+impl Value for Recipe {
+    type Allowed = ();
+
+    fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
+        let mut settings = RecipeSettings::read(json, &(), path, problems)?;
+        settings.complete();
+        Self::of(&settings.authority, &settings.headers, &settings.body)
+    }
+
+    fn expected((): &()) -> String {
+        RecipeSettings::expected(&())
+    }
+
+    fn kind((): &()) -> Kind {
+        RecipeSettings::kind(&())
+    }
+}
+
+impl Value for AuthorityPart {
+    type Allowed = ();
+    const ABOUT: &'static str = "Whether the host counts. Its case, a final dot and the scheme's own port never do; with `\"host\"`, no \
+                                 port does.";
+
+    fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
+        if let Json::Bool(counts) = json {
+            return Some(if *counts { Self::Whole } else { Self::Ignored });
+        }
+        if json.text() == Some("host") {
+            return Some(Self::Host);
+        }
+        problems.refuse(path, got(json, &Self::expected(&())));
+        None
+    }
+
+    fn expected((): &()) -> String {
+        "true, false or \"host\"".to_owned()
+    }
+
+    fn kind((): &()) -> Kind {
+        Kind::Either(Box::new(Kind::Boolean), Box::new(Kind::Words(vec![("host", "")])))
+    }
+}
+
+impl Value for BodyPart {
+    type Allowed = ();
+    const ABOUT: &'static str = "Whether the body counts, and how it is compared: `true` is `{\"as\": \"bytes\"}`. A detached rule can't \
+                                 have `false`.";
+
+    fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
+        if let Json::Bool(counts) = json {
+            return Some(if *counts { Self::Bytes } else { Self::Ignored });
+        }
+        let settings: BodySettings = read_group(json, Members::Any, &Self::expected(&()), path, problems)?;
+        for (one, at) in settings.include.given().into_iter().chain(settings.exclude.given()) {
+            for (index, pointer) in one.iter().enumerate() {
+                if let Some(other) = one.iter().take(index).find(|other| other.overlaps(pointer)) {
+                    let [pointer, other] = [pointer, other].map(Pointer::as_str);
+                    problems.refuse(
+                        at,
+                        format!("got \"{other}\" and \"{pointer}\", expected none within another"),
+                    );
+                }
+            }
+        }
+        let form = settings.r#as.value()?;
+        match (form, settings.include.value(), settings.exclude.value()) {
+            (BodyForm::Value, None, None) => Some(Self::Value(Selection::All)),
+            (BodyForm::Value, Some(included), None) => Some(Self::Value(Selection::Only(sorted(&included)))),
+            (BodyForm::Value, None, Some(excluded)) => {
+                Some(Self::Value(Selection::AllBut(sorted(&excluded))))
+            }
+            (BodyForm::Bytes, None, None) => Some(Self::Bytes),
+            (BodyForm::Value, Some(_), Some(_)) => {
+                problems.refuse(path, "got include and exclude, expected one of them");
+                None
+            }
+            (BodyForm::Bytes, _, _) => {
+                problems.refuse(path, "got include or exclude, expected them with \"as\": \"value\" only");
+                None
+            }
+        }
+    }
+
+    fn expected((): &()) -> String {
+        "true, false, or an object such as {\"as\": \"value\"}".to_owned()
+    }
+
+    fn kind((): &()) -> Kind {
+        Kind::Either(Box::new(Kind::Boolean), Box::new(Kind::Object(BodySettings::settings(), Members::Any)))
+    }
+}
+
+/// Sorts pointers so that their order doesn't affect the recipe.
+fn sorted(pointers: &[Pointer]) -> Vec<Pointer> {
+    let at = |at: usize| pointers.get(at);
+    let order = sorted_positions(pointers.len(), &mut |a, b| at(a).cmp(&at(b)));
+    order.into_iter().filter_map(at).cloned().collect()
+}
+
+impl Value for Pointer {
+    type Allowed = ();
+
+    fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
+        let expected = Self::expected(&());
+        let parsed = match json.text() {
+            Some(text) => Self::parse(text).map_err(|why| format!("{expected}: {why}")),
+            None => Err(expected),
+        };
+        parsed.map_err(|expected| problems.refuse(path, got(json, &expected))).ok()
+    }
+
+    fn expected((): &()) -> String {
+        "a JSON pointer such as \"/data/id\"".to_owned()
+    }
+
+    fn kind((): &()) -> Kind {
+        Kind::Text {
+            pattern: "^(/([^/~]|~[01])*)+$".to_owned(),
+            allowed: Self::expected(&()),
+            refused: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Canonical string encoding.
+
+use crate::encoding::digits::hex_digits;
+
+/// See [`push_part`].
+pub(crate) const SHORT_PART: usize = 32;
+
+/// A one in each byte of a word.
+const EACH: u64 = u64::MAX / 0xff;
+
+/// Sets the high bit of each byte that equals `byte`.
+#[inline(always)]
+pub(crate) const fn bytes_equal(word: u64, byte: u8) -> u64 {
+    const LOW: u64 = EACH * 0x7f;
+    let other = word ^ (EACH * byte as u64);
+    !(((other & LOW) + LOW) | other | LOW)
+}
+
+/// The high bit of the first quote, backslash or control character of the word. Bits above it mean nothing.
+#[inline(always)]
+pub(crate) fn first_special(word: u64) -> u64 {
+    let below = |word: u64, limit: u64| word.wrapping_sub(EACH * limit) & !word;
+    let is = |byte: u8| below(word ^ (EACH * u64::from(byte)), 1);
+    (below(word, 0x20) | is(b'"') | is(b'\\')) & (EACH << 7)
+}
+
+/// Appends `text[start..end]`. V8 calls out of the module for variable-length copies, so short parts use a fixed-length copy and truncate.
+#[inline(always)]
+pub(crate) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>) {
+    match text.get(start..).and_then(<[u8]>::first_chunk::<SHORT_PART>) {
+        Some(more) if end.wrapping_sub(start) <= more.len() => {
+            let length = out.len() + (end - start);
+            out.extend_from_slice(more);
+            out.truncate(length);
+        }
+        Some(_) | None => out.extend_from_slice(text.get(start..end).unwrap_or_default()),
+    }
+}
+
+/// Finds the first quote, backslash or control character, or the end of the text.
+#[inline(always)]
+pub(crate) fn plain_end(text: &[u8], mut at: usize) -> usize {
+    while let Some(word) = text.get(at..).and_then(<[u8]>::first_chunk) {
+        let found = first_special(u64::from_le_bytes(*word));
+        if found != 0 {
+            return at + found.trailing_zeros() as usize / 8;
+        }
+        at += 8;
+    }
+    while text.get(at).is_some_and(|byte| !matches!(byte, b'"' | b'\\' | 0..=0x1f)) {
+        at += 1;
+    }
+    at
+}
+
+/// Writes a string's content.
+pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
+    let mut rest = text.as_bytes();
+    while let Some((plain, [stop, after @ ..])) = rest.split_at_checked(plain_end(rest, 0)) {
+        out.extend_from_slice(plain);
+        push_byte(*stop, out);
+        rest = after;
+    }
+    out.extend_from_slice(rest);
+}
+
+/// Writes a string with its quotes.
+pub(crate) fn push_string(text: &str, out: &mut Vec<u8>) {
+    out.push(b'"');
+    push_text(text, out);
+    out.push(b'"');
+}
+
+/// Writes a byte of a string: with an escape only where JSON asks for one.
+#[inline(always)]
+pub(crate) fn push_byte(byte: u8, out: &mut Vec<u8>) {
+    if byte < 0x20 {
+        out.extend_from_slice(b"\\u00");
+        push_hex(&[byte], out);
+        return;
+    }
+    if matches!(byte, b'"' | b'\\') {
+        out.push(b'\\');
+    }
+    out.push(byte);
+}
+
+/// Two lower-case hexadecimal digits for each byte.
+pub(crate) fn push_hex(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend(bytes.iter().flat_map(|byte| hex_digits(*byte)));
+}

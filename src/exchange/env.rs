@@ -1,0 +1,105 @@
+//! State shared by a worker's exchanges: configuration, budgets and execution time estimates.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::Effect;
+use super::records::Records;
+use super::reservation::reserve_for;
+use super::shadow::ShadowTable;
+use crate::config::{Config, Rule, StoreConfig};
+use crate::http::headers::HeaderBlock;
+use crate::quota::budget::Budget;
+use crate::record::Provenance;
+use crate::record::encryption::Protection;
+use crate::request::scope::have_one_caller;
+
+#[derive(Debug)]
+pub struct Common {
+    pub config: Config,
+    /// Encrypts and decrypts stored responses.
+    pub(super) protection: Protection,
+    /// Records in a remote store.
+    pub records: Records,
+    /// The records of rules in shadow mode, if the store is embedded.
+    pub shadow_table: Option<ShadowTable>,
+    /// All requests have the same scope, so no room has to be left for other callers.
+    pub(super) has_one_caller: bool,
+    /// Bytes of responses, from their capture until the store has answered.
+    pub captured: Rc<Budget>,
+    /// Bytes of detached executions: their bodies, and the room for their responses.
+    pub detached: Rc<Budget>,
+    /// Further room for the responses of detached executions.
+    pub(super) reserve: Rc<Budget>,
+    /// Bytes of request bodies that are held back until their claim is answered.
+    pub(super) held: Rc<Budget>,
+    /// The same for rules in shadow mode.
+    pub(super) shadow_held: Rc<Budget>,
+    /// Duplicates that wait for the first execution.
+    pub(super) waiters: Rc<Budget>,
+    /// A body callback came while its request was held: `allow_on_headers_stop_iteration` is set.
+    pub(super) has_seen_body: bool,
+    /// The time of day at the last tick, for logs only.
+    pub unix_seconds: u64,
+    /// Mean execution time per rule, in milliseconds.
+    usual_millis: Vec<u64>,
+    no_provenance: Rc<Provenance>,
+    /// An empty list whose allocation the next step reuses.
+    pub(super) spare_effects: Vec<Effect>,
+}
+
+const LONGEST_SAMPLE: Duration = Duration::from_secs(30);
+const FIRST_USUAL_MILLIS: u64 = 1000;
+
+impl Common {
+    #[must_use]
+    pub fn new(config: Config, protection: Protection) -> Self {
+        Self {
+            captured: Budget::new(config.limits.captured_bytes),
+            detached: Budget::new(config.limits.detached_bytes),
+            held: Budget::new(config.limits.held_bytes),
+            reserve: reserve_for(config.limits.detached_bytes),
+            shadow_held: Budget::new(config.limits.held_bytes),
+            shadow_table: None,
+            has_one_caller: have_one_caller(&config.rules),
+            waiters: Budget::new(u64::from(config.limits.waiters)),
+            has_seen_body: false,
+            unix_seconds: 0,
+            protection,
+            records: Records::default(),
+            usual_millis: vec![FIRST_USUAL_MILLIS; config.rules.len()],
+            no_provenance: Rc::default(),
+            spare_effects: Vec::new(),
+            config,
+        }
+    }
+
+    /// Reads a request's identifiers, if a record in Redis or a log field will show them.
+    pub(super) fn provenance(&self, rule: &Rule, headers: &HeaderBlock) -> Rc<Provenance> {
+        if self.config.log_fields || matches!(self.config.store, StoreConfig::Redis(_)) {
+            Rc::new(Provenance::new(&rule.name, headers))
+        } else {
+            Rc::clone(&self.no_provenance)
+        }
+    }
+
+    /// How long an execution under `rule` usually takes.
+    pub(super) fn usual_time(&self, rule: &Rule) -> Duration {
+        let usual = self.index_of(rule).and_then(|index| self.usual_millis.get(index));
+        Duration::from_millis(usual.copied().unwrap_or(FIRST_USUAL_MILLIS))
+    }
+
+    /// Adds `elapsed` to the rule's moving average, with weight 1/8.
+    pub(super) fn learn_time(&mut self, rule: &Rule, elapsed: Duration) {
+        let usual = self.index_of(rule).and_then(|index| self.usual_millis.get_mut(index));
+        if let Some(usual) = usual {
+            // Cap the sample so that one long stream doesn't skew the mean.
+            let sample = u64::try_from(elapsed.min(LONGEST_SAMPLE).as_millis()).unwrap_or(0);
+            *usual = usual.saturating_mul(7).saturating_add(sample) / 8;
+        }
+    }
+
+    pub(super) fn index_of(&self, rule: &Rule) -> Option<usize> {
+        self.config.rules.iter().position(|candidate| std::ptr::eq(&**candidate, rule))
+    }
+}

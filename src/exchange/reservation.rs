@@ -1,0 +1,73 @@
+//! The memory of detached executions.
+//!
+//! Envoy hands over a response in one callback, so the filter can't refuse it or let it wait. Each execution therefore reserves the
+//! largest response of its rule before it runs. Few need that much, and only until the store has taken the response. So all but
+//! [`USUAL_RESPONSE_BYTES`] of it comes from a reserve, which requests can't fill with their bodies.
+
+use std::rc::Rc;
+
+use crate::config::LEAST_EXECUTION_BYTES;
+use crate::quota::budget::{Budget, NoRoom, Reservation};
+use crate::request::caller::Caller;
+
+/// The part of a response that always counts towards `limits.detached_bytes`.
+const USUAL_RESPONSE_BYTES: u64 = 32 << 10;
+/// One caller's share of it covers more than 1,000 responses of 256 KiB.
+const RESERVE_BYTES: u64 = 320 << 20;
+/// The default of `limits.detached_bytes`. A lower limit asks for a small worker, which gets no reserve.
+const RESERVE_FROM_BYTES: u64 = 64 << 20;
+
+/// What one detached execution has reserved.
+#[derive(Debug)]
+pub(super) struct Room {
+    request_bytes: u64,
+    /// Its part of `limits.detached_bytes`.
+    own: Reservation,
+    /// Its part of the reserve.
+    reserved: Reservation,
+}
+
+/// Returns the reserve of a worker with this `limits.detached_bytes`.
+pub(super) fn reserve_for(detached_bytes: u64) -> Rc<Budget> {
+    Budget::new(if detached_bytes >= RESERVE_FROM_BYTES { RESERVE_BYTES } else { 0 })
+}
+
+impl Room {
+    /// Reserves memory for a request body and a response. What the `reserve` lacks comes from `detached`.
+    pub fn take(
+        detached: &Rc<Budget>,
+        reserve: &Rc<Budget>,
+        caller: Caller,
+        request_bytes: u64,
+        response_bytes: u64,
+    ) -> Result<Self, NoRoom> {
+        let reserved = reserve
+            .reserve(caller, response_bytes.saturating_sub(USUAL_RESPONSE_BYTES))
+            .unwrap_or_else(|_| reserve.begin(caller));
+        let bytes = request_bytes.saturating_add(response_bytes - reserved.bytes());
+        Ok(Self { request_bytes, own: detached.reserve(caller, bytes.max(LEAST_EXECUTION_BYTES))?, reserved })
+    }
+
+    /// Whether it covers a response of this size.
+    pub fn fits(&self, response_bytes: u64) -> bool {
+        self.missing_for(response_bytes) == 0
+    }
+
+    /// Grows to cover a response of this size; returns `false` on failure.
+    pub fn grow_to(&mut self, response_bytes: u64) -> bool {
+        self.own.grow(self.missing_for(response_bytes)).is_ok()
+    }
+
+    /// Gives back the part of the reserve that a response of this size doesn't need.
+    pub fn shrink_to(&mut self, response_bytes: u64) {
+        self.reserved.shrink_to(self.beyond_own(response_bytes));
+    }
+
+    fn missing_for(&self, response_bytes: u64) -> u64 {
+        self.beyond_own(response_bytes).saturating_sub(self.reserved.bytes())
+    }
+
+    const fn beyond_own(&self, response_bytes: u64) -> u64 {
+        self.request_bytes.saturating_add(response_bytes).saturating_sub(self.own.bytes())
+    }
+}

@@ -1,0 +1,5 @@
+//! HTTP without idempotency.
+
+pub mod authority;
+pub mod header_names;
+pub mod headers;

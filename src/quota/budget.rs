@@ -1,0 +1,200 @@
+//! Per-worker memory budgets, shared fairly among callers.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+
+use crate::quota::share::{Caller, is_heavy};
+
+/// A number of bytes or places, of which callers reserve parts.
+pub struct Budget {
+    limit: u64,
+    taken: Cell<u64>,
+    /// Bytes reserved per caller. Zero entries are removed, which bounds the map.
+    held: Cell<BTreeMap<u64, u64>>,
+}
+
+/// Why a reservation failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoRoom {
+    /// The budget is exhausted.
+    Full,
+    /// The caller holds more than its share.
+    OverShare,
+}
+
+impl Budget {
+    #[must_use]
+    pub fn new(limit: u64) -> Rc<Self> {
+        Rc::new(Self { limit, taken: Cell::new(0), held: Cell::default() })
+    }
+
+    #[must_use]
+    pub fn taken(&self) -> u64 {
+        self.taken.get()
+    }
+
+    #[must_use]
+    pub fn free(&self) -> u64 {
+        self.limit.saturating_sub(self.taken())
+    }
+
+    /// Returns an empty reservation, which may grow.
+    #[must_use]
+    pub fn begin(self: &Rc<Self>, caller: Caller) -> Reservation {
+        Reservation { budget: Rc::clone(self), caller, bytes: 0 }
+    }
+
+    /// Reserves `bytes` for a caller.
+    ///
+    /// # Errors
+    /// Fails if the limit or the caller's share is exceeded.
+    pub fn reserve(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
+        let mut reservation = self.begin(caller);
+        reservation.grow(bytes)?;
+        Ok(reservation)
+    }
+
+    /// Like [`Self::reserve`], but the caller may hold twice as much as usual for each free byte. Alone it gets six sevenths.
+    ///
+    /// # Errors
+    /// Fails if the limit or this larger share is exceeded.
+    pub fn reserve_beyond_share(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
+        let mut reservation = self.begin(caller);
+        reservation.grow_within(bytes, 2)?;
+        Ok(reservation)
+    }
+}
+
+impl fmt::Debug for Budget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Budget({} of {})", self.taken.get(), self.limit)
+    }
+}
+
+/// A part of a budget, released on drop.
+#[derive(Debug)]
+pub struct Reservation {
+    budget: Rc<Budget>,
+    caller: Caller,
+    bytes: u64,
+}
+
+impl Reservation {
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Reserves `bytes` more.
+    ///
+    /// # Errors
+    /// Fails if the limit or the caller's share is exceeded.
+    pub fn grow(&mut self, bytes: u64) -> Result<(), NoRoom> {
+        self.grow_within(bytes, 1)
+    }
+
+    fn grow_within(&mut self, bytes: u64, shares: u64) -> Result<(), NoRoom> {
+        let Budget { limit, held, .. } = &*self.budget;
+        let free = self.budget.free();
+        if bytes > free {
+            return Err(NoRoom::Full);
+        }
+        if bytes == 0 {
+            return Ok(());
+        }
+        let callers = held.take();
+        let of_caller = callers.get(&self.caller.number()).copied().unwrap_or_default();
+        held.set(callers);
+        if self.caller.excess(of_caller, free.saturating_mul(shares)) > 0 {
+            return Err(if is_heavy(of_caller, *limit) { NoRoom::OverShare } else { NoRoom::Full });
+        }
+        self.add(bytes);
+        Ok(())
+    }
+
+    /// Counts exactly `bytes`, which are in memory already. So they may exceed the limit, as by the seal of a response.
+    #[must_use]
+    pub fn holding(mut self, bytes: u64) -> Self {
+        self.shrink_to(bytes);
+        self.add(bytes - self.bytes);
+        self
+    }
+
+    fn add(&mut self, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
+        let Budget { taken, held, .. } = &*self.budget;
+        let mut callers = held.take();
+        let of_caller = callers.entry(self.caller.number()).or_default();
+        *of_caller = of_caller.saturating_add(bytes);
+        held.set(callers);
+        taken.set(taken.get().saturating_add(bytes));
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    /// Releases all but `bytes`.
+    pub fn shrink_to(&mut self, bytes: u64) {
+        let less = self.bytes.saturating_sub(bytes);
+        if less == 0 {
+            return;
+        }
+        self.bytes = bytes;
+        let Budget { taken, held, .. } = &*self.budget;
+        taken.set(taken.get().saturating_sub(less));
+        let mut callers = held.take();
+        if let Some(of_caller) = callers.get_mut(&self.caller.number()) {
+            *of_caller = of_caller.saturating_sub(less);
+            if *of_caller == 0 {
+                callers.remove(&self.caller.number());
+            }
+        }
+        held.set(callers);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALICE: Caller = Caller::from_number(1);
+    const BOB: Caller = Caller::from_number(2);
+
+    #[test]
+    fn what_was_taken_comes_back_and_never_exceeds_the_limit() {
+        let budget = Budget::new(100);
+        let mut first = budget.reserve(ALICE, 60).unwrap();
+        assert_eq!(budget.reserve(BOB, 41).unwrap_err(), NoRoom::Full);
+        let second = budget.reserve(BOB, 40).unwrap();
+        assert_eq!(first.grow(1), Err(NoRoom::Full));
+        assert_eq!((budget.taken(), first.bytes()), (100, 60));
+        drop(second);
+        assert_eq!(first.grow(40), Ok(()));
+        drop(first);
+        assert_eq!(budget.taken(), 0);
+        assert!(budget.reserve(ALICE, u64::MAX).is_err());
+    }
+
+    #[test]
+    fn a_caller_over_its_share_waits_for_its_own_and_leaves_the_others_theirs() {
+        let budget = Budget::new(1_000);
+        let mut of_alice: Vec<_> = std::iter::from_fn(|| budget.reserve(ALICE, 10).ok()).collect();
+        assert_eq!(budget.taken(), 760);
+        assert_eq!(budget.reserve(ALICE, 1).unwrap_err(), NoRoom::OverShare);
+        for _ in 0..100 {
+            assert!(budget.reserve(BOB, 200).is_ok());
+        }
+        of_alice.truncate(70);
+        assert!(budget.reserve(ALICE, 10).is_ok());
+        drop(of_alice);
+        assert!(budget.held.take().is_empty());
+    }
+}

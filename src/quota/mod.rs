@@ -1,0 +1,5 @@
+//! Keeps one caller from using up what all share.
+
+pub mod budget;
+pub mod share;
+pub mod usage;

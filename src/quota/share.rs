@@ -1,0 +1,79 @@
+//! Limits how much of a shared resource one caller may hold.
+//!
+//! A caller gets more as long as it holds no more than three times what is free. Alone it gets three quarters, and `n` greedy callers
+//! get `3 / (3n + 1)` each, so something is always left for the others. The rule needs no list of callers and no configured share; it
+//! is the dynamic threshold of shared-memory switches (Choudhury and Hahne, 1998).
+//!
+//! The scope `"shared"` stands for many callers, and gets fifteen sixteenths. If all rules have one scope that names no caller, there are no
+//! others, and it gets everything.
+
+pub use crate::request::caller::Caller;
+use crate::request::scope::Reach;
+
+/// A caller may hold this multiple of the free capacity.
+const TIMES_FREE: u64 = 3;
+const TIMES_FREE_IF_SHARED: u64 = 15;
+
+/// Whether a refusal is due to the caller's own usage. Otherwise there are too many callers, and the operator has to know.
+#[must_use]
+pub const fn is_heavy(held: u64, whole: u64) -> bool {
+    held > whole / 4
+}
+
+impl Caller {
+    /// Returns how much the caller must release before it can reserve more.
+    #[must_use]
+    pub fn excess(self, held: u64, free: u64) -> u64 {
+        let times = match self.reach() {
+            Reach::Caller if self != Self::UNKNOWN => TIMES_FREE,
+            Reach::Shared => TIMES_FREE_IF_SHARED,
+            Reach::Caller | Reach::Everyone => return 0,
+        };
+        held.saturating_sub(free.saturating_mul(times)).div_ceil(times + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How much each of `callers` gets of `limit` if all take one after the other for as long as they may.
+    fn greedy(callers: u64, limit: u64) -> Vec<u64> {
+        let mut held = vec![0; callers as usize];
+        loop {
+            let mut has_taken = false;
+            for at in 0..held.len() {
+                let free = limit - held.iter().sum::<u64>();
+                if free > 0 && Caller::from_number(1 + at as u64).excess(held[at], free) == 0 {
+                    held[at] += 1;
+                    has_taken = true;
+                }
+            }
+            if !has_taken {
+                return held;
+            }
+        }
+    }
+
+    #[test]
+    fn however_many_are_greedy_something_is_left() {
+        assert_eq!(greedy(1, 1_000), [751]);
+        assert_eq!(greedy(2, 700), [301, 300]);
+        for callers in [3, 10, 50] {
+            let held = greedy(callers, 10_000);
+            let free = 10_000 - held.iter().sum::<u64>();
+            assert!(free >= 10_000 / (3 * callers + 1) - callers, "{callers}: {free}");
+        }
+    }
+
+    #[test]
+    fn a_caller_that_gives_back_its_excess_gets_more() {
+        for (held, free) in [(100, 0), (100, 10), (751, 249), (7, 1)] {
+            let excess = Caller::from_number(1).excess(held, free);
+            assert!(excess > 0);
+            assert_eq!(Caller::from_number(1).excess(held - excess, free + excess), 0);
+            assert!(Caller::from_number(1).excess(held - excess + 1, free + excess - 1) > 0);
+            assert_eq!(Caller::UNKNOWN.excess(held, free), 0);
+        }
+    }
+}

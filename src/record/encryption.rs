@@ -1,0 +1,254 @@
+//! Protects records from readers of the store: it encrypts stored responses, and computes fingerprints with a secret key.
+//!
+//! A sealed response is bound to its key and request, and fails to decrypt elsewhere. Unsealed records and both fingerprint forms are
+//! accepted, so settings can change while requests run.
+
+use std::fmt;
+
+use chacha20poly1305::XChaCha20Poly1305;
+use chacha20poly1305::aead::{AeadInOut as _, KeyInit};
+use hmac::{Hmac, Mac as _};
+use sha2::Sha256;
+
+use crate::clock::Timestamp;
+use crate::config::ProtectConfig;
+use crate::record::ClaimRef;
+use crate::record::codec::{
+    DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, is_sealed, seal_in_place,
+    status_and_origin,
+};
+use crate::request::fingerprint::{Fingerprint, Plain};
+use crate::request::key::{StoreKey, parse_hex};
+
+const NONCE: usize = 24;
+/// The bytes that a seal adds at most: the header, the nonce, a key's id and the tag.
+const MAX_SEAL_BYTES: usize = 192;
+
+/// The keys of one plugin configuration. Without any, nothing is sealed.
+#[derive(Default)]
+pub struct Protection {
+    keys: Vec<(String, XChaCha20Poly1305)>,
+    /// The index of the encryption key. If `None`, new records are unsealed and fingerprints unkeyed.
+    seals_with: Option<usize>,
+    hashing: Option<Hmac<Sha256>>,
+}
+
+/// Why a kept response can't be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OpenError {
+    /// The response is marked as sealed, but its format is unknown.
+    Unreadable(DecodeError),
+    /// The key is missing, the response was changed, or the seal belongs to another record.
+    Sealed {
+        /// The response's status, which is not sealed.
+        status: u16,
+    },
+}
+
+impl Protection {
+    /// Takes the keys from the environment variables that the configuration names.
+    ///
+    /// # Errors
+    /// Names the variable that lacks a valid key.
+    pub fn load(config: &ProtectConfig, variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let read = |name: &str| {
+            variable(name).and_then(|text| parse_hex(text.trim_ascii().as_bytes())).ok_or_else(|| {
+                format!(
+                    "protect: the environment variable {name} has no key, expected 64 hexadecimal digits in lower case, as \
+                     `openssl rand -hex 32` prints them. The VM gets them by vm_config.environment_variables"
+                )
+            })
+        };
+        let mut keys = Vec::with_capacity(config.keys.len());
+        for key in &config.keys {
+            keys.push((key.id.clone(), XChaCha20Poly1305::new(&read(&key.env)?.into())));
+        }
+        let seals_with = keys.iter().position(|(id, _)| Some(id) == config.seal_with.as_ref());
+        let hashing = <Hmac<Sha256> as KeyInit>::new_from_slice(&read(&config.hash_key_env)?).ok();
+        Ok(Self { keys, seals_with, hashing })
+    }
+
+    /// Returns the fingerprint for a new record.
+    #[must_use]
+    pub fn fingerprint(&self, plain: Plain) -> Fingerprint {
+        if self.seals_with.is_some() { self.keyed(plain) } else { plain.as_hashed(*plain.bytes()) }
+    }
+
+    /// Whether `found` is the keyed or unkeyed fingerprint of `plain`.
+    #[must_use]
+    pub fn is_of(&self, found: Fingerprint, plain: Plain) -> bool {
+        found == plain.as_hashed(*plain.bytes()) || found == self.keyed(plain)
+    }
+
+    /// A reader of the store could guess a small body from its plain hash.
+    fn keyed(&self, plain: Plain) -> Fingerprint {
+        plain.as_hashed(match &self.hashing {
+            Some(hashing) => hashing.clone().chain_update(plain.bytes()).finalize().into_bytes().into(),
+            None => *plain.bytes(),
+        })
+    }
+
+    /// Seals an encoded response for the record of `claim`. The nonce is the claim's owner and the time: a claim ends once.
+    #[must_use]
+    pub fn seal(&self, claim: &ClaimRef, mut response: Vec<u8>, now: Timestamp) -> Vec<u8> {
+        let Some((id, key)) = self.seals_with.and_then(|at| self.keys.get(at)) else { return response };
+        // A bare status needs no encryption.
+        if response.len() <= EMPTY {
+            return response;
+        }
+        let status = StoredResponse::decode(&response).map_or(0, |stored| stored.status);
+        let mut nonce = [0; NONCE];
+        let (owner, time) = nonce.split_at_mut(claim.owner.bytes().len());
+        owner.copy_from_slice(claim.owner.bytes());
+        time.copy_from_slice(&now.as_millis().to_le_bytes());
+        let record = record(&claim.key, &claim.fingerprint, status);
+        response.reserve_exact(MAX_SEAL_BYTES);
+        let sealed = match key.encrypt_in_place(&nonce.into(), &record, &mut response) {
+            Ok(()) => seal_in_place(status, &[&nonce, id.as_bytes()].concat(), response),
+            Err(_) => ResponseEncoder::tombstone(status, []),
+        };
+        sealed.unwrap_or_default()
+    }
+
+    /// Decrypts a record's response. An unsealed response is returned unchanged.
+    ///
+    /// # Errors
+    /// [`OpenError`]: its seal can't be opened.
+    pub fn open(
+        &self,
+        key: &StoreKey,
+        fingerprint: &Fingerprint,
+        mut response: Vec<u8>,
+    ) -> Result<Vec<u8>, OpenError> {
+        let head = status_and_origin(&response);
+        // The flag is not authenticated. A nonce ends with the high byte of a time, zero, which no `Origin` header can contain.
+        if !is_sealed(&response) && head.is_none_or(|(_, origin)| origin.get(NONCE - 1) != Some(&0)) {
+            return Ok(response);
+        }
+        let refused = head.map(|(status, _)| OpenError::Sealed { status });
+        let stored =
+            StoredResponse::decode(&response).map_err(|why| refused.unwrap_or(OpenError::Unreadable(why)))?;
+        let (status, text_at) = (stored.status, response.len() - stored.body.map_or(0, <[u8]>::len));
+        let opener = stored.seal.and_then(|seal| {
+            let (nonce, id) = seal.split_first_chunk::<NONCE>()?;
+            self.keys.iter().find(|(known, _)| known.as_bytes() == id).map(|(_, cipher)| (*nonce, cipher))
+        });
+        let (nonce, cipher) = opener.ok_or(OpenError::Sealed { status })?;
+        response.drain(..text_at);
+        match cipher.decrypt_in_place(&nonce.into(), &record(key, fingerprint, status), &mut response) {
+            Ok(()) => Ok(response),
+            Err(_) => Err(OpenError::Sealed { status }),
+        }
+    }
+}
+
+impl fmt::Debug for Protection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Protection({} keys)", self.keys.len())
+    }
+}
+
+/// The id of the key that a response was sealed with.
+#[must_use]
+pub fn sealed_with(response: &StoredResponse<'_>) -> Option<String> {
+    let id = response.seal?.get(NONCE..)?;
+    Some(String::from_utf8_lossy(id).into_owned())
+}
+
+/// Returns the associated data that binds a seal to its record.
+fn record(key: &StoreKey, fingerprint: &Fingerprint, status: u16) -> Vec<u8> {
+    [&[FORMAT_VERSION], &status.to_le_bytes()[..], key.bytes(), fingerprint.bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::SealKey;
+    use crate::record::Owner;
+    use crate::request::key::hex;
+
+    /// The key named `a` is 32 bytes 0x0a, and so on.
+    fn protection(keys: &[&str], seal_with: Option<&str>) -> Protection {
+        let key = |id: &&str| SealKey { id: (*id).to_owned(), env: (*id).to_owned() };
+        let config = ProtectConfig {
+            keys: keys.iter().map(key).collect(),
+            seal_with: seal_with.map(str::to_owned),
+            hash_key_env: "b".to_owned(),
+        };
+        Protection::load(&config, |name| Some(format!("0{name}").repeat(32))).unwrap()
+    }
+
+    fn claim_ref(protection: &Protection) -> ClaimRef {
+        ClaimRef {
+            key: StoreKey::from_bytes([1; 32]),
+            owner: Owner::from_bytes([3; 16]),
+            fingerprint: protection.fingerprint(Plain::from_bytes([2; 32])),
+            attempt: 1,
+        }
+    }
+
+    fn response() -> Vec<u8> {
+        let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
+        encoder.push(b"paid");
+        encoder.finish()
+    }
+
+    /// Made by another program, which gives the test vector of draft-irtf-cfrg-xchacha-03, too.
+    const SEALED: &str = "0102c90000001900000026000000000000000303030303030303030303030303030388130000000000006196166fe049feb93d\
+                          da92eb4a7e10d5ce28727587fcdc533501ec091ff42af5c5720fac199e2d";
+    const KEYED: &str = "0ae30d86e509e8e269a2a5788133e57bea4d1c89496597a31ef12f391238d63f";
+
+    #[test]
+    fn the_format_of_this_version_is_frozen() {
+        let protection = protection(&["a"], Some("a"));
+        let claim_ref = claim_ref(&protection);
+        assert_eq!(hex(claim_ref.fingerprint.bytes()), KEYED);
+        let sealed = protection.seal(&claim_ref, response(), Timestamp::from_millis(5000));
+        assert_eq!(hex(&sealed), SEALED);
+        assert_eq!(protection.open(&claim_ref.key, &claim_ref.fingerprint, sealed), Ok(response()));
+    }
+
+    #[test]
+    fn a_sealed_response_opens_only_unchanged_under_its_own_record() {
+        let protection = protection(&["a"], Some("a"));
+        let claim_ref = claim_ref(&protection);
+        let sealed = protection.seal(&claim_ref, response(), Timestamp::from_millis(5000));
+        let other = Fingerprint::from_bytes([2; 32]);
+        let refused = Err(OpenError::Sealed { status: 201 });
+        assert_eq!(protection.open(&claim_ref.key, &other, sealed.clone()), refused);
+        assert_eq!(
+            protection.open(&StoreKey::from_bytes([9; 32]), &claim_ref.fingerprint, sealed.clone()),
+            refused
+        );
+        for at in 0..sealed.len() {
+            for bit in 0..8 {
+                let mut changed = sealed.clone();
+                changed[at] ^= 1 << bit;
+                let opened = protection.open(&claim_ref.key, &claim_ref.fingerprint, changed);
+                let is_known = matches!(opened, Err(OpenError::Sealed { .. }));
+                assert!(opened.is_err() && is_known == (at > 0), "bit {bit} of byte {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_response_without_anything_to_hide_is_not_sealed() {
+        let protection = protection(&["a"], Some("a"));
+        let bare = ResponseEncoder::tombstone(204, []).unwrap();
+        assert_eq!(protection.seal(&claim_ref(&protection), bare.clone(), Timestamp::default()), bare);
+    }
+
+    #[test]
+    fn a_variable_without_a_key_is_named_and_nothing_of_its_value_is() {
+        let config = ProtectConfig {
+            keys: vec![SealKey { id: "a".to_owned(), env: "KEY_A".to_owned() }],
+            seal_with: None,
+            hash_key_env: "KEY_H".to_owned(),
+        };
+        for value in ["", "s3cret", &"0".repeat(63), &"g".repeat(64), &"+1".repeat(32), &"0".repeat(66)] {
+            let error = Protection::load(&config, |_| Some(value.to_owned())).unwrap_err();
+            assert!(error.contains("KEY_A") && (value.is_empty() || !error.contains(value)), "{error}");
+        }
+        assert!(Protection::load(&config, |_| None).is_err());
+    }
+}

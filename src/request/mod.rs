@@ -1,0 +1,11 @@
+//! Who asks for what: a request's rule, key, scope and fingerprint.
+
+pub mod caller;
+pub mod fingerprint;
+pub mod key;
+pub mod key_sources;
+#[cfg(not(target_arch = "wasm32"))]
+pub mod native_attributes;
+pub mod payload;
+pub mod policy;
+pub mod scope;

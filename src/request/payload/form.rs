@@ -1,0 +1,151 @@
+//! Converts `application/x-www-form-urlencoded` (WHATWG URL, section 5.1) to JSON.
+
+use super::json::prefix;
+use crate::encoding::json_text::{bytes_equal, first_special, push_byte, push_part};
+
+/// How many fields a form may have.
+const MOST_FIELDS: usize = 100_000;
+/// Decoded fields may always take this many bytes.
+const ALWAYS_FITS: usize = 1 << 20;
+
+/// The fields of a form in their order.
+pub(super) struct Fields {
+    /// Each field's JSON-escaped name, followed by its JSON value.
+    pub text: Vec<u8>,
+    fields: Vec<Field>,
+    /// The maximum length of `text`.
+    longest: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Field {
+    /// The name's sort prefix.
+    prefix: u64,
+    start: usize,
+    name_end: usize,
+    end: usize,
+    /// The 1-based position if field order matters; otherwise 0.
+    position: u32,
+}
+
+/// Reads a form. `None` for any other body.
+pub(super) fn fields(body: &[u8]) -> Option<Fields> {
+    let mut fields = Fields::of(body);
+    let mut rest = body;
+    while let Some((first, after)) = rest.split_first() {
+        if *first == b'&' {
+            rest = after;
+            continue;
+        }
+        let start = fields.text.len();
+        rest = fields.push_until(rest, b'=')?;
+        let name_end = fields.text.len();
+        fields.text.push(b'"');
+        rest = fields.push_until(rest.strip_prefix(b"=").unwrap_or(rest), b'&')?;
+        fields.text.push(b'"');
+        fields.add(start, name_end)?;
+    }
+    // Quotes separate the strings, so no UTF-8 sequence can span two.
+    std::str::from_utf8(&fields.text).ok()?;
+    Some(fields)
+}
+
+/// Decodes a name or value; `None` for an invalid escape.
+#[must_use]
+pub fn decode_form(mut text: &[u8]) -> Option<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(text.len());
+    while !text.is_empty() {
+        bytes.push(take_byte(&mut text)?);
+    }
+    Some(bytes)
+}
+
+#[inline(always)]
+fn take_byte(text: &mut &[u8]) -> Option<u8> {
+    let mut next = || text.split_off_first().copied();
+    match next()? {
+        b'+' => Some(b' '),
+        b'%' => u8::try_from(char::from(next()?).to_digit(16)? << 4 | char::from(next()?).to_digit(16)?).ok(),
+        byte => Some(byte),
+    }
+}
+
+impl Fields {
+    pub fn of(body: &[u8]) -> Self {
+        let longest = body.len().saturating_mul(2).max(ALWAYS_FITS);
+        Self { text: Vec::with_capacity(body.len()), fields: Vec::new(), longest }
+    }
+
+    /// Decodes a text up to `end` or `&`, and returns the rest.
+    fn push_until<'a>(&mut self, mut rest: &'a [u8], end: u8) -> Option<&'a [u8]> {
+        loop {
+            // Fast path: copy eight bytes at a time, replacing `+` with a space.
+            while let Some(word) = rest.first_chunk().copied().map(u64::from_le_bytes) {
+                let stops = first_special(word)
+                    | bytes_equal(word, b'%')
+                    | bytes_equal(word, b'&')
+                    | bytes_equal(word, end);
+                let plain = stops.trailing_zeros() as usize / 8;
+                let length = self.text.len() + plain;
+                let spaces = (bytes_equal(word, b'+') >> 7) * u64::from(b'+' ^ b' ');
+                self.text.extend_from_slice(&(word ^ spaces).to_le_bytes());
+                self.text.truncate(length);
+                rest = rest.get(plain..)?;
+                if stops != 0 {
+                    break;
+                }
+            }
+            if rest.first().is_none_or(|byte| *byte == b'&' || *byte == end) {
+                return Some(rest);
+            }
+            push_byte(take_byte(&mut rest)?, &mut self.text);
+            if self.text.len() > self.longest {
+                return None;
+            }
+        }
+    }
+
+    /// Adds [`Self::text`] from `start` on as a field. `None` if the fields would take too much memory.
+    pub fn add(&mut self, start: usize, name_end: usize) -> Option<()> {
+        let prefix = prefix(self.text.get(start..)?, name_end - start);
+        self.fields.push(Field { prefix, start, name_end, end: self.text.len(), position: 0 });
+        // Limit expansion: a two-byte field needs far more memory, and a control character needs six bytes.
+        (self.fields.len() <= MOST_FIELDS && self.text.len() <= self.longest).then_some(())
+    }
+
+    /// Returns a canonical JSON object that maps each name to its ordered values.
+    pub fn into_object(self) -> Vec<u8> {
+        let Self { text, mut fields, .. } = self;
+        let name = |field: &Field| text.get(field.start..field.name_end).unwrap_or_default();
+        // Many services group `item[][sku]=a&item[][quantity]=1` into one item. Field order then matters, so positions are
+        // appended to the values.
+        if fields.iter().any(|field| name(field).windows(2).any(|pair| pair == b"[]")) {
+            fields.iter_mut().zip(1..).for_each(|(field, position)| field.position = position);
+        }
+        fields.sort_unstable_by_key(|field| field.prefix);
+        for alike in fields.chunk_by_mut(|a, b| a.prefix == b.prefix) {
+            alike.sort_unstable_by_key(|field| (name(field), field.start));
+        }
+        let mut json = Vec::with_capacity(text.len() + 7 * fields.len() + 2);
+        json.push(b'{');
+        for values in fields.chunk_by(|a, b| a.prefix == b.prefix && name(a) == name(b)) {
+            for (at, field) in values.iter().enumerate() {
+                if json.len() > 1 {
+                    json.push(b',');
+                }
+                if at == 0 {
+                    json.push(b'"');
+                    push_part(&text, field.start, field.name_end, &mut json);
+                    json.extend_from_slice(b"\":[");
+                }
+                push_part(&text, field.name_end, field.end, &mut json);
+            }
+            for field in values.iter().filter(|field| field.position > 0) {
+                json.extend_from_slice(format!(",[{}]", field.position).as_bytes());
+            }
+            json.push(b']');
+        }
+        json.push(b'}');
+        json
+    }
+}

@@ -1,0 +1,683 @@
+//! Canonical JSON (RFC 8259): two texts have the same form if and only if their values are equal.
+//!
+//! The form is JSON without white space, its members sorted by name, and each character and number written in one way. A
+//! number is its exact decimal value: unlike in RFC 8785, it never goes through a double, which would conflate
+//! 9007199254740993 and 9007199254740992. Unselected members are omitted, and unselected items become `_`.
+//!
+//! The parser makes one pass without recursion. It keeps the canonical text in source order and records unsorted objects, which
+//! [`Canonical::write`] reorders. The text takes up to 5 bytes per source byte, and the objects up to 8 MB.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use super::{Selection, Unfit};
+use crate::encoding::json_pointer::MOST_POINTERS;
+use crate::encoding::json_pointer::Pointer;
+use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
+use crate::sorted::sorted_positions;
+
+/// How deep containers may be nested.
+const DEEPEST: usize = 127;
+/// How many members all objects may have together.
+const MOST_MEMBERS: usize = 100_000;
+/// The maximum digits on either side of the point before an exponent is used.
+const PLAIN_DIGITS: usize = 20;
+/// An exponent of this many digits can't overflow when the length of a text is added.
+const MOST_EXPONENT_DIGITS: usize = 18;
+
+/// Objects up to this size in bytes are reordered immediately, which is cheap.
+const SHORT: usize = 512;
+/// Up to this many members are sorted in place.
+const FEW: usize = 16;
+/// The sort key bits that hold the member index. The rest hold its name prefix.
+const WHICH: u64 = MOST_MEMBERS.next_power_of_two() as u64 - 1;
+
+/// The output chunk size, in bytes.
+const PIECE: usize = 4096;
+
+/// A parsed JSON text.
+#[derive(Debug)]
+pub struct Canonical {
+    /// In the order of the source.
+    text: Vec<u8>,
+    /// Objects that [`Self::write`] reorders, sorted by offset.
+    objects: Vec<Object>,
+    /// The value for each pointer that was sought: a string with its quotes, a number or a word; empty for a container.
+    pub found: Vec<Option<Vec<u8>>>,
+}
+
+#[derive(Debug)]
+struct Object {
+    /// The offsets after `{` and at `}`.
+    start: usize,
+    end: usize,
+    /// The positions of the selected members, sorted by name.
+    members: Vec<Range<usize>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Member {
+    /// The offsets of the name's quotes.
+    start: usize,
+    name_end: usize,
+    is_kept: bool,
+}
+
+impl Canonical {
+    /// Wraps text that is already canonical.
+    pub(super) const fn of(text: Vec<u8>) -> Self {
+        Self { text, objects: Vec::new(), found: Vec::new() }
+    }
+
+    /// Whether nothing of it was selected.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.text.is_empty()
+    }
+
+    /// Writes the canonical form, piece by piece.
+    pub fn write(&self, out: &mut dyn FnMut(&[u8])) {
+        // Batch small parts, which is faster than hashing each one.
+        let mut piece = Vec::with_capacity(PIECE);
+        let mut open = vec![(0..self.text.len(), false)];
+        while let Some((part, follows_another)) = open.pop() {
+            if follows_another {
+                piece.push(b',');
+            }
+            let mut end = part.end;
+            let next = self.objects.partition_point(|object| object.start <= part.start);
+            if let Some(object) = self.objects.get(next).filter(|object| object.start < part.end) {
+                end = object.start;
+                open.push((object.end..part.end, false));
+                open.extend(
+                    object.members.iter().enumerate().rev().map(|(at, member)| (member.clone(), at > 0)),
+                );
+            }
+            let text = self.text.get(part.start..end).unwrap_or_default();
+            if piece.len() + text.len() > PIECE {
+                out(&piece);
+                piece.clear();
+            }
+            if text.len() > PIECE {
+                out(text);
+            } else {
+                piece.extend_from_slice(text);
+            }
+        }
+        out(&piece);
+    }
+}
+
+/// Reads a JSON text.
+///
+/// # Errors
+/// Fails if the text has no canonical form.
+pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, Unfit> {
+    std::str::from_utf8(text).map_err(|_| Unfit::NotUtf8)?;
+    let (selected, is_wanted) = match selection {
+        Selection::All => (&[][..], true),
+        Selection::AllBut(pointers) => (pointers.as_slice(), true),
+        Selection::Only(pointers) => (pointers.as_slice(), false),
+    };
+    let bits = |pointers: &[Pointer]| (1_u64 << pointers.len().min(MOST_POINTERS)) - 1;
+    let paths = bits(selected) | bits(sought) << MOST_POINTERS;
+    let mut reader = Reader {
+        text,
+        at: 0,
+        copied: 0,
+        out: Vec::with_capacity(text.len()),
+        selected,
+        sought,
+        found: vec![None; sought.len()],
+        is_hit_wanted: !is_wanted,
+        value: Place { paths, is_wanted, start: 0 },
+        around: Container { selects: paths != 0 || !is_wanted, closes: 0, position: 0, has_kept: false },
+        places: Vec::new(),
+        outer: Vec::new(),
+        objects: Vec::new(),
+        pending: Vec::new(),
+        order: Vec::new(),
+        short: Vec::new(),
+        count: 0,
+    };
+    reader.read()?;
+    let Reader { out: text, objects, found, .. } = reader;
+    Ok(Canonical { text, objects, found })
+}
+
+struct Reader<'a> {
+    text: &'a [u8],
+    /// The read offset.
+    at: usize,
+    /// The source offset copied to `out` so far. Bytes from here to `at` are already canonical.
+    copied: usize,
+    out: Vec<u8>,
+    selected: &'a [Pointer],
+    sought: &'a [Pointer],
+    found: Vec<Option<Vec<u8>>>,
+    /// Whether a selected value is kept, or left out.
+    is_hit_wanted: bool,
+    /// The current value, if pointers lead into its container.
+    value: Place,
+    /// The innermost container.
+    around: Container,
+    /// The enclosing containers.
+    outer: Vec<Container>,
+    /// The places of open containers whose parent has `selects` set.
+    places: Vec<Place>,
+    objects: Vec<Object>,
+    /// Members of open objects.
+    pending: Vec<Member>,
+    /// The sort keys of the object that is being closed.
+    order: Vec<u64>,
+    /// A copy of a short object while it is put in order.
+    short: Vec<u8>,
+    /// Members read so far.
+    count: usize,
+}
+
+/// A value's offset in the canonical text and its selection state.
+#[derive(Clone, Copy)]
+struct Place {
+    /// A bit mask of matching pointers: `selected` from bit 0, `sought` from bit 32.
+    paths: u64,
+    is_wanted: bool,
+    start: usize,
+}
+
+/// A value that is kept or left out together with its container.
+const WHOLE: Place = Place { paths: 0, is_wanted: true, start: 0 };
+
+#[derive(Clone, Copy)]
+struct Container {
+    /// Pointers lead into it.
+    selects: bool,
+    /// The closing bracket; 0 at top level.
+    closes: u8,
+    /// Where its members begin in [`Reader::pending`], or which item comes next.
+    position: usize,
+    /// It contains a selected value.
+    has_kept: bool,
+}
+
+impl<'a> Reader<'a> {
+    #[inline(never)]
+    fn read(&mut self) -> Result<(), Unfit> {
+        // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
+        let (text, mut at) = (self.text, 0);
+        loop {
+            at = self.skip_space(text, at);
+            match byte_at(text, at) {
+                b'"' => at = self.string(text, at)?,
+                b'-' | b'0'..=b'9' => at = self.number(text, at)?,
+                opens @ (b'{' | b'[') => {
+                    // The brackets are two places apart in ASCII.
+                    let closes = opens + 2;
+                    self.open(closes)?;
+                    at = self.skip_space(text, at + 1);
+                    if byte_at(text, at) != closes {
+                        at = if closes == b'}' { self.name(text, at)? } else { self.item(at) };
+                        continue;
+                    }
+                    at = self.close(at)?;
+                }
+                _ => at = self.word(at)?,
+            }
+            loop {
+                if self.around.selects {
+                    self.at = at;
+                    self.end_value();
+                }
+                at = self.skip_space(text, at);
+                match byte_at(text, at) {
+                    b',' if self.around.closes == b'}' => {
+                        at = self.skip_space(text, at + 1);
+                        at = self.name(text, at)?;
+                        break;
+                    }
+                    b',' if self.around.closes == b']' => {
+                        at = self.item(at + 1);
+                        break;
+                    }
+                    0 if self.around.closes == 0 && at == self.text.len() => {
+                        self.copy(at);
+                        return Ok(());
+                    }
+                    byte if byte == self.around.closes => at = self.close(at)?,
+                    _ => return Err(Unfit::Syntax),
+                }
+            }
+        }
+    }
+
+    /// Consumes `byte` if it is next.
+    fn skip(&mut self, byte: u8) -> bool {
+        let is_next = byte_at(self.text, self.at) == byte;
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    fn take(&mut self, count: usize) -> Result<&'a [u8], Unfit> {
+        let end = self.at.saturating_add(count);
+        let taken = self.text.get(self.at..end).ok_or(Unfit::Syntax)?;
+        self.at = end;
+        Ok(taken)
+    }
+
+    /// Copies the source up to `at` to the output.
+    fn copy(&mut self, at: usize) {
+        push_part(self.text, self.copied, at, &mut self.out);
+        self.copied = at;
+    }
+
+    /// Maps a source offset to an output offset.
+    #[inline(always)]
+    const fn length(&self, at: usize) -> usize {
+        self.out.len() + (at - self.copied)
+    }
+
+    #[inline(always)]
+    fn skip_space(&mut self, text: &[u8], at: usize) -> usize {
+        if byte_at(text, at) > b' ' { at } else { self.skip_blanks(at) }
+    }
+
+    fn skip_blanks(&mut self, mut at: usize) -> usize {
+        self.copy(at);
+        while let b' ' | b'\n' | b'\r' | b'\t' = byte_at(self.text, at) {
+            at += 1;
+        }
+        self.copied = at;
+        at
+    }
+
+    fn open(&mut self, closes: u8) -> Result<(), Unfit> {
+        if self.outer.len() >= DEEPEST {
+            return Err(Unfit::TooDeep);
+        }
+        if self.around.selects {
+            self.places.push(self.value);
+        }
+        let position = if closes == b'}' { self.pending.len() } else { 0 };
+        let selects = self.around.selects && self.value.paths != 0;
+        self.outer.push(self.around);
+        self.around = Container { selects, closes, position, has_kept: false };
+        Ok(())
+    }
+
+    /// Reads the name of a member, and begins its value.
+    #[inline(always)]
+    fn name(&mut self, text: &[u8], at: usize) -> Result<usize, Unfit> {
+        if byte_at(text, at) != b'"' {
+            return Err(Unfit::Syntax);
+        }
+        let start = self.length(at);
+        let after = self.string(text, at)?;
+        let name_end = self.length(after) - 1;
+        let at = self.skip_space(text, after);
+        if byte_at(text, at) != b':' {
+            return Err(Unfit::Syntax);
+        }
+        self.count += 1;
+        if self.count > MOST_MEMBERS {
+            return Err(Unfit::TooMany);
+        }
+        self.pending.push(Member { start, name_end, is_kept: true });
+        if self.around.selects {
+            self.copy(at + 1);
+            let name = self.out.get(start + 1..name_end).unwrap_or_default();
+            self.value = self.place(&|pointer, depth| pointer.has_name(depth, name));
+        }
+        Ok(at + 1)
+    }
+
+    #[inline(always)]
+    fn item(&mut self, at: usize) -> usize {
+        if self.around.selects {
+            self.copy(at);
+            let index = self.around.position;
+            self.around.position += 1;
+            self.value = self.place(&|pointer, depth| pointer.has_item(depth, index));
+        }
+        at
+    }
+
+    /// Returns the place of the next value; all earlier input must be copied. `leads` tests whether a pointer matches it at a given depth.
+    fn place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> Place {
+        let mut place = Place { start: self.out.len(), ..*self.places.last().unwrap_or(&WHOLE) };
+        let depth = self.outer.len();
+        let mut rest = place.paths;
+        while rest != 0 {
+            let bit = rest & rest.wrapping_neg();
+            rest ^= bit;
+            let at = bit.trailing_zeros() as usize;
+            let sought = at.checked_sub(MOST_POINTERS).and_then(|at| self.sought.get(at));
+            let Some(pointer) = sought.or_else(|| self.selected.get(at)) else { continue };
+            if !leads(pointer, depth - 1) {
+                place.paths ^= bit;
+            } else if pointer.depth() == depth && sought.is_none() {
+                place.is_wanted = self.is_hit_wanted;
+            }
+        }
+        place
+    }
+
+    /// Finishes [`Self::value`].
+    fn end_value(&mut self) {
+        self.copy(self.at);
+        let Place { start, is_wanted, paths } = self.value;
+        let text = self.out.get(start..).unwrap_or_default();
+        for (at, (pointer, found)) in self.sought.iter().zip(&mut self.found).enumerate() {
+            if paths >> MOST_POINTERS >> at & 1 == 1 && pointer.depth() == self.outer.len() {
+                let is_container = matches!(text.first(), Some(b'{' | b'['));
+                *found = Some(if is_container { Vec::new() } else { text.to_vec() });
+            }
+        }
+        if is_wanted {
+            self.around.has_kept = true;
+            return;
+        }
+        self.out.truncate(start);
+        while self.objects.last().is_some_and(|object| object.start > start) {
+            self.objects.pop();
+        }
+        if self.around.closes == b']' {
+            // A placeholder preserves later indexes.
+            self.out.push(b'_');
+        } else if let Some(member) = self.pending.last_mut() {
+            member.is_kept = false;
+        }
+    }
+
+    #[inline(always)]
+    fn close(&mut self, at: usize) -> Result<usize, Unfit> {
+        let Container { closes, position, has_kept, .. } = self.around;
+        if closes == b'}' {
+            self.put_in_order(position, at)?;
+            self.pending.truncate(position);
+        }
+        self.around = self.outer.pop().ok_or(Unfit::Syntax)?;
+        if self.around.selects {
+            self.value = self.places.pop().unwrap_or(WHOLE);
+            self.value.is_wanted |= has_kept;
+        }
+        Ok(at + 1)
+    }
+
+    /// Sorts the members from `first` on, whose object ends at `at`. Short objects are rewritten now. Long ones are left to
+    /// [`Canonical::write`], to avoid a copy per nesting level.
+    fn put_in_order(&mut self, first: usize, at: usize) -> Result<(), Unfit> {
+        let Some(&Member { start, .. }) = self.pending.get(first) else { return Ok(()) };
+        let end = self.length(at);
+        // Read an unmodified object directly from the source.
+        let is_in_source = start >= self.out.len();
+        self.copy(if is_in_source { at - (end - start) } else { at });
+        let Self { text, copied, out, pending, objects, order, short, around, .. } = self;
+        let members = pending.get(first..).unwrap_or_default();
+        let mut source = text.get(*copied..).unwrap_or_default();
+        let object = if is_in_source { source } else { out.get(start..).unwrap_or_default() };
+        let was_in_order = sort(members, object, start, order)?;
+        if was_in_order && !around.selects {
+            return Ok(());
+        }
+        let kept = order.iter().filter_map(|key| {
+            let (member, later) = members.get((key & WHICH) as usize..)?.split_first()?;
+            // Exclude the separating comma.
+            member.is_kept.then(|| member.start..later.first().map_or(end, |next| next.start - 1))
+        });
+        if end - start > SHORT {
+            let place = objects.partition_point(|object| object.start < start);
+            objects.insert(place, Object { start, end, members: kept.collect() });
+            return Ok(());
+        }
+        if !is_in_source {
+            short.clear();
+            short.extend_from_slice(object);
+            // Padding after the last member lets it be copied like the others.
+            short.extend_from_slice(&[0; SHORT_PART]);
+            out.truncate(start);
+            source = short;
+        }
+        for member in kept {
+            push_part(source, member.start - start, member.end - start, out);
+            out.push(b',');
+        }
+        out.truncate(start.max(out.len() - 1));
+        *copied = at;
+        Ok(())
+    }
+
+    fn word(&self, at: usize) -> Result<usize, Unfit> {
+        let rest = self.text.get(at..).unwrap_or_default();
+        let word = [&b"true"[..], b"false", b"null"].into_iter().find(|word| rest.starts_with(word));
+        Ok(at + word.ok_or(Unfit::Syntax)?.len())
+    }
+
+    #[inline(always)]
+    fn string(&mut self, text: &[u8], at: usize) -> Result<usize, Unfit> {
+        let at = plain_end(text, at + 1);
+        if byte_at(text, at) == b'"' {
+            return Ok(at + 1);
+        }
+        self.at = at;
+        self.escapes()?;
+        Ok(self.at)
+    }
+
+    /// Reads the rest of a string from its first escape.
+    fn escapes(&mut self) -> Result<(), Unfit> {
+        while !self.skip(b'"') {
+            self.copy(self.at);
+            if !self.skip(b'\\') {
+                return Err(Unfit::Syntax);
+            }
+            for byte in self.escaped()?.encode_utf8(&mut [0; 4]).bytes() {
+                push_byte(byte, &mut self.out);
+            }
+            self.copied = self.at;
+            self.at = plain_end(self.text, self.at);
+        }
+        // Keep the string contiguous in the output.
+        self.copy(self.at);
+        Ok(())
+    }
+
+    /// Decodes the escape after a backslash.
+    fn escaped(&mut self) -> Result<char, Unfit> {
+        Ok(match self.take(1)? {
+            b"b" => '\x08',
+            b"f" => '\x0c',
+            b"n" => '\n',
+            b"r" => '\r',
+            b"t" => '\t',
+            b"u" => {
+                let mut code = self.code_unit()?;
+                if (0xd800..0xdc00).contains(&code) && self.skip(b'\\') && self.skip(b'u') {
+                    let low = self.code_unit()?.wrapping_sub(0xdc00);
+                    if low >= 0x400 {
+                        return Err(Unfit::LoneSurrogate);
+                    }
+                    code = 0x10000 + ((code - 0xd800) << 10) + low;
+                }
+                char::from_u32(code).ok_or(Unfit::LoneSurrogate)?
+            }
+            [byte @ (b'"' | b'\\' | b'/')] => char::from(*byte),
+            _ => return Err(Unfit::Syntax),
+        })
+    }
+
+    /// Reads four hex digits.
+    fn code_unit(&mut self) -> Result<u32, Unfit> {
+        let add = |code: u32, digit: &u8| Some(code << 4 | char::from(*digit).to_digit(16)?);
+        self.take(4)?.iter().try_fold(0, add).ok_or(Unfit::Syntax)
+    }
+
+    #[inline(always)]
+    fn number(&mut self, text: &[u8], start: usize) -> Result<usize, Unfit> {
+        let first = byte_at(text, start);
+        let mut at = start + 1;
+        while byte_at(text, at).is_ascii_digit() {
+            at += 1;
+        }
+        if matches!(first, b'1'..=b'9')
+            && at - start <= PLAIN_DIGITS
+            && !matches!(byte_at(text, at), b'.' | b'e' | b'E')
+        {
+            return Ok(at);
+        }
+        self.at = start;
+        self.any_number()?;
+        Ok(self.at)
+    }
+
+    fn any_number(&mut self) -> Result<(), Unfit> {
+        let start = self.at;
+        let is_negative = self.skip(b'-');
+        let whole = self.digits()?;
+        if whole.len() > 1 && whole.starts_with(b"0") {
+            return Err(Unfit::Syntax);
+        }
+        let fraction = if self.skip(b'.') { self.digits()? } else { &[] };
+        let has_exponent = self.skip(b'e') || self.skip(b'E');
+        let is_long = whole.len() > PLAIN_DIGITS || fraction.len() > PLAIN_DIGITS;
+        let may_be_zero = is_negative && whole == b"0";
+        if !(is_long || has_exponent || may_be_zero) {
+            let zeros = count_zeros(fraction.iter().rev());
+            if zeros > 0 {
+                // Drop the point too if the fraction is all zeros.
+                self.copy(self.at - zeros - usize::from(zeros == fraction.len()));
+                self.copied = self.at;
+            }
+            return Ok(());
+        }
+        let mut exponent = Some(0);
+        if has_exponent {
+            let is_negative = self.skip(b'-');
+            let _ = is_negative || self.skip(b'+');
+            exponent = small_number(self.digits()?).map(|value| if is_negative { -value } else { value });
+        }
+        self.copy(start);
+        self.copied = self.at;
+        write_number(is_negative, &[whole, fraction].concat(), fraction.len(), exponent, &mut self.out)
+    }
+
+    /// Reads one or more digits.
+    fn digits(&mut self) -> Result<&'a [u8], Unfit> {
+        let start = self.at;
+        while byte_at(self.text, self.at).is_ascii_digit() {
+            self.at += 1;
+        }
+        self.text.get(start..self.at).filter(|digits| !digits.is_empty()).ok_or(Unfit::Syntax)
+    }
+}
+
+/// Returns the byte at this position, or 0 past the end.
+#[inline(always)]
+fn byte_at(text: &[u8], at: usize) -> u8 {
+    text.get(at).copied().unwrap_or(0)
+}
+
+/// Packs a name's first 8 bytes into a number. Unequal prefixes sort like their names.
+#[inline(always)]
+pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
+    let word = match text.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        None => text.iter().rev().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+    };
+    if length < 8 { word & !(u64::MAX >> (8 * length)) } else { word }
+}
+
+/// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
+/// `object` is the canonical text from `start`.
+#[inline(always)]
+fn sort(members: &[Member], object: &[u8], start: usize, order: &mut Vec<u64>) -> Result<bool, Unfit> {
+    let name = |key: u64| {
+        let member = members.get((key & WHICH) as usize)?;
+        object.get(member.start - start..member.name_end - start)
+    };
+    let compare = |one: u64, other: u64| {
+        if one ^ other > WHICH { one.cmp(&other) } else { name(one).cmp(&name(other)) }
+    };
+    order.clear();
+    order.extend(members.iter().enumerate().map(|(which, member)| {
+        let name = object.get(member.start + 1 - start..).unwrap_or_default();
+        prefix(name, member.name_end - member.start - 1) & !WHICH | which as u64
+    }));
+    let mut was_in_order = members.len() <= FEW;
+    if !was_in_order {
+        let key = |at: usize| order.get(at).copied().unwrap_or_default();
+        let sorted = sorted_positions(members.len(), &mut |a, b| compare(key(a), key(b)));
+        *order = sorted.into_iter().map(key).collect();
+    }
+    // An insertion sort. It takes one step for each member that is in order, and meets every repeated name.
+    let order = order.as_mut_slice();
+    for mut at in 1..order.len() {
+        while let Some([one, other]) = order.get_mut(at.wrapping_sub(1)..at + 1) {
+            if *one ^ *other <= WHICH {
+                match compare(*one, *other) {
+                    Ordering::Less => break,
+                    Ordering::Equal => return Err(Unfit::RepeatedName),
+                    Ordering::Greater => {}
+                }
+            } else if one < other {
+                break;
+            }
+            std::mem::swap(one, other);
+            was_in_order = false;
+            at -= 1;
+        }
+    }
+    Ok(was_in_order)
+}
+
+/// Writes a number without redundant zeros, using an exponent only for long numbers. `exponent` is `None` if it was too long
+/// to parse.
+fn write_number(
+    is_negative: bool,
+    digits: &[u8],
+    fraction: usize,
+    exponent: Option<i64>,
+    out: &mut Vec<u8>,
+) -> Result<(), Unfit> {
+    let digits = digits.get(count_zeros(digits.iter())..).unwrap_or_default();
+    let zeros = count_zeros(digits.iter().rev());
+    let digits = digits.get(..digits.len() - zeros).unwrap_or_default();
+    if digits.is_empty() {
+        out.push(b'0');
+        return Ok(());
+    }
+    // No text is long enough to make this overflow.
+    let exponent = exponent.ok_or(Unfit::Exponent)? + zeros as i64 - fraction as i64;
+    if exponent.unsigned_abs() >= 10_u64.pow(MOST_EXPONENT_DIGITS as u32) {
+        return Err(Unfit::Exponent);
+    }
+    let whole = digits.len() as i64 + exponent;
+    let most = PLAIN_DIGITS as i64;
+    out.extend_from_slice(if is_negative { b"-" } else { b"" });
+    if whole > most || exponent < -most {
+        out.extend_from_slice(digits);
+        out.extend_from_slice(format!("e{exponent}").as_bytes());
+        return Ok(());
+    }
+    // Write the integer part and any significant fractional digits.
+    for at in (whole - 1).min(0)..whole.max(digits.len() as i64) {
+        if at == whole {
+            out.push(b'.');
+        }
+        out.push(usize::try_from(at).ok().and_then(|at| digits.get(at)).copied().unwrap_or(b'0'));
+    }
+    Ok(())
+}
+
+fn count_zeros<'a>(digits: impl Iterator<Item = &'a u8>) -> usize {
+    digits.take_while(|digit| **digit == b'0').count()
+}
+
+/// `None` if it has too many digits.
+fn small_number(digits: &[u8]) -> Option<i64> {
+    let digits = digits.get(count_zeros(digits.iter())..)?;
+    let add = |number: i64, digit: &u8| number * 10 + i64::from(digit.wrapping_sub(b'0'));
+    (digits.len() <= MOST_EXPONENT_DIGITS).then(|| digits.iter().fold(0, add))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,653 @@
+//! How an execution ended, derived from what Envoy reports about a response or a closed stream.
+//!
+//! Only `response.code_details == "via_upstream"` is an upstream's response; everything else was made by this
+//! Envoy. Details are those of `source/common/stream_info/` and `source/common/router/router.cc`; an unknown one
+//! is a failure, since it proves nothing.
+
+use miniz_oxide::inflate::decompress_to_vec_with_limit;
+
+use crate::config::{OnFailure, Rule, StatusMeaning};
+use crate::http::headers::HeaderBlock;
+use crate::record::Reason;
+
+/// Envoy's attributes when response headers arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ResponseFacts<'a> {
+    /// `response.code_details`; empty when Envoy has none.
+    pub code_details: &'a [u8],
+    /// `upstream.request_attempt_count`.
+    pub attempts: Option<u64>,
+    pub status: u16,
+}
+
+/// Envoy's attributes when the stream closes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClosingFacts<'a> {
+    /// `response.code_details`; empty when Envoy has none.
+    pub code_details: &'a [u8],
+    /// `response.flags`, the bit mask of `CoreResponseFlag`.
+    pub flags: u64,
+}
+
+/// The attributes of a detached execution's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExecutionFacts<'a> {
+    /// `response.code_details` in the execution listener; `None` if the listener reported none.
+    pub code_details: Option<&'a [u8]>,
+    /// `upstream.request_attempt_count` in the execution listener.
+    pub attempts: Option<u64>,
+    pub status: u16,
+    pub body: &'a [u8],
+}
+
+/// The origin of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResponseSource {
+    /// The upstream, as far as this Envoy can tell.
+    Upstream,
+    /// This Envoy, and the request has provably not reached an upstream.
+    NotSent,
+    /// This Envoy, and the request may have run.
+    Failed(Reason),
+}
+
+/// How an execution ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The upstream's response is kept and replayed.
+    Completed,
+    /// The upstream's status says that it did not process the request.
+    NotProcessed,
+    /// The upstream redirected the client to another target, with the same request.
+    SentElsewhere,
+    /// The request did not reach an upstream.
+    NotSent,
+    /// The request may have taken effect.
+    Failed(Reason),
+}
+
+/// How a claim ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClaimEnd {
+    /// A completed record.
+    Complete,
+    /// A failed record.
+    Fail(Reason),
+    Release(Released),
+}
+
+/// Why a claim was released.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Released {
+    /// A status that means "not processed".
+    Status,
+    /// The request did not reach an upstream.
+    NotSent,
+    /// A failure under `on_failure: release` or `on_unknown: release`.
+    Failure,
+}
+
+/// The details of an upstream's response.
+pub const VIA_UPSTREAM: &[u8] = b"via_upstream";
+
+const EARLY_RESET: &[u8] = b"upstream_reset_before_response_started{";
+const LATE_RESET: &[u8] = b"upstream_reset_after_response_started{";
+
+/// Reset reasons after which the upstream has surely not processed the request (`source/common/http/utility.cc`, `resetReasonToString`):
+/// a connection pool never bound it to a connection, or the upstream refused the stream. The latter is a `RST_STREAM` with `REFUSED_STREAM`,
+/// or a `GOAWAY` whose last stream is an earlier one (RFC 9113 sections 6.8 and 8.7).
+const NEVER_PROCESSED: [&[u8]; 5] = [
+    b"local_connection_failure",
+    b"remote_connection_failure",
+    b"connection_timeout",
+    b"overflow",
+    b"remote_refused_stream_reset",
+];
+
+/// The prefix of this filter's response code details.
+const OWN_DETAILS: &[u8] = b"idempotency_";
+
+/// Refusals that guarantee nothing was forwarded.
+const NOTHING_RAN: [&[u8]; 15] = [
+    b"missing_key",
+    b"invalid_key",
+    b"invalid_scope",
+    b"invalid_request",
+    b"grpc_not_protected",
+    b"upgrade_not_protected",
+    b"body_timeout",
+    b"payload_too_large",
+    b"in_flight",
+    b"mismatch",
+    b"store_unavailable",
+    b"store_full",
+    b"over_share",
+    b"execution_unavailable",
+    b"misconfigured",
+];
+
+/// Details of replies made where no host was ever picked.
+const NEVER_ROUTED: [&[u8]; 8] = [
+    b"route_not_found",
+    b"cluster_not_found",
+    b"no_healthy_upstream",
+    b"maintenance_mode",
+    b"direct_response",
+    b"drop_overload",
+    b"unconditional_drop_overload",
+    b"no_cluster_info",
+];
+
+const TIMEOUTS: [&[u8]; 8] = [
+    b"response_timeout",
+    b"upstream_per_try_timeout",
+    b"upstream_per_try_idle_timeout",
+    b"upstream_max_stream_duration_reached",
+    b"max_duration_timeout",
+    b"stream_idle_timeout",
+    b"duration_timeout",
+    b"request_overall_timeout",
+];
+
+/// `CoreResponseFlag::DownstreamConnectionTermination`, `DownstreamProtocolError` and `DownstreamRemoteReset`: a
+/// connection that closed, one that Envoy closed because of what came on it, and a stream that was reset.
+const FLAGS_CLIENT_GONE: u64 = 1 << 14 | 1 << 18 | 1 << 28;
+
+/// HTTP/2 and HTTP/3 codec details for a client reset.
+const RESETS_BY_CLIENT: [&[u8]; 2] = [b"http2.remote_reset", b"http3.remote_reset"];
+
+/// Determines a response's origin.
+///
+/// `trust_route_retries`: the operator vouches that retries below resend only what never reached the upstream, so
+/// that a connect failure after several attempts still proves that nothing ran.
+#[must_use]
+pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> ResponseSource {
+    let details = facts.code_details;
+    if details == VIA_UPSTREAM {
+        return ResponseSource::Upstream;
+    }
+    let attempts = facts.attempts.unwrap_or(0);
+    let earlier_attempts_excluded = attempts <= 1 || trust_route_retries;
+    if let Some(reason) = braced(details, EARLY_RESET) {
+        // Without an attempt count, a reset proves nothing.
+        let proven =
+            facts.attempts.is_some() && earlier_attempts_excluded && NEVER_PROCESSED.contains(&reason);
+        return if proven { ResponseSource::NotSent } else { ResponseSource::Failed(Reason::Reset) };
+    }
+    if NEVER_ROUTED.contains(&details) {
+        return if earlier_attempts_excluded {
+            ResponseSource::NotSent
+        } else {
+            ResponseSource::Failed(Reason::Reset)
+        };
+    }
+    if details.starts_with(LATE_RESET) {
+        return ResponseSource::Failed(Reason::Truncated);
+    }
+    if attempts == 0 && !details.starts_with(b"upstream_") && details != b"response_timeout" {
+        // A later filter's refusal, or a timeout in one: no upstream was ever tried.
+        return ResponseSource::NotSent;
+    }
+    if TIMEOUTS.contains(&details) {
+        return ResponseSource::Failed(Reason::Timeout);
+    }
+    if details.starts_with(b"upstream_") {
+        return ResponseSource::Failed(Reason::Reset);
+    }
+    ResponseSource::Failed(Reason::Replaced)
+}
+
+/// Determines the origin of a detached execution's response.
+///
+/// A response without the execution listener's report comes from the callout's router
+/// (`source/common/router/router.cc`) or a misconfigured listener. Then only a failed connection or a refused
+/// stream proves that nothing ran.
+#[must_use]
+pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -> ResponseSource {
+    let Some(code_details) = facts.code_details else {
+        return match facts.status {
+            503 if is_never_processed(facts.body) => ResponseSource::NotSent,
+            503 if facts.body.starts_with(ENVOY_RESET_TEXT) => ResponseSource::Failed(Reason::Reset),
+            504 if ENVOY_TIMEOUT_TEXTS.iter().any(|text| facts.body.starts_with(text)) => {
+                ResponseSource::Failed(Reason::Timeout)
+            }
+            _ => ResponseSource::Failed(Reason::Replaced),
+        };
+    };
+    if let Some(kind) = code_details.strip_prefix(OWN_DETAILS) {
+        // An instance of this filter in the execution listener refused the request or reported its outcome.
+        return if NOTHING_RAN.contains(&kind) { ResponseSource::NotSent } else { ResponseSource::Upstream };
+    }
+    let facts = ResponseFacts { code_details, attempts: facts.attempts, status: facts.status };
+    response_source(&facts, trust_route_retries)
+}
+
+/// Determines why a forwarded request's stream closed before the end of a response was seen.
+#[must_use]
+pub fn closed_reason(facts: &ClosingFacts<'_>, response_started: bool) -> Reason {
+    let details = facts.code_details;
+    if details == b"internal_redirect" {
+        return Reason::Redirected;
+    }
+    if facts.flags & FLAGS_CLIENT_GONE != 0
+        || details.starts_with(b"downstream_")
+        || RESETS_BY_CLIENT.contains(&details)
+    {
+        return Reason::ClientGone;
+    }
+    if response_started {
+        return Reason::Truncated;
+    }
+    if TIMEOUTS.contains(&details) {
+        return Reason::Timeout;
+    }
+    if details.starts_with(b"upstream_") {
+        return Reason::Reset;
+    }
+    Reason::Replaced
+}
+
+/// Whether this status tells the client to send the same request to another target (RFC 9110 sections 15.4.8 and 15.4.9). A rule may
+/// list such a status as an answer.
+#[must_use]
+pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
+    matches!(status, 307 | 308) && !rule.statuses.replay.contains(&status)
+}
+
+/// Classifies an upstream response. `body` is the whole body or at least its first [`TELLTALE_BYTES`].
+#[must_use]
+pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
+    match refusal {
+        // An upstream instance of this filter refused the request.
+        Some(
+            b"in-flight" | b"store-unavailable" | b"store-full" | b"over-share" | b"execution-unavailable",
+        ) => {
+            return Outcome::NotProcessed;
+        }
+        Some(b"failed" | b"abandoned") => return Outcome::Failed(Reason::Intermediary),
+        Some(_) | None => {}
+    }
+    if is_sent_elsewhere(rule, status) {
+        return Outcome::SentElsewhere;
+    }
+    let may_be_lost = || refusal == Some(UNREADABLE) || is_intermediary_failure(body);
+    match rule.statuses.meaning(status) {
+        StatusMeaning::Replay => Outcome::Completed,
+        StatusMeaning::Release | StatusMeaning::Failure if may_be_lost() => {
+            Outcome::Failed(Reason::Intermediary)
+        }
+        StatusMeaning::Release => Outcome::NotProcessed,
+        StatusMeaning::Failure => Outcome::Failed(Reason::Status(status)),
+    }
+}
+
+/// Decides how the claim ends under the rule.
+#[must_use]
+pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
+    match outcome {
+        Outcome::Completed => ClaimEnd::Complete,
+        Outcome::NotProcessed | Outcome::SentElsewhere => ClaimEnd::Release(Released::Status),
+        Outcome::NotSent => ClaimEnd::Release(Released::NotSent),
+        Outcome::Failed(reason) => {
+            let policy = match reason {
+                Reason::Status(_) => rule.on_failure,
+                Reason::Timeout
+                | Reason::Reset
+                | Reason::Truncated
+                | Reason::ClientGone
+                | Reason::Intermediary
+                | Reason::Replaced
+                | Reason::Redirected => rule.on_unknown,
+            };
+            match policy {
+                OnFailure::Retain => ClaimEnd::Fail(reason),
+                OnFailure::Release => ClaimEnd::Release(Released::Failure),
+            }
+        }
+    }
+}
+
+/// The number of body bytes that identify an intermediary's reply. An error page may have its styles before Envoy's text.
+pub const TELLTALE_BYTES: usize = 16 * 1024;
+
+const ENVOY_RESET_TEXT: &[u8] = b"upstream connect error or disconnect/reset before headers";
+/// [`ENVOY_RESET_TEXT`] before and after its slash, which JSON and HTML may escape.
+const ENVOY_RESET_HALVES: (&[u8], &[u8]) = (b"upstream connect error or disconnect", b"reset before headers");
+/// The slash and its escapes.
+const SLASHES: [&[u8]; 7] = [b"/", b"\\/", b"\\u002f", b"\\u002F", b"&#47;", b"&#x2f;", b"&#x2F;"];
+/// The first bytes of gzip without optional fields, as Envoy writes it, and the length of that header (RFC 1952 section 2.3).
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08\x00";
+const GZIP_HEADER_BYTES: usize = 10;
+const ENVOY_RESET_REASON: &[u8] = b". reset reason: ";
+const ENVOY_TIMEOUT_TEXTS: [&[u8]; 4] = [
+    b"upstream request timeout",
+    b"stream timeout",
+    b"upstream max stream duration reached",
+    b"downstream duration timeout",
+];
+const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
+    b"local connection failure",
+    b"remote connection failure",
+    b"connection timeout",
+    b"connection failure",
+    b"overflow",
+    b"remote refused stream reset",
+];
+
+/// Whether a body holds an upstream Envoy's error for a request which may have run.
+fn is_intermediary_failure(body: &[u8]) -> bool {
+    let body = body.get(..TELLTALE_BYTES).unwrap_or(body);
+    if body.starts_with(GZIP_MAGIC) {
+        let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
+        // A stream that is cut off or too long still yields its beginning.
+        let text =
+            decompress_to_vec_with_limit(deflated, TELLTALE_BYTES).unwrap_or_else(|error| error.output);
+        return reports_loss(&text);
+    }
+    reports_loss(body)
+}
+
+/// Whether a text reports a timeout, a retried reset, or a reset for a reason that proves nothing
+/// (`source/common/router/router.cc`).
+///
+/// `local_reply_config` can put Envoy's message or its response code details anywhere in a text of any format.
+fn reports_loss(text: &[u8]) -> bool {
+    (0..text.len()).filter_map(|at| text.split_at_checked(at)).any(|(before, rest)| {
+        if let Some(rest) = rest.strip_prefix(ENVOY_RESET_HALVES.0) {
+            let rest = SLASHES
+                .iter()
+                .find_map(|slash| rest.strip_prefix(*slash)?.strip_prefix(ENVOY_RESET_HALVES.1));
+            // "retried and the latest reset reason: …" says nothing about the attempts before.
+            return !rest.is_some_and(proves_no_processing);
+        }
+        if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
+            return !NEVER_PROCESSED.iter().any(|known| starts_with_word(reason, known));
+        }
+        // A service's own "upstream timeout" is not Envoy's "stream timeout".
+        !ends_within_word(before)
+            && (ENVOY_TIMEOUT_TEXTS.iter().any(|known| rest.starts_with(known))
+                || TIMEOUTS.iter().any(|known| starts_with_word(rest, known)))
+    })
+}
+
+const fn is_word_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || *byte == b'_'
+}
+
+fn starts_with_word(text: &[u8], word: &[u8]) -> bool {
+    text.strip_prefix(word).is_some_and(|after| !after.first().is_some_and(is_word_byte))
+}
+
+/// Whether the text ends with a letter or digit that is not part of a JSON escape.
+const fn ends_within_word(text: &[u8]) -> bool {
+    match text {
+        [] | [.., b'\\', _] | [.., b'\\', b'u', _, _, _, _] => false,
+        [.., last] => is_word_byte(last),
+    }
+}
+
+/// Whether a body is an Envoy router error that proves the request was not processed.
+fn is_never_processed(body: &[u8]) -> bool {
+    body == b"no healthy upstream" || body.strip_prefix(ENVOY_RESET_TEXT).is_some_and(proves_no_processing)
+}
+
+fn proves_no_processing(rest: &[u8]) -> bool {
+    let Some(reason) = rest.strip_prefix(ENVOY_RESET_REASON) else { return false };
+    ENVOY_NEVER_PROCESSED.iter().any(|known| {
+        // Another word would make it another reason.
+        reason
+            .strip_prefix(*known)
+            .is_some_and(|after| !after.trim_ascii_start().first().is_some_and(is_word_byte))
+    })
+}
+
+/// Whether the headers could belong to another Envoy's local reply.
+#[must_use]
+pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -> bool {
+    is_envoy(server) && content_type.is_some_and(|value| value.starts_with(b"text/plain"))
+}
+
+/// Whether a response could be another Envoy's error for a lost request, in any format. Then only the whole body, or its first
+/// [`TELLTALE_BYTES`], shows that it is not.
+#[must_use]
+pub fn may_report_loss(status: u16, server: Option<&[u8]>) -> bool {
+    matches!(status, 408 | 503 | 504) && is_envoy(server)
+}
+
+fn is_envoy(server: Option<&[u8]>) -> bool {
+    // A mesh's proxies call themselves "istio-envoy".
+    server.is_some_and(|value| value.ends_with(b"envoy"))
+}
+
+/// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
+pub const UNREADABLE: &[u8] = b"unreadable";
+
+/// Whether the headers suggest an Envoy error with an encoded body, such as gzip.
+#[must_use]
+pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
+    let first = |name| headers.first(name);
+    may_report_loss(status, first("server"))
+        && first("content-encoding").is_some_and(|encoding| encoding != b"identity")
+        && may_be_intermediary(first("server"), first("content-type"))
+}
+
+/// Whether `body` is a prefix of an Envoy error message.
+#[must_use]
+pub fn may_become_intermediary(body: &[u8]) -> bool {
+    std::iter::once(&ENVOY_RESET_TEXT).chain(&ENVOY_TIMEOUT_TEXTS).any(|text| text.starts_with(body))
+}
+
+/// The word between the prefix's brace and the next `|` or `}`.
+fn braced<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    let rest = details.strip_prefix(prefix)?;
+    let end = rest.iter().position(|byte| matches!(byte, b'|' | b'}'))?;
+    rest.get(..end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::policy::fixture;
+
+    #[test]
+    fn details_and_attempts_say_who_made_a_response() {
+        use ResponseSource::{Failed, NotSent, Upstream};
+        let [reset, timeout, replaced] = [Reason::Reset, Reason::Timeout, Reason::Replaced].map(Failed);
+        let source = |details: &str, attempts, trust| {
+            let details = details.replace('{', "upstream_reset_before_response_started{");
+            response_source(&ResponseFacts { code_details: details.as_bytes(), attempts, status: 503 }, trust)
+        };
+        let connect = "{remote_connection_failure|delayed_connect_error:_111}";
+        let refused = "{remote_refused_stream_reset}";
+        // The details (of a reset, only its reason), the attempts, and whether retries are trusted.
+        for (details, attempts, trust, expected) in [
+            ("via_upstream", Some(1), false, Upstream),
+            ("via_upstream_but_not_quite", Some(1), false, replaced),
+            (connect, Some(1), false, NotSent),
+            (connect, Some(2), false, reset),
+            (connect, None, false, reset),
+            (connect, Some(3), true, NotSent),
+            (refused, Some(1), false, NotSent),
+            (refused, Some(2), false, reset),
+            (refused, Some(2), true, NotSent),
+            ("{overflow}", Some(1), false, NotSent),
+            ("{overflow", Some(1), false, reset),
+            ("no_healthy_upstream", Some(2), false, reset),
+            ("no_healthy_upstream", Some(2), true, NotSent),
+            ("response_timeout", Some(1), false, timeout),
+            ("response_timeout", None, false, timeout),
+            ("stream_idle_timeout", Some(1), false, timeout),
+            ("stream_idle_timeout", None, false, NotSent),
+            ("lua_response", Some(1), false, replaced),
+            ("never_heard_of", Some(1), false, replaced),
+        ] {
+            assert_eq!(source(details, attempts, trust), expected, "{details} {attempts:?} {trust}");
+        }
+        assert_ne!(source("", Some(1), false), Upstream);
+        let unknown = "{remote_connection_failure_of_a_kind}";
+        for details in ["{connection_termination}", "{remote_reset}", "{protocol_error}", unknown] {
+            assert_eq!([false, true].map(|trust| source(details, Some(1), trust)), [reset; 2], "{details}");
+        }
+        for details in ["route_not_found", "no_healthy_upstream", "ext_authz_denied", "direct_response"] {
+            assert_eq!([None, Some(0)].map(|made| source(details, made, false)), [NotSent; 2], "{details}");
+        }
+    }
+
+    #[test]
+    fn a_closed_stream_says_why() {
+        let closed = |details: &str, flags, started| {
+            closed_reason(&ClosingFacts { code_details: details.as_bytes(), flags }, started)
+        };
+        assert_eq!(closed("downstream_remote_disconnect", 0x4000, false), Reason::ClientGone);
+        assert_eq!(closed("http2.remote_reset", 0x4000, true), Reason::ClientGone);
+        assert_eq!(closed("http2.remote_reset", 0, false), Reason::ClientGone);
+        assert_eq!(closed("http2.remote_reset", 0x1000_0000, false), Reason::ClientGone);
+        assert_eq!(closed("codec_error", 0x4_0000, false), Reason::ClientGone);
+        assert_eq!(closed("max_duration_timeout", 0, false), Reason::Timeout);
+        assert_eq!(closed("upstream_max_stream_duration_reached", 0x8_0000, false), Reason::Timeout);
+        assert_eq!(
+            closed("upstream_reset_after_response_started{connection_termination}", 0, true),
+            Reason::Truncated
+        );
+        assert_eq!(closed("response_timeout", 0x4, false), Reason::Timeout);
+        assert_eq!(closed("internal_redirect", 0, false), Reason::Redirected);
+        assert_eq!(closed("", 0, false), Reason::Replaced);
+        assert_eq!(closed("", 0, true), Reason::Truncated);
+    }
+
+    #[test]
+    fn a_proxys_own_text_behind_us_means_it_may_have_run() {
+        let lost = |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
+        let refused = "remote connection failure, transport failure reason: delayed connect error: 111";
+        for (body, expected) in [
+            (lost(". reset reason: connection termination").as_str(), true),
+            (&lost(". reset reason: remote reset"), true),
+            (&lost(". retried and the latest reset reason: remote connection failure"), true),
+            (&lost(&format!(". reset reason: {refused}")), false),
+            (&lost(". reset reason: overflow"), false),
+            (&lost(". reset reason: overflowing"), true),
+            (&lost(". reset reason: remote refused stream reset"), false),
+            (&lost(""), true),
+            ("upstream request timeout", true),
+            ("upstream max stream duration reached", true),
+            ("downstream duration timeout", true),
+            ("no healthy upstream", false),
+            ("{\"error\":\"busy\"}", false),
+            ("", false),
+        ] {
+            let outcome = upstream_outcome(&fixture::rule(), 500, None, body.as_bytes());
+            let reason = if expected { Reason::Intermediary } else { Reason::Status(500) };
+            assert_eq!(outcome, Outcome::Failed(reason), "{body}");
+        }
+    }
+
+    #[test]
+    fn a_proxys_report_is_found_within_any_other_text() {
+        let reset = "upstream connect error or disconnect/reset before headers. reset reason:";
+        for (report, is_lost) in [
+            (format!("{reset} connection termination").as_str(), true),
+            (&format!("{reset} overflow of another kind"), true),
+            (&format!("{reset} overflow, then {reset} remote reset"), true),
+            (&format!("{reset} overflow"), false),
+            (&format!("{reset} remote connection failure, transport failure reason: TLS error"), false),
+            ("upstream_reset_before_response_started{connection_termination}", true),
+            (
+                "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}",
+                false,
+            ),
+            ("stream timeout", true),
+            ("stream_idle_timeout", true),
+            ("upstream timeout", false),
+            ("response_timeout_ms is too low", false),
+            ("no healthy upstream", false),
+        ] {
+            for wrapper in ["{\"message\":\"@\"}", "<p> @ </p>", "\"Sorry.\\n@\\n\"", "\\u0022@\\u0022"] {
+                for slash in SLASHES.map(|slash| std::str::from_utf8(slash).unwrap()) {
+                    let body = wrapper.replace('@', &report.replace('/', slash));
+                    assert_eq!(is_intermediary_failure(body.as_bytes()), is_lost, "{body}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_beginning_of_a_body_is_searched_or_inflated() {
+        let gzip = |text: &str| {
+            [GZIP_MAGIC, &[0; 6], &miniz_oxide::deflate::compress_to_vec(text.as_bytes(), 6), &[0; 8]]
+                .concat()
+        };
+        let report = "stream timeout";
+        for (before, is_found) in [(0, true), (TELLTALE_BYTES - report.len(), true), (TELLTALE_BYTES, false)]
+        {
+            let body = [&" ".repeat(before), report, &" ".repeat(100_000)].concat();
+            assert_eq!(is_intermediary_failure(body.as_bytes()), is_found, "{before}");
+            assert_eq!(is_intermediary_failure(&gzip(&body)), is_found, "{before}");
+        }
+        assert!(!is_intermediary_failure(GZIP_MAGIC) && !is_intermediary_failure(&gzip("busy")));
+    }
+
+    #[test]
+    fn the_beginning_of_a_proxys_text_leaves_open_what_it_was() {
+        for body in
+            ["", "upstream", "upstream connect error or disconnect/reset before headers", "stream time"]
+        {
+            assert!(may_become_intermediary(body.as_bytes()), "{body}");
+        }
+        for body in ["busy", "upstream is busy", "upstream request timeout!"] {
+            assert!(!may_become_intermediary(body.as_bytes()), "{body}");
+        }
+        let may_be =
+            |server: &str, kind: &str| may_be_intermediary(Some(server.as_bytes()), Some(kind.as_bytes()));
+        assert!(may_be("envoy", "text/plain") && may_be("istio-envoy", "text/plain; charset=utf-8"));
+        assert!(!may_be("nginx", "text/plain") && !may_be("envoy", "application/json"));
+        assert!(!may_be_intermediary(None, None));
+    }
+
+    #[test]
+    fn an_upstreams_status_decides_by_the_rule() {
+        let rule = fixture::rule();
+        let outcome = |status, refusal: Option<&str>, body: &str| {
+            upstream_outcome(&rule, status, refusal.map(str::as_bytes), body.as_bytes())
+        };
+        assert_eq!(outcome(201, None, ""), Outcome::Completed);
+        assert_eq!(outcome(302, None, ""), Outcome::Completed);
+        assert_eq!(outcome(404, None, ""), Outcome::Completed);
+        assert_eq!(outcome(307, None, ""), Outcome::SentElsewhere);
+        assert_eq!(outcome(308, None, ""), Outcome::SentElsewhere);
+        assert_eq!(outcome(429, None, ""), Outcome::NotProcessed);
+        assert_eq!(outcome(503, None, "busy"), Outcome::NotProcessed);
+        assert_eq!(outcome(500, None, ""), Outcome::Failed(Reason::Status(500)));
+        assert_eq!(outcome(504, None, "upstream request timeout"), Outcome::Failed(Reason::Intermediary));
+        assert_eq!(
+            outcome(
+                503,
+                None,
+                "upstream connect error or disconnect/reset before headers. reset reason: remote reset"
+            ),
+            Outcome::Failed(Reason::Intermediary)
+        );
+        for refusal in ["in-flight", "store-unavailable", "store-full", "body-timeout"] {
+            assert_eq!(outcome(503, Some(refusal), ""), Outcome::NotProcessed, "{refusal}");
+        }
+        assert_eq!(outcome(424, Some("failed"), ""), Outcome::Failed(Reason::Intermediary));
+        assert_eq!(outcome(424, Some("abandoned"), ""), Outcome::Failed(Reason::Intermediary));
+        assert_eq!(outcome(422, Some("mismatch"), ""), Outcome::Completed);
+    }
+
+    #[test]
+    fn failures_by_status_and_unknown_outcomes_have_a_policy_each() {
+        use OnFailure::{Release, Retain};
+        for (on_failure, on_unknown) in [(Release, Retain), (Retain, Release)] {
+            let rule = Rule { on_failure, on_unknown, ..fixture::rule() };
+            for reason in Reason::ALL.into_iter().chain([Reason::Status(500)]) {
+                let policy = if matches!(reason, Reason::Status(_)) { on_failure } else { on_unknown };
+                let expected = match policy {
+                    Release => ClaimEnd::Release(Released::Failure),
+                    Retain => ClaimEnd::Fail(reason),
+                };
+                assert_eq!(claim_end(&rule, Outcome::Failed(reason)), expected);
+            }
+            assert_eq!(claim_end(&rule, Outcome::NotSent), ClaimEnd::Release(Released::NotSent));
+        }
+    }
+}

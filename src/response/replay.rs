@@ -1,0 +1,169 @@
+//! Selects the response headers to store, and builds replays.
+
+use super::reply::LocalReply;
+use crate::config::Rule;
+pub use crate::http::header_names::PROTECTION_HEADER;
+use crate::http::header_names::{HOP_BY_HOP, NOT_KEPT, NOT_KEPT_PREFIXES, is_listed};
+use crate::http::headers::{HeaderBlock, serialize_pairs};
+use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::sorted::NameSet;
+
+/// The `code_details` of a replay.
+pub const REPLAYED: &str = "idempotency_replayed";
+/// The `code_details` of a detached execution's response.
+pub const EXECUTED: &str = "idempotency_executed";
+
+/// The prefix of the execution listener's headers, which clients never see.
+const EXECUTION_REPORT: &[u8] = b"x-idempotency-execution-";
+/// A stored header with the execution's trace id. It is never sent.
+pub const FIRST_TRACE: &[u8] = b"x-idempotency-execution-trace";
+/// A stored header with the execution's Unix time in seconds.
+pub const FIRST_TIME: &[u8] = b"x-idempotency-execution-time";
+
+/// Headers that a tombstone keeps, so the client can find the result.
+const TOMBSTONE_KEPT: [&[u8]; 2] = [b"location", b"etag"];
+
+const CORS_PREFIX: &[u8] = b"access-control-";
+
+/// Returns the headers that are kept under `rule`, in order, with repeats.
+pub fn kept_headers<'a>(
+    headers: &'a HeaderBlock,
+    rule: &'a Rule,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let hop_by_hop = HopByHop::of(headers);
+    headers.iter().filter(move |(name, _)| is_kept(name, &hop_by_hop, rule))
+}
+
+/// Returns the headers that a tombstone keeps.
+pub fn tombstone_headers<'a>(
+    headers: &'a HeaderBlock,
+    rule: &'a Rule,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    kept_headers(headers, rule).filter(|(name, _)| is_kept_by_tombstones(name))
+}
+
+/// Whether a tombstone keeps this header.
+#[must_use]
+pub fn is_kept_by_tombstones(name: &[u8]) -> bool {
+    TOMBSTONE_KEPT.contains(&name)
+}
+
+/// Converts an encoded response to a tombstone; `None` if it is unreadable.
+#[must_use]
+pub fn tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
+    let stored = StoredResponse::decode(response).ok()?;
+    let lines = stored.headers.iter().copied().filter(|(name, _)| is_kept_by_tombstones(name));
+    ResponseEncoder::tombstone(stored.status, lines)
+}
+
+/// Reduces an encoded response to its status; `None` if it is unreadable.
+#[must_use]
+pub fn status_of(response: &[u8]) -> Option<Vec<u8>> {
+    ResponseEncoder::tombstone(StoredResponse::decode(response).ok()?.status, [])
+}
+
+/// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be ignored.
+#[must_use]
+pub fn are_remarks(trailers: &HeaderBlock) -> bool {
+    trailers.iter().all(|(name, _)| name.starts_with(b"x-envoy-"))
+}
+
+/// Whether any header depends on the request's `Origin`.
+#[must_use]
+pub fn has_cors(headers: &HeaderBlock) -> bool {
+    headers.iter().any(|(name, _)| name.starts_with(CORS_PREFIX))
+}
+
+/// The fields of a message that end at the next hop (RFC 9110 section 7.6.1).
+pub struct HopByHop<'a>(NameSet<'a>);
+
+impl<'a> HopByHop<'a> {
+    /// Covers the standard names and those listed in `Connection`.
+    #[must_use]
+    pub fn of(headers: &'a HeaderBlock) -> Self {
+        let lines = headers.lines("connection");
+        let options = lines.flat_map(|line| line.split(|byte| *byte == b','));
+        Self(NameSet::new(options.map(<[u8]>::trim_ascii).collect()))
+    }
+
+    /// Whether `name` is hop-by-hop.
+    #[must_use]
+    pub fn has(&self, name: &[u8]) -> bool {
+        is_listed(&HOP_BY_HOP, name) || self.0.has(name)
+    }
+}
+
+/// Whether a header is internal to this filter. No setting preserves it.
+#[must_use]
+pub fn is_execution_report(name: &[u8]) -> bool {
+    name.starts_with(EXECUTION_REPORT)
+}
+
+fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
+    if name.starts_with(b":") || is_execution_report(name) {
+        return false;
+    }
+    let listed = |list: &[String]| list.iter().any(|entry| entry.as_bytes() == name);
+    if listed(&rule.keep_response_headers) {
+        return true;
+    }
+    if listed(&rule.drop_response_headers)
+        || is_listed(&NOT_KEPT, name)
+        || NOT_KEPT_PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+        || name.eq_ignore_ascii_case(rule.replay_header.as_bytes())
+    {
+        return false;
+    }
+    !hop_by_hop.has(name)
+}
+
+/// Builds a replay. `stored` must not be a tombstone.
+#[must_use]
+pub fn replay(
+    stored: &StoredResponse<'_>,
+    body_at: usize,
+    rule: &Rule,
+    request_origin: Option<&[u8]>,
+) -> LocalReply {
+    let same_origin = stored.origin.is_some() && stored.origin == request_origin;
+    let mut pairs: Vec<(&[u8], &[u8])> = Vec::with_capacity(stored.headers.len().saturating_add(2));
+    for (name, value) in &stored.headers {
+        if *name == b"cache-control"
+            || is_execution_report(name)
+            || (name.starts_with(CORS_PREFIX) && !same_origin)
+        {
+            continue;
+        }
+        pairs.push((name, value));
+    }
+    pairs.push((b"cache-control", b"no-store"));
+    let marker = rule.replay_header.to_ascii_lowercase();
+    pairs.push((marker.as_bytes(), b"true"));
+    LocalReply {
+        status: stored.status,
+        headers: serialize_pairs(&pairs),
+        content: Vec::new(),
+        body_at,
+        code_details: REPLAYED,
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+mod tests {
+    use super::*;
+
+    /// F03
+    #[test]
+    fn only_envoys_own_trailers_are_remarks() {
+        let remarks =
+            |names: &[&str]| are_remarks(&HeaderBlock::from_pairs(names.iter().map(|name| (*name, "1"))));
+        assert!(remarks(&[
+            "x-envoy-decompressor-gzip-compressed-bytes",
+            "x-envoy-decompressor-gzip-uncompressed-bytes"
+        ]));
+        for names in [&["x-sum"][..], &["x-envoy-a", "x-sum"], &["grpc-status"], &["x-env"]] {
+            assert!(!remarks(names), "{names:?}");
+        }
+    }
+}

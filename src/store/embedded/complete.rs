@@ -1,0 +1,222 @@
+//! Completes a record: writes the response to its slot, then updates the entry.
+
+use std::time::Duration;
+
+use super::body::{BodyDraft, BodyMark};
+use super::entry::{Entry, Kept};
+use super::table::{Loaded, Place, Seat, clear_if, find, load, swap};
+use super::{SharedDataStore, TRIES};
+use crate::cas::{Cas, Seen};
+use crate::clock::Timestamp;
+use crate::config::WhenFull;
+use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::record::{Record, RecordState, WriteDecision, WriteKind, decide_write};
+use crate::request::fingerprint::FINGERPRINT_VERSION;
+use crate::store::transition::completed;
+use crate::store::{ClaimRef, StoreError, WriteReply};
+
+/// The maximum encoded size of a tombstone.
+const LONGEST_TOMBSTONE: usize = 2_048;
+/// How long an entry is reserved for recreating a record, which takes microseconds.
+const SEAT_KEPT: Duration = Duration::from_secs(10);
+
+/// The arguments of a completion.
+struct Completion<'a> {
+    place: Place,
+    claim: &'a ClaimRef,
+    decoded: StoredResponse<'a>,
+    record_ttl: Duration,
+    now: Timestamp,
+}
+
+/// The progress of storing a response.
+#[derive(Debug)]
+struct Saving {
+    /// The slot value; `None` stores only the status.
+    draft: Option<BodyDraft>,
+    /// A written but unpublished slot.
+    written: Option<(u8, BodyMark)>,
+    /// The last measure taken to make it fit.
+    tried: Tried,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Tried {
+    Nothing,
+    Sweep,
+    Eviction,
+    /// It is kept without its body.
+    Tombstone,
+    /// Only its status is kept.
+    Status,
+}
+
+impl<C: Cas> SharedDataStore<C> {
+    pub(super) fn complete(
+        &mut self,
+        claim: &ClaimRef,
+        response: &[u8],
+        record_ttl: Duration,
+        now: Timestamp,
+    ) -> Result<WriteReply, StoreError> {
+        let decoded = StoredResponse::decode(response).map_err(|_| StoreError::Unreadable)?;
+        let place = self.place_of(&claim.key);
+        let is_bare = decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
+        let draft = if is_bare { None } else { BodyDraft::of(place.tag, claim.owner, response) };
+        if let Some(draft) = &draft {
+            // This is a decaying maximum, because reserving too much is cheaper than another write.
+            self.usual_size = draft.size().max(self.usual_size - self.usual_size / 64);
+        }
+        let mut saving = Saving { draft, written: None, tried: Tried::Nothing };
+        let completion = Completion { place, claim, decoded, record_ttl, now };
+        let outcome = self.try_complete(&completion, &mut saving);
+        // Whatever is still here was not published.
+        if let Some((slot, mark)) = saving.written {
+            clear_if(&self.cas, self.names.slot(place.bucket, slot), |found| *found == mark);
+        }
+        outcome
+    }
+
+    /// Records any written but unpublished slot in `saving`.
+    fn try_complete(
+        &mut self,
+        completion: &Completion<'_>,
+        saving: &mut Saving,
+    ) -> Result<WriteReply, StoreError> {
+        let Completion { place, claim, record_ttl, now, .. } = completion;
+        for _ in 0..TRIES {
+            // Read the slot before checking ownership in the bucket: see the parent module.
+            let slot = self.remembered_slot(&claim.owner);
+            let seen = match &saving.draft {
+                Some(_) => load(&self.cas, self.names.slot(place.bucket, slot))?.seen(),
+                None => Seen::Absent,
+            };
+            let mut loaded = self.load_bucket(place.bucket)?;
+            let found = find(&loaded.bucket, place, *now)?;
+            let record = found.as_ref().map(|entry| &entry.record);
+            match decide_write(record, &claim.owner, WriteKind::Complete, *now) {
+                WriteDecision::Apply => {}
+                WriteDecision::AlreadyApplied => {
+                    // Don't clear the published body.
+                    let published = found.as_ref().and_then(Entry::body_mark);
+                    saving.written.take_if(|(_, mark)| Some(*mark) == published);
+                    return Ok(WriteReply::Applied);
+                }
+                WriteDecision::Stale => return Ok(WriteReply::Stale),
+            }
+            self.drop_expired(place.bucket, &mut loaded, *now);
+            let seat = self.seat(place, &mut loaded.bucket, &claim.owner)?;
+            let status = completion.decoded.status;
+            let kept = if let Some(draft) = &mut saving.draft {
+                if seat.room < draft.size() {
+                    self.set_aside(completion, loaded, &seat, saving)?;
+                    continue;
+                }
+                if seat.slot != slot {
+                    self.remember_slot(&claim.owner, seat.slot);
+                    continue;
+                }
+                let generation = loaded.bucket.next_version();
+                let (value, mark) = draft.stamp(generation);
+                if !swap(&self.cas, self.names.slot(place.bucket, slot), seen, value, &mut self.events)? {
+                    continue;
+                }
+                if let Some((other, mark)) =
+                    saving.written.replace((slot, mark)).filter(|(other, _)| *other != slot)
+                {
+                    clear_if(&self.cas, self.names.slot(place.bucket, other), |found| *found == mark);
+                }
+                let BodyMark { length, checksum, .. } = mark;
+                Kept::Body { status, generation, length, checksum }
+            } else {
+                // An earlier attempt may have left bytes there.
+                loaded.leftovers.push(seat.slot);
+                Kept::Status(status)
+            };
+            let record = completed(found.map(|entry| entry.record), claim, kept, *record_ttl, *now);
+            if self.publish(place, loaded, &seat, record, *now)? {
+                saving.written = None;
+                if saving.tried < Tried::Tombstone {
+                    return Ok(WriteReply::Applied);
+                }
+                self.events.tombstones = self.events.tombstones.saturating_add(1);
+                return Ok(WriteReply::AppliedAsTombstone);
+            }
+        }
+        Err(StoreError::Unavailable)
+    }
+
+    /// Reserves space for the draft in the bucket, with a larger grant if needed. Failing that, frees space or shrinks the draft. The
+    /// caller then retries.
+    fn set_aside(
+        &mut self,
+        completion: &Completion<'_>,
+        mut loaded: Loaded,
+        seat: &Seat,
+        saving: &mut Saving,
+    ) -> Result<(), StoreError> {
+        let Completion { place, claim, now, .. } = completion;
+        let room = saving.draft.as_ref().map_or(0, BodyDraft::size);
+        // For a lost record, reserve an entry tagged with its owner, which claims can't find.
+        let entry = loaded.bucket.get(seat.at).unwrap_or_else(|| Entry {
+            tag: *claim.owner.bytes(),
+            slot: seat.slot,
+            fingerprint_version: FINGERPRINT_VERSION,
+            caller: place.caller,
+            room,
+            record: Record {
+                fingerprint: claim.fingerprint,
+                owner: claim.owner,
+                attempt: claim.attempt,
+                created: *now,
+                expires: now.after(SEAT_KEPT),
+                state: RecordState::InFlight { lease_until: *now },
+            },
+        });
+        loaded.bucket.put(seat.at, &Entry { room, ..entry });
+        let granted = if loaded.bucket.held_bytes() <= u64::from(loaded.bucket.granted) {
+            Ok(())
+        } else {
+            self.grant(place, &mut loaded.bucket)
+        };
+        let missing = match granted {
+            Ok(()) => return self.swap_for_seat(place.bucket, &mut loaded, seat).map(|_| ()),
+            Err(missing) => missing,
+        };
+        let may_fit = u64::from(room) <= self.group_budget;
+        if may_fit && saving.tried < Tried::Sweep && self.sweep_is_due(place.bucket, *now) {
+            saving.tried = Tried::Sweep;
+            self.sweep(place.bucket, *now, None);
+        } else if may_fit && saving.tried < Tried::Eviction && self.when_full == WhenFull::EvictCompleted {
+            saving.tried = Tried::Eviction;
+            self.sweep(place.bucket, *now, Some(missing));
+        } else {
+            saving.shorten(completion);
+        }
+        Ok(())
+    }
+}
+
+impl Saving {
+    fn shorten(&mut self, completion: &Completion<'_>) {
+        let StoredResponse { status, headers, .. } = &completion.decoded;
+        let length = self.draft.take().map_or(0, |draft| draft.size() as usize);
+        if self.tried >= Tried::Tombstone {
+            self.tried = Tried::Status;
+            return;
+        }
+        self.tried = Tried::Tombstone;
+        let pointers: Vec<(&[u8], &[u8])> = headers
+            .iter()
+            .copied()
+            .filter(|(name, _)| name.eq_ignore_ascii_case(b"location") || name.eq_ignore_ascii_case(b"etag"))
+            .collect();
+        if !pointers.is_empty()
+            && let Some(bytes) = ResponseEncoder::tombstone(*status, pointers)
+            && bytes.len() <= LONGEST_TOMBSTONE
+        {
+            let draft = BodyDraft::of(completion.place.tag, completion.claim.owner, &bytes);
+            self.draft = draft.filter(|draft| (draft.size() as usize) < length);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! A namespace's table descriptor, written once and checked on every open.
+//!
+//! ```text
+//! "IDMG" | table format u32 | buckets u32 | ways u32 | groups u32 | max_records u32 | first grant u32 | seed 16
+//! ```
+//! The seed is secret: with it, a client could choose keys that share a bucket. Numbers are little-endian. `max_records` is the creator's, kept for the message to an operator only.
+
+use std::fmt;
+
+use sha2::{Digest as _, Sha256};
+
+use super::geometry::{Geometry, NAMESPACE_BYTES, Seed};
+use super::names::Names;
+use super::{TRIES, bucket};
+use crate::cas::{Cas, CasError, Seen, Slot};
+use crate::encoding::framing::update_framed;
+
+/// Why a table can't be opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OpenError {
+    /// The namespace holds a table of another geometry.
+    OtherGeometry {
+        namespace: String,
+        /// The existing geometry and its `max_records`.
+        held: (Geometry, u32),
+        /// The configured geometry and its `max_records`.
+        wanted: (Geometry, u32),
+    },
+    /// The namespace holds something this build can't read.
+    Unreadable { namespace: String },
+    /// The index alone takes more than `max_bytes`.
+    TooFewBytes {
+        max_bytes: u64,
+        max_records: u32,
+        /// The index size for `max_records`.
+        index_bytes: u64,
+    },
+    /// The host refused.
+    Host,
+}
+
+impl fmt::Display for OpenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OtherGeometry { namespace, held, wanted } => write!(
+                f,
+                "namespace \"{namespace}\" holds a table for max_records {} ({}), this configuration's max_records \
+                 {} needs another ({}); starting empty would run live keys again: restart Envoy, choose a new \
+                 `namespace`, or go back to max_records {}",
+                held.1, held.0, wanted.1, wanted.0, held.1
+            ),
+            Self::Unreadable { namespace } => write!(
+                f,
+                "namespace \"{namespace}\" holds a table of a format this build can't read; starting empty would \
+                 run live keys again: restart Envoy, or choose a new `namespace`"
+            ),
+            Self::TooFewBytes { max_bytes, max_records, index_bytes } => write!(
+                f,
+                "max_bytes {max_bytes} is too small: the index of max_records {max_records} alone takes \
+                 {index_bytes}, and response bodies need room beside it"
+            ),
+            Self::Host => f.write_str("the host refused to read or write shared data"),
+        }
+    }
+}
+
+impl std::error::Error for OpenError {}
+
+const MAGIC: [u8; 4] = *b"IDMG";
+
+/// Creates the table descriptor, or checks the existing geometry. Returns the table's seed and initial grant.
+pub(super) fn hold_namespace<C: Cas>(
+    cas: &C,
+    namespace: &str,
+    wanted: Geometry,
+    max_records: u32,
+    first_grant: u32,
+    seed: Seed,
+) -> Result<(Seed, u32), OpenError> {
+    let name = Names::geometry(namespace);
+    let unreadable = || OpenError::Unreadable { namespace: namespace.to_owned() };
+    for _ in 0..TRIES {
+        match cas.load(&name).map_err(|_| OpenError::Host)? {
+            Slot::Absent => {
+                match cas.swap(&name, Seen::Absent, &encode(&wanted, max_records, first_grant, seed)) {
+                    Ok(()) => return Ok((seed, first_grant)),
+                    Err(CasError::Lost) => {}
+                    Err(CasError::Host) => return Err(OpenError::Host),
+                }
+            }
+            Slot::Emptied { .. } => return Err(unreadable()),
+            Slot::Present { bytes, .. } => {
+                let (held, first_grant, seed) = decode(&bytes).ok_or_else(unreadable)?;
+                if held.0 == wanted {
+                    return Ok((seed, first_grant));
+                }
+                let namespace = namespace.to_owned();
+                return Err(OpenError::OtherGeometry { namespace, held, wanted: (wanted, max_records) });
+            }
+        }
+    }
+    Err(OpenError::Host)
+}
+
+/// Records the identifiers of the namespace's rules, and returns whether they changed.
+pub fn has_other_rules<'a>(cas: &impl Cas, namespace: &str, rules: impl Iterator<Item = &'a str>) -> bool {
+    let name = Names::rules(namespace);
+    let Ok(slot) = cas.load(&name) else { return false };
+    let mut hasher = Sha256::new();
+    rules.for_each(|rule| update_framed(&mut hasher, rule.as_bytes()));
+    let rules = hasher.finalize();
+    if slot.bytes() == &*rules {
+        return false;
+    }
+    // A worker that wins the race writes the same value.
+    cas.swap(&name, slot.seen(), &rules).is_ok() && slot != Slot::Absent
+}
+
+fn encode(geometry: &Geometry, max_records: u32, first_grant: u32, seed: Seed) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(NAMESPACE_BYTES);
+    bytes.extend_from_slice(&MAGIC);
+    for number in [
+        u32::from(bucket::FORMAT_VERSION),
+        geometry.buckets(),
+        u32::from(geometry.ways()),
+        geometry.groups(),
+        max_records,
+        first_grant,
+    ] {
+        bytes.extend_from_slice(&number.to_le_bytes());
+    }
+    bytes.extend_from_slice(&seed);
+    bytes
+}
+
+/// The table and the `max_records` it was made for, the first grant and the seed; `None` if this build can't read such a table.
+fn decode(bytes: &[u8]) -> Option<((Geometry, u32), u32, Seed)> {
+    let (numbers, seed) = bytes.strip_prefix(&MAGIC)?.split_last_chunk()?;
+    let (numbers, []) = numbers.as_chunks::<4>() else { return None };
+    let &[format, buckets, ways, groups, max_records, first_grant] = numbers else { return None };
+    let number = u32::from_le_bytes;
+    if number(format) != u32::from(bucket::FORMAT_VERSION) {
+        return None;
+    }
+    let geometry = Geometry::from_parts(number(buckets), number(ways), number(groups))?;
+    Some(((geometry, number(max_records)), number(first_grant), *seed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_encoded_is_what_is_decoded() {
+        for max_records in [1, 64, 65, 131_072, 1_000_000] {
+            let geometry = Geometry::for_records(max_records);
+            let bytes = encode(&geometry, max_records, 5, [7; 16]);
+            assert_eq!(bytes.len(), NAMESPACE_BYTES);
+            assert_eq!(decode(&bytes), Some(((geometry, max_records), 5, [7; 16])));
+            assert_eq!(decode(&bytes[1..]), None);
+        }
+    }
+
+    #[test]
+    fn another_format_is_not_read() {
+        let mut bytes = encode(&Geometry::for_records(9), 9, 5, [7; 16]);
+        bytes[4] = 200;
+        assert_eq!(decode(&bytes), None);
+    }
+}

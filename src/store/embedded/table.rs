@@ -1,0 +1,306 @@
+//! Bucket primitives: load, modify, swap, and clear the slots of removed records.
+
+use std::cmp::Reverse;
+
+use sha2::{Digest as _, Sha256};
+
+use super::body::{self, BodyMark};
+use super::bucket::Bucket;
+use super::entry::{Entry, Kept};
+use super::geometry::{Geometry, Seed};
+use super::{SharedDataStore, StoreEvents};
+use crate::cas::{Cas, CasError, Seen, Slot};
+use crate::clock::Timestamp;
+use crate::config::WhenFull;
+use crate::quota::share::{Caller, is_heavy};
+use crate::record::codec::ResponseEncoder;
+use crate::record::{Owner, Record, RecordState};
+use crate::request::fingerprint::FINGERPRINT_VERSION;
+use crate::request::key::StoreKey;
+use crate::store::StoreError;
+
+/// Where a key's record is.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    pub(super) bucket: u32,
+    pub(super) tag: [u8; 16],
+    pub(super) caller: Caller,
+}
+
+impl Place {
+    /// Store keys are hashes of what clients send, so a client could look for keys that share a bucket. The table's secret seed decides
+    /// where they are. Seed and key have fixed lengths, which makes a plain hash of both as good as an HMAC.
+    fn of(key: &StoreKey, geometry: &Geometry, seed: &Seed) -> Self {
+        let hash = Sha256::new().chain_update(seed).chain_update(key.bytes()).finalize();
+        let hash = hash.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        Self { bucket: geometry.bucket_of(hash), tag: key.tag(), caller: key.caller() }
+    }
+}
+
+/// A bucket and the version it was read at.
+#[derive(Debug)]
+pub(super) struct Loaded {
+    pub(super) bucket: Bucket,
+    pub(super) seen: Seen,
+    /// Slots that may hold bytes which were never published, to be emptied once the bucket is swapped.
+    pub(super) leftovers: Vec<u8>,
+}
+
+/// A record's position in a bucket.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Seat {
+    pub(super) at: usize,
+    pub(super) slot: u8,
+    /// The bytes reserved in the slot.
+    pub(super) room: u32,
+    /// The number of records evicted for it.
+    evicted: u64,
+}
+
+impl<C: Cas> SharedDataStore<C> {
+    pub(super) fn place_of(&self, key: &StoreKey) -> Place {
+        Place::of(key, &self.geometry, &self.seed)
+    }
+
+    /// Inserts or replaces a record; `false` on a swap conflict.
+    pub(super) fn put(
+        &mut self,
+        place: &Place,
+        mut loaded: Loaded,
+        record: Record<Kept>,
+        now: Timestamp,
+    ) -> Result<bool, StoreError> {
+        self.drop_expired(place.bucket, &mut loaded, now);
+        let seat = self.seat(place, &mut loaded.bucket, &record.owner)?;
+        self.publish(place, loaded, &seat, record, now)
+    }
+
+    /// Removes a record; `false` on a swap conflict.
+    pub(super) fn take_out(
+        &mut self,
+        place: &Place,
+        mut loaded: Loaded,
+        now: Timestamp,
+    ) -> Result<bool, StoreError> {
+        self.drop_expired(place.bucket, &mut loaded, now);
+        if let Some((at, entry)) = loaded.bucket.find(&place.tag) {
+            loaded.leftovers.push(entry.slot);
+            loaded.bucket.remove(at);
+        }
+        self.swap_bucket(place.bucket, &mut loaded)
+    }
+
+    /// Finds or allocates the record's seat.
+    pub(super) fn seat(
+        &mut self,
+        place: &Place,
+        bucket: &mut Bucket,
+        owner: &Owner,
+    ) -> Result<Seat, StoreError> {
+        // A lost record may have a reserved seat: see `set_aside`.
+        let kept = || bucket.find(owner.bytes()).filter(|(_, entry)| entry.record.owner == *owner);
+        if let Some((at, entry)) = bucket.find(&place.tag).or_else(kept) {
+            return Ok(Seat { at, slot: entry.slot, room: entry.room, evicted: 0 });
+        }
+        // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
+        let ways = u64::from(self.geometry.ways());
+        let free = ways.saturating_sub(bucket.len() as u64);
+        let held = bucket.held_by(place.caller);
+        let is_over_share = free > 0 && place.caller.excess(held, free) > 0;
+        let mut evicted = 0;
+        if free == 0 || is_over_share {
+            let of = is_over_share.then_some(place.caller);
+            let oldest = match self.when_full {
+                WhenFull::EvictCompleted => oldest_completed(bucket, of),
+                WhenFull::Reject => None,
+            };
+            let is_to_blame = is_over_share && is_heavy(held, ways);
+            let (at, entry) =
+                oldest.ok_or(if is_to_blame { StoreError::OverShare } else { StoreError::Full })?;
+            self.clear_body(place.bucket, &entry);
+            bucket.remove(at);
+            evicted = 1;
+        }
+        // Start at random, so that workers recreating a lost record rarely pick the same slot.
+        let [start, ..] = *owner.bytes();
+        let slot = bucket.free_slot(self.geometry.ways(), start).ok_or(StoreError::Full)?;
+        Ok(Seat { at: bucket.len(), slot, room: 0, evicted })
+    }
+
+    /// Publishes a record in its seat; `false` on a swap conflict.
+    pub(super) fn publish(
+        &mut self,
+        place: &Place,
+        mut loaded: Loaded,
+        seat: &Seat,
+        record: Record<Kept>,
+        now: Timestamp,
+    ) -> Result<bool, StoreError> {
+        let mut room = 0;
+        if let RecordState::InFlight { lease_until } = record.state {
+            self.remember_slot(&record.owner, seat.slot);
+            // Reserve space for a typical response if possible, which saves a write on completion.
+            let more = if now < lease_until { self.usual_size.saturating_sub(seat.room) } else { 0 };
+            let free = u64::from(loaded.bucket.granted).saturating_sub(loaded.bucket.held_bytes());
+            room = seat.room.saturating_add(if u64::from(more) <= free { more } else { 0 });
+        }
+        let entry = Entry {
+            tag: place.tag,
+            slot: seat.slot,
+            fingerprint_version: FINGERPRINT_VERSION,
+            caller: place.caller,
+            room,
+            record,
+        };
+        loaded.bucket.put(seat.at, &entry);
+        self.swap_for_seat(place.bucket, &mut loaded, seat)
+    }
+
+    /// Swaps a bucket and counts the seat's evictions.
+    pub(super) fn swap_for_seat(
+        &mut self,
+        index: u32,
+        loaded: &mut Loaded,
+        seat: &Seat,
+    ) -> Result<bool, StoreError> {
+        let swapped = self.swap_bucket(index, loaded)?;
+        if swapped {
+            self.events.evictions = self.events.evictions.saturating_add(seat.evicted);
+        }
+        Ok(swapped)
+    }
+
+    /// Removes expired records, clearing their bodies first.
+    pub(super) fn drop_expired(&mut self, index: u32, loaded: &mut Loaded, now: Timestamp) {
+        let mut from = 0;
+        while let Some((at, entry)) = loaded.bucket.next_expired(from, now) {
+            match entry.record.state {
+                RecordState::InFlight { .. } => loaded.leftovers.push(entry.slot),
+                RecordState::Completed { .. } | RecordState::Failed { .. } => self.clear_body(index, &entry),
+            }
+            loaded.bucket.remove(at);
+            from = at;
+        }
+    }
+
+    /// Clears an entry's body from its slot.
+    pub(super) fn clear_body(&mut self, bucket: u32, entry: &Entry) {
+        if let Some(mark) = entry.body_mark() {
+            clear_if(&self.cas, self.names.slot(bucket, entry.slot), |found| *found == mark);
+        }
+    }
+
+    /// Clears an unpublished body written for this bucket version or an earlier one.
+    ///
+    /// No worker can publish it any more. An empty slot is rewritten too, so that a concurrent swap fails.
+    fn clear_leftovers(&mut self, index: u32, slot: u8, bucket: &Bucket, version: u64) {
+        let mut entries = bucket.entries().filter(|(_, entry)| entry.slot == slot);
+        let published = entries.find_map(|(_, entry)| entry.body_mark());
+        let is_leftover = |found: &BodyMark| found.generation <= version && Some(*found) != published;
+        let name = self.names.slot(index, slot);
+        if let Ok(found) = self.cas.load(name)
+            && (found.bytes().is_empty() || BodyMark::read(found.bytes()).as_ref().is_some_and(is_leftover))
+        {
+            let _ = self.cas.swap(name, found.seen(), &[]);
+        }
+    }
+
+    pub(super) fn read_response(
+        &mut self,
+        place: &Place,
+        entry: &Entry,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let Some(mark) = entry.body_mark() else { return status_only(entry).map(Some) };
+        match load(&self.cas, self.names.slot(place.bucket, entry.slot))? {
+            Slot::Present { bytes, .. } => Ok(body::take_response(bytes, &mark)),
+            Slot::Absent | Slot::Emptied { .. } => Ok(None),
+        }
+    }
+
+    pub(super) fn load_bucket(&mut self, index: u32) -> Result<Loaded, StoreError> {
+        let slot = load(&self.cas, self.names.bucket(index))?;
+        let seen = slot.seen();
+        let bucket = match slot {
+            Slot::Absent => Bucket::unwritten(self.first_grant),
+            // The table never empties a bucket: another program did, and its records are unknown.
+            Slot::Emptied { .. } => return Err(StoreError::Unreadable),
+            Slot::Present { bytes, .. } => Bucket::read(bytes, self.geometry.ways())?,
+        };
+        Ok(Loaded { bucket, seen, leftovers: Vec::new() })
+    }
+
+    /// Swaps a bucket and empties its leftovers; `false` on a swap conflict.
+    pub(super) fn swap_bucket(&mut self, index: u32, loaded: &mut Loaded) -> Result<bool, StoreError> {
+        let version = loaded.bucket.next_version();
+        let name = self.names.bucket(index);
+        if !swap(&self.cas, name, loaded.seen, loaded.bucket.seal(), &mut self.events)? {
+            return Ok(false);
+        }
+        for slot in std::mem::take(&mut loaded.leftovers) {
+            self.clear_leftovers(index, slot, &loaded.bucket, version);
+        }
+        Ok(true)
+    }
+}
+
+/// The key's entry, unless its fingerprint can't be compared.
+pub(super) fn find(bucket: &Bucket, place: &Place, now: Timestamp) -> Result<Option<Entry>, StoreError> {
+    match bucket.find(&place.tag) {
+        Some((_, entry))
+            if now < entry.record.expires && entry.fingerprint_version != FINGERPRINT_VERSION =>
+        {
+            Err(StoreError::Unreadable)
+        }
+        Some((_, entry)) => Ok(Some(entry)),
+        None => Ok(None),
+    }
+}
+
+/// The oldest completed record of this caller, or of the one that holds the most records of the bucket.
+fn oldest_completed(bucket: &Bucket, of: Option<Caller>) -> Option<(usize, Entry)> {
+    let completed = bucket.entries().filter(|(_, entry)| match entry.record.state {
+        RecordState::Completed { .. } => of.is_none_or(|caller| entry.caller == caller),
+        RecordState::InFlight { .. } | RecordState::Failed { .. } => false,
+    });
+    let holders = bucket.holders();
+    completed.min_by_key(|(_, entry)| (Reverse(holders.get(&entry.caller.number())), entry.record.created))
+}
+
+pub(super) fn status_only(entry: &Entry) -> Result<Vec<u8>, StoreError> {
+    let status = match &entry.record.state {
+        RecordState::Completed { response } => response.status(),
+        RecordState::InFlight { .. } | RecordState::Failed { .. } => return Err(StoreError::Unreadable),
+    };
+    ResponseEncoder::tombstone(status, []).ok_or(StoreError::Unreadable)
+}
+
+/// Clears a slot if `meant` accepts its mark. On failure, entry removal or a sweep retries.
+pub(super) fn clear_if<C: Cas>(cas: &C, name: &str, meant: impl Fn(&BodyMark) -> bool) {
+    if let Ok(Slot::Present { bytes, cas: version }) = cas.load(name)
+        && BodyMark::read(&bytes).as_ref().is_some_and(meant)
+    {
+        let _ = cas.swap(name, Seen::Version(version), &[]);
+    }
+}
+
+pub(super) fn load<C: Cas>(cas: &C, name: &str) -> Result<Slot, StoreError> {
+    cas.load(name).map_err(|_| StoreError::Unavailable)
+}
+
+/// Returns `false` on a conflict, and counts it.
+pub(super) fn swap<C: Cas>(
+    cas: &C,
+    name: &str,
+    seen: Seen,
+    value: &[u8],
+    events: &mut StoreEvents,
+) -> Result<bool, StoreError> {
+    match cas.swap(name, seen, value) {
+        Ok(()) => Ok(true),
+        Err(CasError::Lost) => {
+            events.contentions = events.contentions.saturating_add(1);
+            Ok(false)
+        }
+        Err(CasError::Host) => Err(StoreError::Unavailable),
+    }
+}

@@ -1,0 +1,411 @@
+//! Tracks one Redis operation and interprets its replies.
+//!
+//! | a reply | its operation |
+//! |---|---|
+//! | what its script says | is answered, or takes its next step |
+//! | `-NOSCRIPT` | was not executed: once more, with the script's text |
+//! | `late` | was not executed: once more, by the clock that the reply shows |
+//! | another `-` reply that is transient | may have been executed: once more while time remains, else unavailable |
+//! | one with another nonce | is not this operation's reply: nothing on this stream can be trusted any more |
+//! | none in time, or the stream ended | may have been executed: once more while time remains, else unavailable |
+//!
+//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has not timed out, until its patience ends.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::context::Context;
+use super::eviction::{self, Report};
+use super::fault::{Cause, Fault};
+use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
+use super::resp::{Value, encode_command};
+use super::script::{Call, Script, Scripts};
+use super::slot::{range_of_slot, slot_of};
+use super::transfer::{Arrival, Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, Step, Upload};
+use super::window::Class;
+use crate::clock::Timestamp;
+use crate::request::caller::Caller;
+use crate::store::{ClaimReply, StoreError, Write, WriteReply};
+
+/// A `late` reply contains the time, so a second one means that the clock is unstable.
+const MOST_LATE: u8 = 3;
+/// A job waits for its turn for this many timeouts.
+const TIMEOUTS_OF_PATIENCE: u32 = 8;
+/// A download takes at most this many timeouts: by default twice what the largest response needs at 10 Mbit/s.
+const TIMEOUTS_OF_A_DOWNLOAD: u32 = 120;
+/// The usual size of a command without a response.
+const COMMAND_BYTES: usize = 400;
+
+/// The result of an operation.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Answer {
+    /// A claim's result. After an error it may still have been applied.
+    Claim(Result<ClaimReply, StoreError>),
+    /// A write's result. After an error it may still have been applied.
+    Write(Result<WriteReply, StoreError>),
+    /// The store is unavailable, and the operation was not executed.
+    NotSent,
+}
+
+/// A request to Redis.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Errand {
+    /// A store operation, whose reply carries the ticket.
+    Operation { ticket: u64, operation: Operation },
+    /// A check of the server that has this range of slots.
+    Eviction(usize),
+}
+
+/// An errand in progress.
+#[derive(Debug)]
+pub struct Job {
+    errand: Errand,
+    step: Step,
+    /// Orders the jobs of a caller; 0 until it is queued.
+    pub(super) number: u64,
+    /// The most bytes of a response that the current attempt carries.
+    room: usize,
+    /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
+    suspects_outage: bool,
+    call: Call,
+    slot: u16,
+    asked_at: Timestamp,
+    /// What a claim has seen of a response that is on its way to the record.
+    arrival: Option<Arrival>,
+    /// No step begins after this time.
+    patience: Timestamp,
+    /// The deadline of the current step.
+    deadline: Timestamp,
+    /// The deadline of the current attempt, after which Redis ignores it.
+    until: Timestamp,
+    /// The time after which no earlier attempt can take effect.
+    quiet_at: Timestamp,
+    may_have_run: bool,
+    nonce: u64,
+    failures: u8,
+    lates: u8,
+}
+
+/// The result of a reply.
+#[derive(Debug)]
+pub enum Settled {
+    /// The operation has finished. The owner's next one must wait until the timestamp, because an earlier attempt may still reach
+    /// Redis.
+    Answered(u64, Answer, Timestamp),
+    /// What a server says about itself, if it has answered.
+    Eviction(Option<Report>),
+    /// The job must be sent again, or its next step.
+    Again(Job),
+    /// The reply is not this job's.
+    Strayed(Job),
+}
+
+impl Job {
+    #[must_use]
+    pub fn new(errand: Errand, now: Timestamp, context: &Context) -> Self {
+        let key = match &errand {
+            Errand::Operation { operation, .. } => operation.key(&context.key_prefix),
+            Errand::Eviction(range) => eviction::key(&context.key_prefix, *range),
+        };
+        let deadline = now.after(context.timeout);
+        Self {
+            errand,
+            step: Step::Whole,
+            number: 0,
+            room: MAX_RESPONSE_BYTES,
+            suspects_outage: false,
+            call: Call::Name,
+            slot: slot_of(key.as_bytes()),
+            asked_at: now,
+            arrival: None,
+            patience: now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)),
+            deadline,
+            until: deadline,
+            quiet_at: Timestamp::default(),
+            may_have_run: false,
+            nonce: 0,
+            failures: 0,
+            lates: 0,
+        }
+    }
+
+    /// Keeps a claim from taking an expired lease on a single server for a crash.
+    pub const fn suspect_outage(&mut self) {
+        self.suspects_outage = true;
+    }
+
+    /// Lets the job wait for its turns at least until this time.
+    pub fn wait_until(&mut self, time: Timestamp) {
+        self.patience = self.patience.max(time);
+    }
+
+    /// The slot that its key is in.
+    #[must_use]
+    pub const fn slot(&self) -> u16 {
+        self.slot
+    }
+
+    pub(super) fn caller(&self) -> Caller {
+        self.operation().map_or(Caller::UNKNOWN, |operation| operation.store_key().caller())
+    }
+
+    pub(super) fn class(&self) -> Class {
+        match (&self.step, self.operation()) {
+            (Step::Upload(_), _) => Class::Upload,
+            (Step::Download(_), _) => Class::Download,
+            (_, Some(Operation::Write(_, write))) if *write != Write::Release => Class::Write,
+            (Step::Whole | Step::Outcome, _) => Class::Claim,
+        }
+    }
+
+    const fn operation(&self) -> Option<&Operation> {
+        if let Errand::Operation { operation, .. } = &self.errand { Some(operation) } else { None }
+    }
+
+    fn upload(&self) -> Option<Upload<'_>> {
+        let Operation::Write(claim, Write::Complete { response, record_ttl }) = self.operation()? else {
+            return None;
+        };
+        Some(Upload { claim, response, record_ttl: *record_ttl })
+    }
+
+    /// Whether it is a download that has no memory yet.
+    pub(super) fn needs_memory(&self) -> bool {
+        matches!(&self.step, Step::Download(download) if download.reservation.is_none())
+    }
+
+    pub(super) fn reserve_memory(&mut self, context: &Context) {
+        let caller = self.caller();
+        if let Step::Download(download) = &mut self.step {
+            download.reservation = context.downloads.reserve(caller, download.length as u64).ok();
+        }
+    }
+
+    /// Limits the next attempt to `room` bytes of a response. Returns its size, and how many bytes its reply may add.
+    pub(super) fn fit(&mut self, room: usize, context: &Context) -> (usize, usize) {
+        self.room = room;
+        self.store_outcome_first_above(room);
+        let (carried, offered) = match (&self.step, self.upload()) {
+            (Step::Whole, Some(upload)) => (upload.response.len(), 0),
+            (Step::Upload(offset), Some(upload)) => (upload.part(*offset, room).len(), 0),
+            (Step::Download(download), _) => (download.missing().min(room), 0),
+            (Step::Whole, None) if matches!(self.operation(), Some(Operation::Claim(_))) => (0, room),
+            (Step::Whole | Step::Outcome | Step::Upload(_), _) => (0, 0),
+        };
+        let script = self.script(&context.scripts).map_or(0, |script| script.called(self.call).1.len());
+        (COMMAND_BYTES + script + carried, offered)
+    }
+
+    /// Splits a completion whose response is longer than `bytes`, and returns whether it did.
+    fn store_outcome_first_above(&mut self, bytes: usize) -> bool {
+        let is_split = matches!(self.step, Step::Whole)
+            && self.upload().is_some_and(|upload| upload.response.len() > bytes);
+        if is_split {
+            (self.step, self.call) = (Step::Outcome, Call::Name);
+        }
+        is_split
+    }
+
+    fn script<'a>(&self, scripts: &'a Scripts) -> Option<&'a Script> {
+        match self.step {
+            Step::Whole => self.operation().map(|operation| operation.script(scripts)),
+            Step::Outcome | Step::Upload(_) => Some(&scripts.upload),
+            Step::Download(_) => Some(&scripts.download),
+        }
+    }
+
+    /// Whether a waiting job has timed out, if Redis last answered at `replied_at`.
+    pub(super) fn has_expired(&self, replied_at: Timestamp, context: &Context, now: Timestamp) -> bool {
+        now >= self.deadline_after(replied_at, context) || (self.failures == 0 && now >= self.patience)
+    }
+
+    /// Takes the time that the job has waited for its turn off its timeout.
+    pub(super) fn end_wait(&mut self, replied_at: Timestamp, context: &Context) {
+        self.deadline = self.deadline_after(replied_at, context);
+    }
+
+    /// Moves the deadline so that an attempt that starts now has its whole time.
+    pub(super) fn allow_whole_attempt(&mut self, context: &Context, now: Timestamp) {
+        self.deadline = self.deadline.max(now.after(context.attempt_timeout()));
+    }
+
+    fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
+        if self.failures == 0 { self.deadline.max(replied_at.after(context.timeout)) } else { self.deadline }
+    }
+
+    /// Returns the timeout for an attempt starting now.
+    #[must_use]
+    pub fn time_for_try(&self, context: &Context, now: Timestamp) -> Duration {
+        context.attempt_timeout().min(self.deadline.since(now)).max(Duration::from_millis(1))
+    }
+
+    /// Whether the current attempt has timed out.
+    #[must_use]
+    pub fn is_overdue(&self, now: Timestamp) -> bool {
+        now >= self.until
+    }
+
+    /// Appends the command for a new attempt.
+    pub fn encode(&mut self, out: &mut Vec<u8>, context: &mut Context, now: Timestamp) {
+        encode_command(out, &self.argv(context, now));
+    }
+
+    /// Starts an attempt and returns its command.
+    pub fn argv(&mut self, context: &mut Context, now: Timestamp) -> Vec<Cow<'_, [u8]>> {
+        self.nonce = context.next_nonce();
+        self.until = now.after(context.attempt_timeout()).min(self.deadline);
+        let not_after = context.clock.after(range_of_slot(self.slot), now, self.until.since(now));
+        let Context { key_prefix, scripts, grace, .. } = &*context;
+        let operation = match &self.errand {
+            Errand::Operation { operation, .. } => operation,
+            Errand::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
+        };
+        let script = self.script(scripts).unwrap_or(operation.script(scripts));
+        let mut argv = operation.begin_argv(key_prefix, script, self.call, self.nonce, not_after);
+        match (&self.step, self.upload()) {
+            (Step::Outcome, Some(upload)) => {
+                upload.push_outcome(&mut argv, self.patience.since(now).saturating_add(*grace));
+            }
+            (Step::Upload(offset), Some(upload)) => upload.push_part(&mut argv, *offset, self.room),
+            (Step::Download(download), _) => download.push_arguments(&mut argv, self.room),
+            (Step::Whole | Step::Outcome | Step::Upload(_), _) => {
+                operation.push_arguments(&mut argv);
+                if let Operation::Claim(_) = operation {
+                    let outage = text(if self.suspects_outage { "1" } else { "0" });
+                    argv.extend([decimal(self.room as u64), millis(*grace), outage]);
+                }
+            }
+        }
+        argv
+    }
+
+    /// Interprets a reply.
+    #[must_use]
+    pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
+        let words = match reply {
+            Value::Array(values) => match values.as_slice() {
+                [nonce, time, words @ ..] if nonce.number() == Some(self.nonce) => {
+                    if let Some(time) = time.number() {
+                        context.clock.learn(range_of_slot(self.slot), time, now);
+                    }
+                    context.replied_at = Some(now);
+                    words
+                }
+                _ => return Settled::Strayed(self),
+            },
+            Value::Error(error) => return self.refused(Fault::of_error(error), context, now),
+            Value::Simple(_) | Value::Integer(_) | Value::Bulk(_) | Value::Null => {
+                return Settled::Strayed(self);
+            }
+        };
+        if let [Value::Bulk(b"late")] = words {
+            self.lates = self.lates.saturating_add(1);
+            if self.lates <= MOST_LATE && !self.has_expired(now, context, now) {
+                return Settled::Again(self);
+            }
+            context.note(Cause::TimedOut);
+            return self.give_up();
+        }
+        let Errand::Operation { ticket, .. } = self.errand else {
+            return Settled::Eviction(eviction::read(words));
+        };
+        match self.read(words) {
+            Ok(Some(answer)) => Settled::Answered(ticket, answer, self.quiet_at),
+            Ok(None) => self.begin_step(context, now),
+            Err(fault) => self.refused(fault, context, now),
+        }
+    }
+
+    /// Returns the operation's result, or moves to its next step.
+    fn read(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
+        if let Step::Download(download) = &mut self.step {
+            return Ok(download.on_reply(words)?.map(|reply| Answer::Claim(Ok(reply))));
+        }
+        self.step = if let Some(Operation::Claim(claim)) = self.operation() {
+            let asked = claim.terms.fingerprint;
+            match Download::begin(words)? {
+                Some(download) => Step::Download(Box::new(download)),
+                None => {
+                    let reply = read_claim(words)?;
+                    let is_same = reply.fingerprint() == Some(asked);
+                    self.arrival = Arrival::follow(self.arrival.take(), &reply, words).filter(|_| is_same);
+                    if self.arrival.is_none() {
+                        return Ok(Some(Answer::Claim(Ok(reply))));
+                    }
+                    Step::Whole
+                }
+            }
+        } else {
+            match self.upload().and_then(|upload| upload.next_step(words)) {
+                Some(step) => step,
+                None => return Ok(Some(Answer::Write(Ok(read_write(words)?)))),
+            }
+        };
+        Ok(None)
+    }
+
+    fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
+        (self.call, self.failures, self.lates, self.may_have_run) = (Call::Name, 0, 0, true);
+        self.deadline = now.after(context.timeout);
+        // The outbox continues an upload, but a download that ends is lost.
+        if let Step::Download(_) = self.step {
+            let end = self.asked_at.after(context.timeout.saturating_mul(TIMEOUTS_OF_A_DOWNLOAD));
+            self.patience = now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)).min(end);
+        }
+        Settled::Again(self)
+    }
+
+    fn refused(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
+        match fault {
+            Fault::NoScript if self.call == Call::Name => {
+                self.call = Call::Text;
+                Settled::Again(self)
+            }
+            Fault::NoScript => self.fail(Cause::UnexpectedReply, context, now),
+            Fault::Unavailable(cause @ Cause::NoUpstreamHost) => self.fail_unsent(cause, context, now),
+            Fault::Unavailable(cause) => self.fail(cause, context, now),
+            Fault::Unreadable => self.answer_error(StoreError::Unreadable),
+        }
+    }
+
+    /// Handles a failed attempt that may have run.
+    #[must_use]
+    pub fn fail(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
+        self.may_have_run = true;
+        self.quiet_at = self.quiet_at.max(self.until);
+        self.fail_unsent(cause, context, now)
+    }
+
+    /// Handles a failed attempt that has not reached Redis.
+    pub(super) fn fail_unsent(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
+        context.note(cause);
+        self.failures = self.failures.saturating_add(1);
+        // The response's size may be the cause.
+        let is_smaller = self.store_outcome_first_above(MAX_OUTCOME_BYTES);
+        if self.failures == 1 && (cause.is_transient() || is_smaller) && now < self.deadline {
+            return Settled::Again(self);
+        }
+        self.give_up()
+    }
+
+    /// Fails the job without a retry.
+    #[must_use]
+    pub fn give_up(self) -> Settled {
+        match self.errand {
+            Errand::Operation { ticket, .. } if !self.may_have_run => {
+                Settled::Answered(ticket, Answer::NotSent, self.quiet_at)
+            }
+            Errand::Operation { .. } | Errand::Eviction(_) => self.answer_error(StoreError::Unavailable),
+        }
+    }
+
+    fn answer_error(self, error: StoreError) -> Settled {
+        let Errand::Operation { ticket, operation } = self.errand else { return Settled::Eviction(None) };
+        let answer = match (self.step, operation) {
+            (Step::Download(_), _) => Answer::Claim(Err(StoreError::Interrupted)),
+            (_, Operation::Claim(_)) => Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error)),
+            (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
+        };
+        Settled::Answered(ticket, answer, self.quiet_at)
+    }
+}

@@ -1,0 +1,145 @@
+//! A pipelined stream to Redis. Replies arrive in order, in arbitrary chunks.
+//!
+//! This module does no I/O. A nonce ties each reply to its operation. After a wrong nonce or a timeout the stream is closed, and its pending
+//! operations may have run.
+
+use std::collections::VecDeque;
+
+use super::command::{Job, Settled};
+use super::context::Context;
+use super::fault::Cause;
+use super::resp::{DecodeError, decode};
+use super::scheduler::{Attempt, Scheduler};
+use super::transfer::MAX_RESPONSE_BYTES;
+use crate::clock::Timestamp;
+
+/// The size of a typical command.
+const USUAL_MESSAGE: usize = 1024;
+
+/// The operations on one stream.
+#[derive(Debug, Default)]
+pub struct Lane {
+    waiting: Scheduler,
+    /// In send order.
+    out: VecDeque<Attempt>,
+    /// An incomplete reply.
+    partial: Vec<u8>,
+    /// At the last tick a reply was overdue.
+    was_overdue: bool,
+}
+
+impl Lane {
+    pub fn submit(&mut self, job: Job) {
+        self.waiting.push(job);
+    }
+
+    #[must_use]
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether no operation is pending.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.out.is_empty()
+    }
+
+    /// Encodes the sendable jobs as one message, which may be empty.
+    pub fn next_message(&mut self, context: &mut Context, now: Timestamp) -> Vec<u8> {
+        let mut message = Vec::new();
+        while let Some(mut attempt) = self.waiting.pop(context, now) {
+            message.reserve(USUAL_MESSAGE);
+            attempt.job.encode(&mut message, context, now);
+            self.out.push_back(attempt);
+        }
+        message
+    }
+
+    /// Handles received bytes. On `false`, close the stream and call [`Self::on_end`].
+    #[must_use]
+    pub fn on_data(
+        &mut self,
+        data: Vec<u8>,
+        context: &mut Context,
+        now: Timestamp,
+        settled: &mut Vec<Settled>,
+    ) -> bool {
+        // Append in place, because a long reply arrives in many chunks.
+        let data = if self.partial.is_empty() {
+            data
+        } else {
+            let mut whole = std::mem::take(&mut self.partial);
+            whole.extend_from_slice(&data);
+            whole
+        };
+        let mut rest = data.as_slice();
+        while !rest.is_empty() {
+            let (reply, after) = match decode(rest) {
+                Ok(decoded) => decoded,
+                Err(DecodeError::Incomplete) => break,
+                Err(DecodeError::Malformed) => return false,
+            };
+            let Some(attempt) = self.out.pop_front() else { return false };
+            match self.waiting.on_reply(attempt, &reply, context, now) {
+                Ok(done) => settled.extend(done),
+                Err(attempt) => {
+                    self.out.push_front(attempt);
+                    return false;
+                }
+            }
+            rest = after;
+        }
+        if !rest.is_empty() && (self.out.is_empty() || rest.len() > MAX_RESPONSE_BYTES) {
+            return false;
+        }
+        let read = data.len().saturating_sub(rest.len());
+        self.partial = data;
+        self.partial.drain(..read);
+        true
+    }
+
+    /// Retries or fails the closed stream's jobs, which may have run.
+    pub fn on_end(
+        &mut self,
+        cause: Cause,
+        context: &mut Context,
+        now: Timestamp,
+        settled: &mut Vec<Settled>,
+    ) {
+        self.partial.clear();
+        self.was_overdue = false;
+        for attempt in std::mem::take(&mut self.out) {
+            settled.extend(self.waiting.on_lost(attempt, cause, context, now));
+        }
+    }
+
+    /// Checks timeouts. On `false`, close the stream and call [`Self::on_end`].
+    #[must_use]
+    pub fn on_tick(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) -> bool {
+        self.waiting.expire(context, now, settled);
+        // Wait one more tick: after a long iteration of the event loop, a tick may precede replies that have already arrived.
+        let is_overdue = self.out.iter().any(|attempt| attempt.job.is_overdue(now));
+        let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
+        !(is_overdue && was_overdue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::store::redis::SCRIPTS;
+
+    #[test]
+    fn the_beginning_of_a_reply_without_an_operation_ends_the_stream() {
+        let mut context = Context::new(String::new(), SCRIPTS, Duration::from_secs(1));
+        let mut lane = Lane::default();
+        assert!(!lane.on_data(
+            b"$999999999\r\n".to_vec(),
+            &mut context,
+            Timestamp::default(),
+            &mut Vec::new()
+        ));
+    }
+}

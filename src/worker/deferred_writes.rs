@@ -1,0 +1,283 @@
+//! Store work that outlives its exchange: failed final writes, and claims between passes of an internal redirect.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::host::Host;
+use super::spill_index::Aliases;
+use super::store::Backend;
+use super::warnings::Warnings;
+use crate::cas::Cas;
+use crate::clock::Timestamp;
+use crate::config::Rule;
+use crate::exchange::Handover;
+use crate::metrics::{Counter, Gauge};
+use crate::store::outbox::{EntryId, MAX_AT_ONCE, Outbox};
+use crate::store::{ClaimRef, StoreError, Write, WriteReply};
+
+/// How long a claim waits for the pass that adopts it.
+const HANDOVER_WAIT: Duration = Duration::from_secs(2);
+/// The limit on spilled response bytes per store. Writes beyond it are degraded, never dropped.
+const MAX_SPILL: u64 = 32 << 20;
+/// Each conflict means that another worker has finished spilling.
+const SPILL_TRIES: u32 = 10_000;
+/// How often a worker polls for spills.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+
+/// A worker's pending writes and handovers.
+#[derive(Debug)]
+pub struct Owed {
+    outbox: Outbox,
+    /// By the bytes of their owners.
+    handovers: BTreeMap<[u8; 16], Waiting>,
+    /// Spills that this worker has taken, and the offsets of the writes that are not in its outbox yet.
+    adopted: Vec<(Vec<u8>, usize)>,
+    /// The shared-data key for writes spilled at shutdown.
+    spill_name: String,
+    aliases: Option<Aliases>,
+    next_look: Timestamp,
+    warnings: Warnings,
+}
+
+/// A claim that waits for the pass that adopts it.
+#[derive(Debug)]
+struct Waiting {
+    handover: Handover,
+    until: Timestamp,
+}
+
+impl Owed {
+    /// `store_name` must be the same for all workers on the same store.
+    pub fn new(max_bytes: u64, store_name: &str) -> Self {
+        let spill_name = format!("idem:outbox:{store_name}");
+        Self {
+            outbox: Outbox::new(max_bytes),
+            handovers: BTreeMap::new(),
+            adopted: Vec::new(),
+            aliases: None,
+            spill_name,
+            next_look: Timestamp::default(),
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Also looks for writes under the other names that may lead to this Redis.
+    pub fn watch_aliases(&mut self, key_prefix: &str) {
+        self.aliases = Some(Aliases::new(key_prefix));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.outbox.is_empty() && self.handovers.is_empty() && self.adopted.is_empty()
+    }
+
+    /// Changes the outbox and updates its metrics.
+    fn change<H: Host, T>(
+        &mut self,
+        host: &mut H,
+        act: impl FnOnce(&mut Outbox, &mut dyn FnMut(Counter)) -> T,
+    ) -> T {
+        let before = self.outbox.len();
+        let result = act(&mut self.outbox, &mut |counter| report(host, &mut self.warnings, counter, 1));
+        let signed = |length| i64::try_from(length).unwrap_or(i64::MAX);
+        host.shift(Gauge::Outbox, signed(self.outbox.len()).saturating_sub(signed(before)));
+        result
+    }
+
+    /// Takes over a write that the store did not accept, or whose exchange has ended.
+    pub fn add<H: Host>(
+        &mut self,
+        host: &mut H,
+        claim: ClaimRef,
+        write: Write,
+        rule: &Rc<Rule>,
+        now: Timestamp,
+    ) {
+        self.change(host, |outbox, count| outbox.push(claim, write, rule, now, count));
+    }
+
+    /// Keeps a claim for the next pass of its request.
+    pub fn hand_over(&mut self, handover: Handover, now: Timestamp) {
+        // The lease is not renewed meanwhile.
+        let wait = HANDOVER_WAIT.min(handover.rule().lock_ttl / 3);
+        self.handovers.insert(*handover.claim().owner.bytes(), Waiting { handover, until: now.after(wait) });
+    }
+
+    pub fn has_handovers(&self) -> bool {
+        !self.handovers.is_empty()
+    }
+
+    /// The claim that an earlier pass left under this owner.
+    pub fn adopt(&mut self, owner: &[u8]) -> Option<Handover> {
+        Some(self.handovers.remove(<&[u8; 16]>::try_from(owner).ok()?)?.handover)
+    }
+
+    /// Ends up to `limit` claims that no pass adopted in time.
+    pub fn expire_handovers<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
+        let expired = self.handovers.extract_if(.., |_, waiting| waiting.until <= now);
+        for (_, Waiting { handover, .. }) in expired.take(limit).collect::<Vec<_>>() {
+            let (write, counter) = handover.end_unadopted();
+            host.count(counter, 1);
+            host.shift(Gauge::InFlight, -1);
+            self.add(host, *handover.claim(), write, handover.rule(), now);
+        }
+    }
+
+    /// Sends as many due writes as one callback may. `is_reachable`: the store has just answered.
+    pub fn flush<H: Host>(
+        &mut self,
+        host: &mut H,
+        store: &mut Backend<H::Table>,
+        is_reachable: bool,
+        now: Timestamp,
+    ) {
+        self.adopt_writes(host, MAX_AT_ONCE, now);
+        if self.outbox.is_empty() {
+            return;
+        }
+        if is_reachable {
+            self.outbox.on_store_reachable();
+        }
+        let is_more_due = self.change(host, |outbox, count| match store {
+            Backend::Embedded(store) => outbox.flush(store, now, count),
+            Backend::Remote(remote) => {
+                for _ in 0..MAX_AT_ONCE {
+                    let Some((entry, claim, write)) = outbox.take_due(now) else { return false };
+                    remote.retry(entry, claim, write, outbox.renewal_of(entry).unwrap_or(now), now);
+                }
+                true
+            }
+        });
+        if is_more_due {
+            host.wake();
+        }
+    }
+
+    /// Moves up to `limit` writes of a spill to the outbox.
+    fn adopt_writes<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
+        let Some((spill, offset)) = self.adopted.pop() else { return };
+        let next = self.change(host, |outbox, count| outbox.adopt_part(&spill, offset, limit, now, count));
+        if let Some(next) = next {
+            self.adopted.push((spill, next));
+            host.wake();
+        }
+    }
+
+    /// The remote store answered a write that [`Self::flush`] sent.
+    pub fn settle<H: Host>(
+        &mut self,
+        host: &mut H,
+        entry: EntryId,
+        answer: Result<WriteReply, StoreError>,
+        now: Timestamp,
+    ) {
+        self.change(host, |outbox, count| outbox.settle(entry, answer, now, count));
+    }
+
+    /// Adopts other workers' spilled writes if `can_reach` finds the store reachable.
+    pub fn take_spill<H: Host>(
+        &mut self,
+        host: &mut H,
+        store: &mut Backend<H::Table>,
+        now: Timestamp,
+        mut can_reach: impl FnMut(&mut H) -> bool,
+    ) {
+        if now < self.next_look {
+            return;
+        }
+        self.next_look = now.after(LOOK_PAUSE);
+        self.adopt_spill(host, &self.spill_name.clone(), now, &mut can_reach);
+        if let (Some(aliases), Backend::Remote(remote)) = (&mut self.aliases, store) {
+            aliases.check(&host.shared_data(), &self.spill_name, remote, now, || can_reach(host));
+        }
+    }
+
+    /// The remote store answered a probe that [`Self::take_spill`] sent.
+    pub fn on_alias_checked<H: Host>(
+        &mut self,
+        host: &mut H,
+        index: usize,
+        answer: Result<WriteReply, StoreError>,
+        now: Timestamp,
+    ) {
+        if let Some(name) = self.aliases.as_mut().and_then(|aliases| aliases.on_answer(index, answer)) {
+            self.adopt_spill(host, &name, now, &mut |_| true);
+        }
+    }
+
+    fn adopt_spill<H: Host>(
+        &mut self,
+        host: &mut H,
+        name: &str,
+        now: Timestamp,
+        can_reach: &mut dyn FnMut(&mut H) -> bool,
+    ) {
+        let shared = host.shared_data();
+        let Ok(slot) = shared.load(name) else { return };
+        // Of two workers that see it, one empties it.
+        if !slot.bytes().is_empty() && can_reach(host) && shared.swap(name, slot.seen(), &[]).is_ok() {
+            self.adopted.push((slot.into_bytes(), 0));
+            self.announce(&shared, name, now);
+        }
+    }
+
+    fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
+        if let Some(aliases) = &self.aliases {
+            aliases.announce(shared, name, now);
+        }
+    }
+
+    /// Shuts down: flushes the writes it can, and spills the rest for another worker on the same store.
+    pub fn leave<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
+        self.expire_handovers(host, usize::MAX, now.after(HANDOVER_WAIT));
+        while !self.adopted.is_empty() {
+            self.adopt_writes(host, usize::MAX, now);
+        }
+        // Delay releases: an in-flight claim that arrived after its release would block the key.
+        let quiet_at = match store {
+            Backend::Embedded(_) => now,
+            Backend::Remote(remote) => now.after(remote.timeout()),
+        };
+        self.outbox.hurry(now, quiet_at);
+        if let Backend::Embedded(_) = store {
+            self.flush(host, store, true, now);
+        }
+        if self.outbox.is_empty() {
+            return;
+        }
+        if !self.spill(host, now) {
+            report(host, &mut self.warnings, Counter::OutboxDropped, self.outbox.len() as u64);
+        }
+        self.change(host, |outbox, _| outbox.clear());
+    }
+
+    /// Appends pending writes to the store's spill.
+    fn spill<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
+        let shared = host.shared_data();
+        for _ in 0..SPILL_TRIES {
+            let Ok(slot) = shared.load(&self.spill_name) else { return false };
+            let spill = self.outbox.spill(slot.bytes(), MAX_SPILL, now);
+            if shared.swap(&self.spill_name, slot.seen(), &spill.bytes).is_ok() {
+                self.announce(&shared, &self.spill_name, now);
+                host.count(Counter::OutboxSpilled, spill.writes);
+                report(host, &mut self.warnings, Counter::Tombstones, spill.tombstones);
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Counts an event, and logs dropped data.
+fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, many: u64) {
+    const LOGGED: [(Counter, &str); 2] = [
+        (Counter::Tombstones, "outbox: a response has no room, so only its outcome is stored"),
+        (Counter::OutboxDropped, "outbox: a write was dropped, so its claim ends with its lease"),
+    ];
+    host.count(counter, many);
+    for (logged, text) in LOGGED {
+        if logged == counter && many > 0 && warnings.begin(text, host.now()) {
+            host.warn(text);
+        }
+    }
+}

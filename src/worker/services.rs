@@ -1,0 +1,296 @@
+//! Holds a worker's shared state and applies its exchanges' effects.
+
+use std::rc::Rc;
+
+use super::ExchangeId;
+use super::deferred_writes::Owed;
+use super::effort::Effort;
+use super::executions::{Executions, HeldRequest};
+use super::host::{HeaderMap, Host, HostError, LOG_LINE, StreamId};
+use super::store::{Backend, By, Ticket, Waiting, exchange_answer, write_answer};
+use super::ticker::Ticker;
+use super::warnings::Warnings;
+use crate::clock::Timestamp;
+use crate::exchange::{Common, Effect, Handover, Io, StoreAnswer, StoreOp};
+use crate::metrics::{Counter, Gauge, Histogram};
+use crate::quota::budget::Budget;
+use crate::record::Owner;
+use crate::store::redis::Answer;
+use crate::store::{Store as _, Write};
+
+/// Random owner tokens fetched per host call. One call each would cost more than hashing a key.
+const OWNERS: usize = 16;
+
+/// The worker state that an exchange borrows for an event.
+pub struct Ground<'a, H: Host> {
+    pub common: &'a mut Common,
+    pub shared: &'a mut Shared<H>,
+}
+
+/// The state that effects act on.
+pub struct Shared<H: Host> {
+    pub host: H,
+    pub store: Backend<H::Table>,
+    pub owed: Owed,
+    pub executions: Executions,
+    pub ticker: Ticker,
+    pub effort: Effort,
+    /// The outbox may have due writes, or room for more of them.
+    pub is_flush_due: bool,
+    warnings: Warnings,
+    log_fields: bool,
+    owners: Vec<[u8; 16]>,
+    detached: Rc<Budget>,
+    /// What this worker has added to the gauge of the detached bytes.
+    detached_shown: u64,
+}
+
+impl<H: Host> Shared<H> {
+    pub fn new(host: H, common: &Common, store: Backend<H::Table>, ticker: Ticker, owed: Owed) -> Self {
+        Self {
+            host,
+            store,
+            owed,
+            executions: Executions::through(common.config.execute_cluster.as_deref()),
+            ticker,
+            effort: Effort::default(),
+            is_flush_due: false,
+            warnings: Warnings::default(),
+            log_fields: common.config.log_fields,
+            owners: Vec::new(),
+            detached: Rc::clone(&common.detached),
+            detached_shown: 0,
+        }
+    }
+
+    pub fn random_owner(&mut self) -> Option<Owner> {
+        take_owner(&mut self.owners, &self.host)
+    }
+
+    /// Shares store health with other workers, and probes an idle remote store.
+    pub fn watch_store(&mut self, now: Timestamp) {
+        let Self { store: Backend::Remote(remote), owners, host, .. } = self else { return };
+        remote.health.share(&host.shared_data(), now);
+        remote.probe(now, || take_owner(owners, host));
+    }
+
+    pub fn warn(&mut self, what: &'static str, text: &str, now: Timestamp) {
+        if self.warnings.begin(what, now) {
+            self.host.warn(text);
+        }
+    }
+
+    /// Sets the access log line and, if enabled, its fields.
+    pub fn publish(&mut self, stream: StreamId, line: &str) -> Result<(), HostError> {
+        let fields = log_fields(line).take(if self.log_fields { usize::MAX } else { 0 });
+        std::iter::once((LOG_LINE, line))
+            .chain(fields)
+            .try_for_each(|(name, value)| self.host.publish(stream, name, value))
+    }
+
+    pub fn speed_up(&mut self) {
+        self.ticker.speed_up(&mut self.host);
+    }
+
+    pub fn is_busy(&self) -> bool {
+        let is_store_idle = match &self.store {
+            Backend::Embedded(_) => true,
+            Backend::Remote(remote) => remote.is_idle(),
+        };
+        !(self.owed.is_empty() && self.executions.is_empty() && is_store_idle)
+    }
+
+    /// Counts a host error without failing the exchange.
+    pub fn note(&mut self, result: Result<(), HostError>) {
+        if result.is_err() {
+            self.host.count(Counter::HostErrors, 1);
+        }
+    }
+
+    pub fn show_detached_bytes(&mut self) {
+        let taken = self.detached.taken();
+        let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let shown = std::mem::replace(&mut self.detached_shown, taken);
+        self.host.shift(Gauge::DetachedBytes, signed(taken).saturating_sub(signed(shown)));
+    }
+
+    /// The claim that an earlier pass of this stream's request left.
+    pub fn adopt(&mut self, stream: StreamId) -> Option<Handover> {
+        if !self.owed.has_handovers() {
+            return None;
+        }
+        self.owed.adopt(&self.host.offered(stream)?)
+    }
+
+    pub fn flush_owed(&mut self, is_reachable: bool, now: Timestamp) {
+        self.owed.flush(&mut self.host, &mut self.store, is_reachable, now);
+    }
+
+    /// Routes a store reply. Returns it with its exchange, if one is waiting.
+    pub fn receive(
+        &mut self,
+        ticket: Ticket,
+        answer: Answer,
+        now: Timestamp,
+    ) -> Option<(ExchangeId, StoreAnswer)> {
+        let Self { store: Backend::Remote(remote), host, owed, .. } = self else { return None };
+        let Waiting { since, by, .. } = remote.take(ticket, &answer, now)?;
+        host.record(Histogram::StoreMillis, u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX));
+        match by {
+            By::Outbox(entry) => {
+                owed.settle(host, entry, write_answer(answer), now);
+                self.is_flush_due = true;
+                None
+            }
+            By::Alias(index) => {
+                owed.on_alias_checked(host, index, write_answer(answer), now);
+                None
+            }
+            By::Probe | By::Witness => None,
+            By::Exchange { id, asked } => Some((id, exchange_answer(asked, answer))),
+        }
+    }
+}
+
+fn take_owner<H: Host>(owners: &mut Vec<[u8; 16]>, host: &H) -> Option<Owner> {
+    if owners.is_empty() {
+        let mut bytes = [0; OWNERS * 16];
+        if !host.random(&mut bytes) {
+            return None;
+        }
+        owners.extend_from_slice(bytes.as_chunks::<16>().0);
+    }
+    owners.pop().map(Owner::from_bytes)
+}
+
+/// Carries out the effects of one exchange's event.
+pub struct Effects<'a, H: Host> {
+    pub shared: &'a mut Shared<H>,
+    pub id: ExchangeId,
+    /// Absent once the stream has closed: nothing can be done to it any more.
+    pub stream: Option<StreamId>,
+    pub now: Timestamp,
+    /// The stream was answered.
+    pub replied: bool,
+    /// Operations that were sent and whose answers come later.
+    pub sent: u32,
+}
+
+/// Splits `outcome rule=… attempt=… key=…` into filter state names and values.
+fn log_fields(line: &str) -> impl Iterator<Item = (&'static str, &str)> {
+    const NAMED: [(&str, &str); 3] =
+        [("rule", "idempotency.rule"), ("attempt", "idempotency.attempt"), ("key", "idempotency.record")];
+    line.split(' ').filter_map(|part| match part.split_once('=') {
+        None => Some(("idempotency.outcome", part)),
+        Some((name, value)) => {
+            NAMED.iter().find(|(known, _)| *known == name).map(|(_, state)| (*state, value))
+        }
+    })
+}
+
+impl<H: Host> Effects<'_, H> {
+    fn on_stream(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
+        if let Some(stream) = self.stream {
+            let result = act(&mut self.shared.host, stream);
+            self.shared.note(result);
+        }
+    }
+}
+
+impl<H: Host> Io for Effects<'_, H> {
+    fn apply(&mut self, effect: Effect) {
+        match effect {
+            // `settle` passes these to `ask`.
+            Effect::Store(_) => {}
+            Effect::Execute { timeout, before, attempt, protected, body_bytes } => {
+                let host = &self.shared.host;
+                let read = |stream| HeldRequest::read(host, stream, attempt, protected, body_bytes);
+                let request = self.stream.and_then(read);
+                self.shared.executions.submit(self.id, request, timeout, before);
+                self.sent = self.sent.saturating_add(1);
+                self.shared.host.wake();
+            }
+            Effect::Outbox { claim, write: Write::Release, .. } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
+                {}
+            Effect::Outbox { claim, write, rule } => {
+                let Shared { owed, host, .. } = &mut *self.shared;
+                owed.add(host, claim, write, &rule, self.now);
+                // The client follows a redirect at once, and may repeat it at once.
+                if claim.is_of_redirect() {
+                    self.shared.flush_owed(false, self.now);
+                }
+                self.shared.speed_up();
+            }
+            Effect::HandOver(handover) => {
+                let owner = handover.claim().owner;
+                self.on_stream(|host, stream| host.offer(stream, &owner));
+                self.shared.owed.hand_over(handover, self.now);
+                self.shared.speed_up();
+            }
+            Effect::Reply(reply) => {
+                if !self.replied && self.stream.is_some() {
+                    self.replied = true;
+                    self.shared.effort.add_action(reply.body().len());
+                    self.on_stream(|host, stream| host.reply(stream, reply));
+                }
+            }
+            Effect::RemoveRequestHeader(name) => {
+                self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Request, name));
+            }
+            Effect::SetRequestHeader(name, value) => self.on_stream(|host, stream| {
+                host.set_header(stream, HeaderMap::Request, name, value.as_bytes())
+            }),
+            Effect::SetResponseHeader(name, value) => {
+                self.on_stream(|host, stream| host.set_header(stream, HeaderMap::Response, name, &value));
+            }
+            Effect::ReplaceResponseHead(lines) => {
+                self.on_stream(|host, stream| host.replace_response_head(stream, &lines));
+            }
+            Effect::Publish(line) => {
+                if let Some(stream) = self.stream {
+                    let result = self.shared.publish(stream, &line);
+                    self.shared.note(result);
+                }
+            }
+            Effect::PublishField(name, value) => {
+                self.on_stream(|host, stream| host.publish(stream, name, &value));
+            }
+            Effect::Count(counter) => self.shared.host.count(counter, 1),
+            Effect::CountByRule(index) => self.shared.host.count_by_rule(index),
+            Effect::ClaimHeld => self.shared.host.shift(Gauge::InFlight, 1),
+            Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
+            Effect::Warn(warning) => self.shared.warn(warning.as_str(), warning.as_str(), self.now),
+            Effect::WarnOfRule(warning, of) => {
+                self.shared.warn(warning.as_str(), &format!("{}: {of}", warning.as_str()), self.now);
+            }
+        }
+    }
+
+    fn ask(&mut self, op: StoreOp) -> Option<StoreAnswer> {
+        let (id, now) = (self.id, self.now);
+        let Shared { host, store, .. } = &mut *self.shared;
+        match store {
+            Backend::Embedded(store) => {
+                let answer = match op {
+                    StoreOp::Claim(claim) => StoreAnswer::Claim(store.claim(&claim, now)),
+                    StoreOp::Renew(claim, write) => StoreAnswer::Renew(store.write(&claim, &write, now)),
+                    StoreOp::End(claim, write) => StoreAnswer::End(store.write(&claim, &write, now)),
+                };
+                let events = store.take_events();
+                for (counter, many) in
+                    [(Counter::Evictions, events.evictions), (Counter::Tombstones, events.evicted_bodies)]
+                {
+                    if many > 0 {
+                        host.count(counter, many);
+                    }
+                }
+                Some(answer)
+            }
+            Backend::Remote(remote) => {
+                remote.ask(op, id, now);
+                self.sent = self.sent.saturating_add(1);
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Spills that were left under another name of a worker's Redis.
+//!
+//! A configuration push can change the cluster or the URL that leads to the same Redis. The old workers then leave their writes under a
+//! name that no new worker has. A name can't show which Redis it leads to, but a claim can: its owner is a random number, which only one
+//! store has. So each spill has a notice with some of its claims, in one list for all stores with the same key prefix. A worker takes a
+//! spill over if its own store has one of these claims.
+//!
+//! ```text
+//! per notice: end ms u64, name length u32, claims length u32, name, then per claim: key 32, owner 16
+//! ```
+
+use super::store::Remote;
+use crate::cas::{Cas, CasError, Seen};
+use crate::clock::Timestamp;
+use crate::encoding::framing::Reader;
+use crate::record::Owner;
+use crate::request::key::StoreKey;
+use crate::store::outbox::spilled_claims;
+use crate::store::{StoreError, WriteReply};
+
+/// The most claims in a notice.
+const MOST_CLAIMS: usize = 64;
+
+/// One worker's view of the notices.
+#[derive(Debug)]
+pub struct Aliases {
+    list_name: String,
+    /// The version of the list whose claims the store was asked for.
+    checked: Seen,
+    /// The spills that probes were sent for. An answer carries an index into this list.
+    names: Vec<String>,
+}
+
+struct Notice<'a> {
+    end: u64,
+    name: &'a [u8],
+    claims: &'a [u8],
+}
+
+impl Aliases {
+    pub fn new(key_prefix: &str) -> Self {
+        Self { list_name: ["idem:spills:", key_prefix].concat(), checked: Seen::Absent, names: Vec::new() }
+    }
+
+    /// Updates the notice of a spill that has changed. An empty spill has none.
+    pub fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
+        // The list is read first, so that an older state of the spill can't replace a newer one.
+        while let (Ok(list), Ok(spill)) = (shared.load(&self.list_name), shared.load(name)) {
+            let (all, remaining) = spilled_claims(spill.bytes());
+            let (mut claims, mut bytes) = (Vec::new(), Vec::new());
+            // Retries may have taken over the oldest claims, so the sample spans the whole spill.
+            for claim in all.iter().step_by(all.len() / MOST_CLAIMS + 1) {
+                claims.extend_from_slice(claim.key.bytes());
+                claims.extend_from_slice(claim.owner.bytes());
+            }
+            if !claims.is_empty() {
+                Notice { end: now.after(remaining).as_millis(), name: name.as_bytes(), claims: &claims }
+                    .write(&mut bytes);
+            }
+            other_notices(list.bytes(), name, now).for_each(|notice| notice.write(&mut bytes));
+            if shared.swap(&self.list_name, list.seen(), &bytes) != Err(CasError::Lost) {
+                return;
+            }
+        }
+    }
+
+    /// Asks the store for the claims of other names' spills, once for each version of the list.
+    pub fn check(
+        &mut self,
+        shared: &impl Cas,
+        own_name: &str,
+        store: &mut Remote,
+        now: Timestamp,
+        mut can_reach: impl FnMut() -> bool,
+    ) {
+        let Some(list) = shared.load(&self.list_name).ok().filter(|list| list.seen() != self.checked) else {
+            return;
+        };
+        for Notice { name, claims, .. } in other_notices(list.bytes(), own_name, now) {
+            if !can_reach() {
+                return;
+            }
+            let index = self.names.iter().position(|known| known.as_bytes() == name).unwrap_or_else(|| {
+                self.names.push(String::from_utf8_lossy(name).into_owned());
+                self.names.len() - 1
+            });
+            let mut claims = Reader(claims);
+            while let (Some(&key), Some(&owner)) = (claims.array(), claims.array()) {
+                store.look_for(StoreKey::from_bytes(key), Owner::from_bytes(owner), index, now);
+            }
+        }
+        self.checked = list.seen();
+    }
+
+    /// Returns the name of the spill if the answer to a probe proves that it belongs to this store.
+    pub fn on_answer(&mut self, index: usize, answer: Result<WriteReply, StoreError>) -> Option<String> {
+        if answer == Err(StoreError::Unavailable) {
+            self.checked = Seen::Absent;
+        }
+        self.names.get(index).filter(|_| answer == Ok(WriteReply::Applied)).cloned()
+    }
+}
+
+impl Notice<'_> {
+    fn write(&self, out: &mut Vec<u8>) {
+        let length = |part: &[u8]| u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes();
+        for part in
+            [&self.end.to_le_bytes()[..], &length(self.name), &length(self.claims), self.name, self.claims]
+        {
+            out.extend_from_slice(part);
+        }
+    }
+}
+
+/// The notices that have not ended, except the one of this name.
+fn other_notices<'a>(list: &'a [u8], name: &'a str, now: Timestamp) -> impl Iterator<Item = Notice<'a>> {
+    let mut list = Reader(list);
+    let next = move || {
+        let end = u64::from_le_bytes(*list.array()?);
+        let [name, claims] =
+            [*list.array()?, *list.array()?].map(|length| u32::from_le_bytes(length) as usize);
+        Some(Notice { end, name: list.take(name)?, claims: list.take(claims)? })
+    };
+    std::iter::from_fn(next)
+        .filter(move |notice| notice.end > now.as_millis() && notice.name != name.as_bytes())
+}
