@@ -26,7 +26,7 @@ use idempotency::response::replay::kept_headers;
 use idempotency::response::reply::put_right;
 use idempotency::store::outbox::Outbox;
 use idempotency::store::redis::resp::{decode, encode_command};
-use idempotency::store::redis::{Context, Errand, Job, Lane, SCRIPTS};
+use idempotency::store::redis::{Command, Context, PendingCommand, Pipeline, SCRIPTS};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use prost::Message as _;
 use testkit::record::{NoAttributes, claim_ref};
@@ -221,11 +221,11 @@ fn redis_answers() {
         |size| [format!("*2\r\n:1\r\n${}\r\n", size + 1).into_bytes(), vec![b'a'; size]].concat(),
         |reply| {
             let mut context = Context::new(String::new(), SCRIPTS, Duration::from_secs(1));
-            let (mut lane, now) = (Lane::default(), Timestamp::from_millis(1_000));
-            lane.submit(Job::new(Errand::Eviction(0), now, &context));
-            assert!(!lane.next_message(&mut context, now).is_empty());
+            let (mut pipeline, now) = (Pipeline::default(), Timestamp::from_millis(1_000));
+            pipeline.submit(PendingCommand::new(Command::Eviction(0), now, &context));
+            assert!(!pipeline.next_message(&mut context, now).is_empty());
             for piece in reply.chunks(1_000) {
-                assert!(lane.on_data(piece.to_vec(), &mut context, now, &mut Vec::new()));
+                assert!(pipeline.on_data(piece.to_vec(), &mut context, now, &mut Vec::new()));
             }
         },
     );

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use idempotency::config::{
-    AuthorityPart, BodyPart, Commit, Config, Dialect, Execution, GatewayConfig, HostPattern, InFlight,
-    KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError, PathMatcher, Recipe,
+    AuthorityPart, BodyPart, Commit, Config, Dialect, Execution, FingerprintSpec, GatewayConfig, HostPattern,
+    InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError, PathMatcher,
     RedisConfig, Rule, Scope, ScopePart, ServerConfig, SharedDataConfig, StatusMeaning, Statuses,
     StoreConfig, Unprotectable, WhenFull, load,
 };
@@ -120,7 +120,8 @@ fn what_is_left_out_has_the_documented_default() {
     assert_eq!(rule.namespace, "");
     assert_eq!(rule.scope, Scope::Parts(vec![ScopePart::Header("x-account-id".to_owned())]));
     assert_eq!(rule.max_scope_length, 255);
-    let recipe = Recipe { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
+    let recipe =
+        FingerprintSpec { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
     assert_eq!((&rule.fingerprint, &*rule.older_recipes), (&recipe, &[][..]));
     assert_eq!(rule.body_timeout, Duration::from_secs(15));
     assert_eq!(rule.body_deadline, Duration::from_secs(60));

@@ -11,7 +11,9 @@ use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::redis::operation::{read_claim, read_write};
 use idempotency::store::redis::resp::{DecodeError, Value, decode, encode_command};
-use idempotency::store::redis::{Answer, Cause, Context, Errand, Job, Lane, Operation, SCRIPTS, Settled};
+use idempotency::store::redis::{
+    Answer, Cause, Command, Context, Operation, PendingCommand, Pipeline, SCRIPTS, Settled,
+};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
 /// Decodes arbitrary bytes as RESP.
@@ -92,23 +94,23 @@ pub fn redis_reply(data: &[u8]) {
     const TIMEOUT: Duration = Duration::from_millis(100);
     for cut in [0, data.len() / 2] {
         let mut context = Context::new("p:".to_owned(), SCRIPTS, TIMEOUT);
-        let (mut lane, mut now) = (Lane::default(), Timestamp::from_millis(1_000));
+        let (mut pipeline, mut now) = (Pipeline::default(), Timestamp::from_millis(1_000));
         let mut answers: BTreeMap<u64, Answer> = BTreeMap::new();
         for ticket in 1..=3 {
-            let errand = Errand::Operation { ticket, operation: operation(ticket) };
-            lane.submit(Job::new(errand, now, &context));
+            let command = Command::Operation { ticket, operation: operation(ticket) };
+            pipeline.submit(PendingCommand::new(command, now, &context));
         }
         for _ in 0..20 {
             let mut settled = Vec::new();
-            if !lane.next_message(&mut context, now).is_empty() {
+            if !pipeline.next_message(&mut context, now).is_empty() {
                 let (first, second) = data.split_at(cut);
-                let is_well = lane.on_data(first.to_vec(), &mut context, now, &mut settled)
-                    && lane.on_data(second.to_vec(), &mut context, now, &mut settled);
+                let is_well = pipeline.on_data(first.to_vec(), &mut context, now, &mut settled)
+                    && pipeline.on_data(second.to_vec(), &mut context, now, &mut settled);
                 let cause = if is_well { Cause::NoAnswer } else { Cause::StrayReply };
-                lane.on_end(cause, &mut context, now, &mut settled);
+                pipeline.on_end(cause, &mut context, now, &mut settled);
             }
             now = now.after(TIMEOUT / 10);
-            let _ = lane.on_tick(&context, now, &mut settled);
+            let _ = pipeline.on_tick(&context, now, &mut settled);
             for settled in settled {
                 match settled {
                     Settled::Answered(ticket, answer, _) => {
@@ -118,7 +120,7 @@ pub fn redis_reply(data: &[u8]) {
                 }
             }
         }
-        assert!(lane.is_idle() && answers.keys().copied().eq(1..=3));
+        assert!(pipeline.is_idle() && answers.keys().copied().eq(1..=3));
         let says = |word: &[u8]| data.windows(word.len()).any(|window| window == word);
         for (ticket, answer) in &answers {
             match answer {

@@ -12,7 +12,7 @@ use crate::sorted::sorted_positions;
 
 /// The request parts that are hashed besides method, path and query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Recipe {
+pub struct FingerprintSpec {
     pub authority: AuthorityPart,
     /// Request headers, in lower case.
     pub headers: Vec<String>,
@@ -55,7 +55,7 @@ const FINGERPRINT_HEADER: Text = Text::Header(&[
     (&[&HOP_BY_HOP], "a header that belongs to the request and not to its connection"),
 ]);
 
-const PREVIOUS: Items<Recipe> = Items {
+const PREVIOUS: Items<FingerprintSpec> = Items {
     of: (),
     least: 0,
     most: MOST_PREVIOUS,
@@ -81,7 +81,7 @@ settings! {
         body: BodyPart = true;
         /// Earlier values of `fingerprint`, which the filter uses to compare the records that were made with them. Without
         /// it, a retry of an earlier request gets 422.
-        previous: Vec<Recipe> [PREVIOUS] = [];
+        previous: Vec<FingerprintSpec> [PREVIOUS] = [];
     }
 }
 
@@ -108,13 +108,13 @@ settings! {
 
 impl FingerprintSettings {
     /// Returns the current and previous recipes, or `None` if a value is invalid.
-    pub(super) fn checked(&self) -> Option<(Recipe, Vec<Recipe>)> {
+    pub(super) fn checked(&self) -> Option<(FingerprintSpec, Vec<FingerprintSpec>)> {
         let Self { authority, headers, body, previous } = self;
-        Some((Recipe::of(authority, headers, body)?, previous.value()?))
+        Some((FingerprintSpec::of(authority, headers, body)?, previous.value()?))
     }
 }
 
-impl Recipe {
+impl FingerprintSpec {
     fn of(
         authority: &Field<AuthorityPart>,
         headers: &Field<Vec<String>>,
@@ -124,7 +124,7 @@ impl Recipe {
     }
 }
 
-impl Value for Recipe {
+impl Value for FingerprintSpec {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {

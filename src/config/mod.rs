@@ -29,7 +29,7 @@ use crate::encoding::json_pointer::Pointer;
 
 pub use check::{LEAST_BYTES_PER_RECORD, LEAST_EXECUTION_BYTES};
 pub use field::{OBSOLETE_REDIS_SETTINGS, camel_case};
-pub use fingerprint::{AuthorityPart, BodyPart, Recipe};
+pub use fingerprint::{AuthorityPart, BodyPart, FingerprintSpec};
 pub use key_source::{KeyPart, KeySource};
 pub use load::load;
 pub use matcher::{HostPattern, Matcher, PathMatcher};
@@ -74,6 +74,10 @@ pub struct Config {
     /// Warnings to log at load. They don't invalidate the configuration.
     pub warnings: Vec<String>,
 }
+
+/// The name of [`FingerprintSpec`] in version 0.2.
+#[deprecated(since = "0.3.0", note = "use `FingerprintSpec`")]
+pub type Recipe = FingerprintSpec;
 
 impl Config {
     /// Logs warnings and capacity notes.
@@ -189,9 +193,9 @@ pub struct Rule {
     pub namespace: String,
     pub scope: Scope,
     pub max_scope_length: usize,
-    pub fingerprint: Recipe,
+    pub fingerprint: FingerprintSpec,
     /// `fingerprint.previous`.
-    pub older_recipes: Vec<Recipe>,
+    pub older_recipes: Vec<FingerprintSpec>,
     pub body_timeout: Duration,
     pub body_deadline: Duration,
     pub max_request_body_bytes: u64,

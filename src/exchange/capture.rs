@@ -1,6 +1,6 @@
 //! Follows the upstream's response as it arrives: what it says about the execution, and what is kept of it.
 
-use super::{Body, Common};
+use super::{Body, ExchangeEnv};
 use crate::config::{Rule, StatusMeaning};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Reservation;
@@ -43,7 +43,7 @@ enum Kept {
     /// A tombstone's encoding.
     Tombstone(Vec<u8>),
     /// A body prefix that identifies the sender.
-    Telltale(Vec<u8>),
+    BodyPrefix(Vec<u8>),
 }
 
 /// What a capture does with a response that can be replayed.
@@ -77,7 +77,7 @@ impl Capture {
         rule: &Rule,
         client_key: &IdempotencyKey,
         purpose: Purpose<'_>,
-        common: &Common,
+        env: &ExchangeEnv,
     ) -> Self {
         let ResponseHead { status, headers, end } = head;
         let first = |name| headers.and_then(|headers| headers.first(name));
@@ -85,9 +85,9 @@ impl Capture {
         // section 8.6).
         let announced = headers.filter(|_| !end).and_then(|headers| headers.number("content-length"));
         let kept = match headers {
-            _ if rule.statuses.meaning(status) != StatusMeaning::Replay => Kept::Telltale(Vec::new()),
+            _ if rule.statuses.meaning(status) != StatusMeaning::Replay => Kept::BodyPrefix(Vec::new()),
             None => Kept::Tombstone(ResponseEncoder::tombstone(status, []).unwrap_or_default()),
-            Some(headers) => Kept::begin(status, headers, announced, rule, purpose, common)
+            Some(headers) => Kept::begin(status, headers, announced, rule, purpose, env)
                 .unwrap_or_else(|| Kept::tombstone(status, headers, rule)),
         };
         Self {
@@ -112,8 +112,8 @@ impl Capture {
     pub const fn needs(&self) -> Body {
         match &self.kept {
             Kept::Whole { .. } => Body::Bytes,
-            Kept::Telltale(bytes) if bytes.len() < TELLTALE_BYTES => Body::Bytes,
-            Kept::Measured | Kept::Telltale(_) | Kept::Tombstone(_) => Body::Frames,
+            Kept::BodyPrefix(bytes) if bytes.len() < TELLTALE_BYTES => Body::Bytes,
+            Kept::Measured | Kept::BodyPrefix(_) | Kept::Tombstone(_) => Body::Frames,
         }
     }
 
@@ -146,7 +146,7 @@ impl Capture {
                 if has_room && skipped == 0 { encoder.push(chunk) } else { self.drop_body() }
             }
             Kept::Measured | Kept::Tombstone(_) => {}
-            Kept::Telltale(bytes) => {
+            Kept::BodyPrefix(bytes) => {
                 let room = TELLTALE_BYTES.saturating_sub(bytes.len());
                 bytes.extend(chunk.iter().take(room));
             }
@@ -160,7 +160,7 @@ impl Capture {
                 self.kept = Kept::Tombstone(encoder.to_tombstone(is_kept_by_tombstones))
             }
             Kept::Measured => self.kept = Kept::Tombstone(Vec::new()),
-            Kept::Tombstone(_) | Kept::Telltale(_) => {}
+            Kept::Tombstone(_) | Kept::BodyPrefix(_) => {}
         }
     }
 
@@ -209,7 +209,7 @@ impl Capture {
         match self.kept {
             Kept::Whole { encoder, room } => Some(Captured { encoded: encoder.finish(), room }),
             Kept::Tombstone(encoded) => Some(Captured { encoded, room: None }),
-            Kept::Measured | Kept::Telltale(_) => None,
+            Kept::Measured | Kept::BodyPrefix(_) => None,
         }
     }
 
@@ -217,7 +217,7 @@ impl Capture {
         match &self.kept {
             Kept::Whole { encoder, .. } => encoder.body(),
             Kept::Measured | Kept::Tombstone(_) => &[],
-            Kept::Telltale(bytes) => bytes,
+            Kept::BodyPrefix(bytes) => bytes,
         }
     }
 
@@ -238,7 +238,7 @@ impl Kept {
         announced: Option<u64>,
         rule: &Rule,
         purpose: Purpose<'_>,
-        common: &Common,
+        env: &ExchangeEnv,
     ) -> Option<Self> {
         let mut lines = Vec::with_capacity(headers.len());
         lines.extend(kept_headers(headers, rule));
@@ -251,7 +251,7 @@ impl Kept {
         let Purpose::Keep { request_origin, provenance, mut room } = purpose else {
             return Some(Self::Measured);
         };
-        let time = common.config.log_fields.then(|| common.unix_seconds.to_string());
+        let time = env.config.log_fields.then(|| env.unix_seconds.to_string());
         if let Some(time) = &time {
             let trace = provenance.trace.as_bytes();
             lines.extend((!trace.is_empty()).then_some((FIRST_TRACE, trace)));

@@ -3,19 +3,19 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Cx, Effect, State, StoreOp, Warning, lease};
+use super::{Effect, State, StepContext, StoreOp, Warning, lease};
 use crate::clock::Timestamp;
 use crate::config::{InFlight, OnAbandoned, OnStoreError, Rule};
 use crate::encoding::digits::parse_decimal;
 use crate::http::header_names::{COPIES, REMOVED};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
-use crate::quota::budget::{NoRoom, Reservation};
+use crate::quota::budget::{QuotaError, Reservation};
 use crate::record::codec::StoredResponse;
 use crate::record::encryption::OpenError;
 use crate::record::{ClaimTerms, Owner, Provenance, in_flight_ttl};
 use crate::request::caller::Caller;
-use crate::request::fingerprint::{Fingerprint, Taken};
+use crate::request::fingerprint::{Fingerprint, RequestDigests};
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::response::refusal::{Problem, retry_after_seconds};
 use crate::response::replay::{FIRST_TIME, FIRST_TRACE, replay};
@@ -33,7 +33,7 @@ pub(super) struct Request {
     pub owner: Owner,
     pub provenance: Rc<Provenance>,
     pub origin: Option<Vec<u8>>,
-    pub marks: Marks,
+    pub marks: HeadersToStrip,
     /// The reservation for the buffered body.
     pub held: Reservation,
     /// Part of the body is buffered, and more is expected.
@@ -44,9 +44,9 @@ pub(super) struct Request {
 
 /// Request headers to strip before forwarding.
 #[derive(Debug)]
-pub(super) struct Marks(Vec<&'static str>);
+pub(super) struct HeadersToStrip(Vec<&'static str>);
 
-impl Marks {
+impl HeadersToStrip {
     /// Finds the headers that only this filter may set.
     pub fn own(headers: &HeaderBlock) -> Self {
         Self(headers.found(&REMOVED))
@@ -68,7 +68,7 @@ impl Marks {
     }
 
     /// Removes only headers that are present, because any change makes Envoy recompute the route.
-    pub fn remove(self, cx: &mut Cx<'_>) {
+    pub fn remove(self, cx: &mut StepContext<'_>) {
         self.0.into_iter().for_each(|name| cx.push(Effect::RemoveRequestHeader(name)));
     }
 }
@@ -77,7 +77,7 @@ impl Marks {
 #[derive(Debug)]
 pub(super) struct Claiming {
     pub request: Request,
-    taken: Taken,
+    taken: RequestDigests,
     /// The fingerprint in its stored form.
     fingerprint: Fingerprint,
     /// The lease is assumed to start no later.
@@ -95,7 +95,7 @@ pub(super) struct Claiming {
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub request: Request,
-    taken: Taken,
+    taken: RequestDigests,
     wait: Wait,
     poll_at: Timestamp,
 }
@@ -108,14 +108,24 @@ pub(super) struct Wait {
 }
 
 /// Requests the claim.
-pub(super) fn ask(request: Request, taken: Taken, wait: Option<Wait>, cx: &mut Cx<'_>) -> State {
-    let fingerprint = cx.common.protection.fingerprint(taken.current);
+pub(super) fn ask(
+    request: Request,
+    taken: RequestDigests,
+    wait: Option<Wait>,
+    cx: &mut StepContext<'_>,
+) -> State {
+    let fingerprint = cx.env.protection.fingerprint(taken.current);
     State::Claiming(ask_as(request, taken, fingerprint, wait, cx))
 }
 
 /// After a mismatch, looks for a stored redirect to replay: see [`Lease::end`](lease::Lease::end). The lookup uses a release, which
 /// never changes another owner's record.
-fn look_for_redirect(request: Request, taken: Taken, fingerprint: Fingerprint, cx: &mut Cx<'_>) -> State {
+fn look_for_redirect(
+    request: Request,
+    taken: RequestDigests,
+    fingerprint: Fingerprint,
+    cx: &mut StepContext<'_>,
+) -> State {
     let key = request.key.of_redirect(fingerprint.bytes());
     let claim = ClaimRef { key, owner: request.owner, fingerprint, attempt: 1 };
     cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
@@ -124,10 +134,10 @@ fn look_for_redirect(request: Request, taken: Taken, fingerprint: Fingerprint, c
 
 fn ask_as(
     request: Request,
-    taken: Taken,
+    taken: RequestDigests,
     fingerprint: Fingerprint,
     wait: Option<Wait>,
-    cx: &mut Cx<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Box<Claiming> {
     let rule = &request.rule;
     let terms = ClaimTerms {
@@ -146,7 +156,7 @@ fn ask_as(
 }
 
 impl Waiting {
-    pub fn on_ticked(self: Box<Self>, cx: &mut Cx<'_>) -> State {
+    pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if cx.now < self.poll_at {
             return State::Waiting(self);
         }
@@ -158,10 +168,10 @@ impl Waiting {
 impl Claiming {
     const fn new(
         request: Request,
-        taken: Taken,
+        taken: RequestDigests,
         fingerprint: Fingerprint,
         wait: Option<Wait>,
-        cx: &Cx<'_>,
+        cx: &StepContext<'_>,
     ) -> Self {
         let (asked_at, is_closed, redirect_of) = (cx.now, false, None);
         let has_seen_record = wait.is_some();
@@ -169,7 +179,11 @@ impl Claiming {
     }
 
     /// Handles the result of the redirect lookup.
-    pub fn on_redirect_found(self, answer: Result<WriteReply, StoreError>, cx: &mut Cx<'_>) -> State {
+    pub fn on_redirect_found(
+        self,
+        answer: Result<WriteReply, StoreError>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         let Self { mut request, taken, fingerprint, is_closed, .. } = self;
         if is_closed {
             return State::Done;
@@ -184,7 +198,7 @@ impl Claiming {
         State::Claiming(claiming)
     }
 
-    pub fn on_answered(self, answer: Result<ClaimReply, StoreError>, cx: &mut Cx<'_>) -> State {
+    pub fn on_answered(self, answer: Result<ClaimReply, StoreError>, cx: &mut StepContext<'_>) -> State {
         if self.is_closed {
             return self.give_back(&answer, cx);
         }
@@ -201,8 +215,7 @@ impl Claiming {
             answer => answer,
         };
         let found = answer.as_ref().ok().and_then(ClaimReply::fingerprint);
-        let is_same =
-            |found: &Fingerprint| taken.all().any(|plain| cx.common.protection.is_of(*found, plain));
+        let is_same = |found: &Fingerprint| taken.all().any(|plain| cx.env.protection.is_of(*found, plain));
         let fingerprint = found.filter(is_same).unwrap_or(asked_as);
         if let Ok(ClaimReply::Abandoned { .. }) = answer
             && redirect_of.is_none()
@@ -232,17 +245,17 @@ impl Claiming {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let claim = claim(attempt);
                 let counted =
-                    if attempt == 1 { cx.common.records.add(&claim, &request.rule, cx.now) } else { Ok(()) };
+                    if attempt == 1 { cx.env.records.add(&claim, &request.rule, cx.now) } else { Ok(()) };
                 let Err(why) = counted else { return request.execute(claim, true, asked_at, cx) };
                 cx.push(Effect::Outbox { claim, write: Write::Release, rule: request.rule.clone() });
                 cx.count(Counter::ReleasedNotSent);
                 match why {
-                    NoRoom::Full => ("store_full", Problem::StoreFull, Counter::StoreFull),
-                    NoRoom::OverShare => ("over_share", Problem::OverShare, Counter::OverShare),
+                    QuotaError::Full => ("store_full", Problem::StoreFull, Counter::StoreFull),
+                    QuotaError::OverShare => ("over_share", Problem::OverShare, Counter::OverShare),
                 }
             }
             Err(StoreError::Unavailable)
-                if cx.common.config.on_store_error == OnStoreError::Allow && !is_known =>
+                if cx.env.config.on_store_error == OnStoreError::Allow && !is_known =>
             {
                 cx.count(Counter::StoreErrors);
                 cx.count(Counter::Unprotected);
@@ -272,8 +285,7 @@ impl Claiming {
                 if has_waited {
                     cx.count(Counter::WaitTimeouts);
                 }
-                let retry_after =
-                    retry_after_seconds(cx.common.usual_time(&request.rule), elapsed, remaining);
+                let retry_after = retry_after_seconds(cx.env.usual_time(&request.rule), elapsed, remaining);
                 ("in_flight", Problem::InFlight { retry_after }, Counter::Conflicts)
             }
             Ok(ClaimReply::Abandoned { .. }) => ("abandoned", Problem::Abandoned, Counter::FailedReplies),
@@ -299,7 +311,7 @@ impl Claiming {
                     write: Write::Release,
                     rule: request.rule.clone(),
                 });
-                if has_seen_record && cx.common.config.on_store_error == OnStoreError::Allow {
+                if has_seen_record && cx.env.config.on_store_error == OnStoreError::Allow {
                     cx.count(Counter::StoreErrors);
                     ("in_flight", Problem::InFlight { retry_after: 1 }, Counter::Conflicts)
                 } else {
@@ -313,7 +325,7 @@ impl Claiming {
     }
 
     /// Releases the claim, since nothing was forwarded.
-    fn give_back(self, answer: &Result<ClaimReply, StoreError>, cx: &mut Cx<'_>) -> State {
+    fn give_back(self, answer: &Result<ClaimReply, StoreError>, cx: &mut StepContext<'_>) -> State {
         let Self { request, fingerprint, .. } = self;
         let attempt = match answer {
             Ok(ClaimReply::Claimed { attempt }) => *attempt,
@@ -336,12 +348,12 @@ impl Claiming {
 }
 
 /// Reserves a waiting slot, or computes a waiter's next pause. Returns `None` if the request must be refused.
-fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &Cx<'_>) -> Option<Wait> {
+fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &StepContext<'_>) -> Option<Wait> {
     match wait {
         None if rule.in_flight == InFlight::Wait => Some(Wait {
             until: cx.now.after(rule.wait_timeout),
             pause: FIRST_POLL,
-            _place: cx.common.waiters.reserve(caller, 1).ok()?,
+            _place: cx.env.waiters.reserve(caller, 1).ok()?,
         }),
         None => None,
         Some(wait) if cx.now >= wait.until => None,
@@ -351,7 +363,7 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &Cx<'_>) -> Opti
 
 impl Request {
     /// `error` comes from the redirect lookup. If that failed, a 422 could make the client pay again under a new key.
-    fn refuse_mismatch(&self, key: &StoreKey, error: Option<StoreError>, cx: &mut Cx<'_>) -> State {
+    fn refuse_mismatch(&self, key: &StoreKey, error: Option<StoreError>, cx: &mut StepContext<'_>) -> State {
         let (outcome, problem, counter) =
             if matches!(error, Some(StoreError::Unavailable | StoreError::Interrupted)) {
                 ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
@@ -363,8 +375,13 @@ impl Request {
         cx.refuse_key(problem, &self.client_key, key)
     }
 
-    fn answer_completed(&self, fingerprint: &Fingerprint, encoded: Vec<u8>, cx: &mut Cx<'_>) -> State {
-        let encoded = match cx.common.protection.open(&self.key, fingerprint, encoded) {
+    fn answer_completed(
+        &self,
+        fingerprint: &Fingerprint,
+        encoded: Vec<u8>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        let encoded = match cx.env.protection.open(&self.key, fingerprint, encoded) {
             Ok(encoded) => encoded,
             Err(OpenError::Sealed { status }) => {
                 cx.push(Effect::Warn(Warning::SealedRecord));
@@ -385,7 +402,7 @@ impl Request {
                 stored.headers.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
             return self.answer_not_kept(stored.status, headers, cx);
         };
-        if cx.common.config.log_fields {
+        if cx.env.config.log_fields {
             publish_first_execution(&stored, cx);
         }
         let body_at = encoded.len().saturating_sub(body.len());
@@ -396,7 +413,12 @@ impl Request {
         cx.send(reply)
     }
 
-    fn answer_not_kept(&self, status: u16, headers: Vec<(Vec<u8>, Vec<u8>)>, cx: &mut Cx<'_>) -> State {
+    fn answer_not_kept(
+        &self,
+        status: u16,
+        headers: Vec<(Vec<u8>, Vec<u8>)>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         cx.count(Counter::NotKeptReplies);
         cx.publish("response_not_kept", &self.rule, 0, &self.key);
         cx.refuse_key(Problem::ResponseNotKept { status, headers }, &self.client_key, &self.key)
@@ -404,12 +426,12 @@ impl Request {
 }
 
 /// Tells loggers and tracers which execution a replay comes from.
-fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut Cx<'_>) {
+fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut StepContext<'_>) {
     for (name, value) in &stored.headers {
         if *name == FIRST_TRACE {
             cx.push(Effect::PublishField("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
         } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
-            let age = cx.common.unix_seconds.saturating_sub(time);
+            let age = cx.env.unix_seconds.saturating_sub(time);
             cx.push(Effect::PublishField("idempotency.age", age.to_string()));
         }
     }

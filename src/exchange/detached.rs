@@ -10,16 +10,16 @@ use std::time::Duration;
 use super::capture::{Capture, Captured, Purpose, ResponseHead};
 use super::claim::Request;
 use super::lease::{self, Lease};
-use super::reservation::Room;
+use super::reservation::ExecutionMemory;
 use super::saving::Delivery;
-use super::{ATTEMPT_HEADER, Common, Cx, Effect, State, Warning};
+use super::{ATTEMPT_HEADER, Effect, ExchangeEnv, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
 pub use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
 use crate::http::header_names::{NOT_EXECUTED, is_listed};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
-use crate::quota::budget::NoRoom;
+use crate::quota::budget::QuotaError;
 use crate::record::Reason;
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::response::outcome::{
@@ -77,12 +77,18 @@ pub(super) struct Executing {
     protected: bool,
     /// The client is connected and has no response yet.
     pub client_waits: bool,
-    room: Room,
+    room: ExecutionMemory,
 }
 
 impl Request {
     /// Runs a request whose claim is held.
-    pub fn execute(self, claim: ClaimRef, protected: bool, asked_at: Timestamp, cx: &mut Cx<'_>) -> State {
+    pub fn execute(
+        self,
+        claim: ClaimRef,
+        protected: bool,
+        asked_at: Timestamp,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         let Execution::Detached { timeout } = self.rule.execution else {
             return self.forward(claim, protected, asked_at, cx);
         };
@@ -91,23 +97,24 @@ impl Request {
             return self.forward(claim, protected, asked_at, cx);
         }
         let body_bytes = self.held.bytes();
-        let Common { detached, reserve, .. } = &*cx.common;
+        let ExchangeEnv { detached, reserve, .. } = &*cx.env;
         let response_bytes = self.rule.max_response_body_bytes;
-        let room = match Room::take(detached, reserve, self.key.caller(), body_bytes, response_bytes) {
-            Ok(room) => room,
-            Err(why) => {
-                cx.common.records.remove(&claim, cx.now);
-                cx.push(Effect::Outbox { claim, write: Write::Release, rule: self.rule.clone() });
-                cx.count(Counter::ReleasedNotSent);
-                let (problem, counter) = Cx::no_room(why);
-                cx.count(counter);
-                if why == NoRoom::Full {
-                    cx.push(Effect::Warn(Warning::NoRoomToExecute));
+        let room =
+            match ExecutionMemory::take(detached, reserve, self.key.caller(), body_bytes, response_bytes) {
+                Ok(room) => room,
+                Err(why) => {
+                    cx.env.records.remove(&claim, cx.now);
+                    cx.push(Effect::Outbox { claim, write: Write::Release, rule: self.rule.clone() });
+                    cx.count(Counter::ReleasedNotSent);
+                    let (problem, counter) = StepContext::no_room(why);
+                    cx.count(counter);
+                    if why == QuotaError::Full {
+                        cx.push(Effect::Warn(Warning::NoRoomToExecute));
+                    }
+                    cx.publish(counter.name(), &self.rule, 0, &self.key);
+                    return cx.refuse_key(problem, &self.client_key, &self.key);
                 }
-                cx.publish(counter.name(), &self.rule, 0, &self.key);
-                return cx.refuse_key(problem, &self.client_key, &self.key);
-            }
-        };
+            };
         cx.announce(&claim);
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
@@ -127,7 +134,7 @@ impl Request {
 
 impl Executing {
     /// Renews the lease until the execution deadline.
-    pub fn on_ticked(&mut self, cx: &mut Cx<'_>) {
+    pub fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
         if cx.now < self.until {
             self.lease.renew_if_due(cx);
         }
@@ -138,7 +145,7 @@ impl Executing {
         self.room.grow_to(bytes)
     }
 
-    pub fn on_executed(self, answer: ExecutionAnswer<'_>, cx: &mut Cx<'_>) -> State {
+    pub fn on_executed(self, answer: ExecutionAnswer<'_>, cx: &mut StepContext<'_>) -> State {
         let Self { mut lease, request_origin, started, until, protected, client_waits, room } = self;
         if !client_waits {
             cx.count(Counter::FinishedWithoutClient);
@@ -163,7 +170,7 @@ impl Executing {
                 )
             }
             ExecutionAnswer::Answered { headers, body, has_trailers } => {
-                cx.common.learn_time(&lease.rule, cx.now.since(started));
+                cx.env.learn_time(&lease.rule, cx.now.since(started));
                 let (outcome, response) =
                     judge(&mut lease, headers, body.as_deref(), has_trailers, request_origin.as_deref(), cx);
                 (
@@ -186,7 +193,7 @@ fn judge(
     body: Option<&[u8]>,
     has_trailers: bool,
     request_origin: Option<&[u8]>,
-    cx: &mut Cx<'_>,
+    cx: &mut StepContext<'_>,
 ) -> (Outcome, Option<Captured>) {
     let status = status_of(headers);
     let known = |name| headers.first(name).filter(|value| !matches!(*value, b"" | b"-"));
@@ -237,7 +244,7 @@ fn judge(
     };
     let head = ResponseHead { status, headers: Some(headers), end: body.is_some_and(<[u8]>::is_empty) };
     let purpose = Purpose::Keep { request_origin, provenance: &lease.provenance, room: None };
-    let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.common);
+    let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.env);
     match body {
         Some(body) if !has_trailers => capture.on_body(body, 0, &lease.rule),
         Some(_) | None => capture.drop_body(),
@@ -252,7 +259,7 @@ fn reply_for(
     body: Option<Vec<u8>>,
     protected: bool,
     key: (&IdempotencyKey, &StoreKey),
-    cx: &mut Cx<'_>,
+    cx: &mut StepContext<'_>,
 ) -> LocalReply {
     let was_made_on_the_way = headers.first(DETAILS_HEADER).is_none();
     match outcome {

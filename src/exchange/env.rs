@@ -15,7 +15,7 @@ use crate::record::encryption::Protection;
 use crate::request::scope::have_one_caller;
 
 #[derive(Debug)]
-pub struct Common {
+pub struct ExchangeEnv {
     pub config: Config,
     /// Encrypts and decrypts stored responses.
     pub(super) protection: Protection,
@@ -51,7 +51,7 @@ pub struct Common {
 const LONGEST_SAMPLE: Duration = Duration::from_secs(30);
 const FIRST_USUAL_MILLIS: u64 = 1000;
 
-impl Common {
+impl ExchangeEnv {
     #[must_use]
     pub fn new(config: Config, protection: Protection) -> Self {
         Self {

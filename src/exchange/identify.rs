@@ -1,13 +1,13 @@
 //! Determines the key and the store key of a covered request.
 
-use super::{Cx, Effect, Warning};
+use super::{Effect, StepContext, Warning};
 use crate::config::{MissingKey, Rule, Unprotectable};
 use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::request::fingerprint::Found;
 use crate::request::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
 use crate::request::key_sources::{HeadValues, places, read_head};
-use crate::request::payload::Unfit;
+use crate::request::payload::CanonicalizeError;
 use crate::request::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
 use crate::request::scope::{ScopeFault, ScopeValues, resolve_scope};
 use crate::response::refusal::Problem;
@@ -38,7 +38,7 @@ impl Unread {
     pub fn identify(&self, rule: &Rule, found: &Found) -> Result<Identity, Unclaimed> {
         let key = match (self.head.key(rule, found.as_deref().unwrap_or_default()), found) {
             // The service may read such a body, and its client relies on the key in it.
-            (Ok(None), Err(why)) if !matches!(why, Unfit::Kind | Unfit::Syntax) => {
+            (Ok(None), Err(why)) if !matches!(why, CanonicalizeError::Kind | CanonicalizeError::Syntax) => {
                 Err(KeyError::UnreadableBody { why: why.as_str() })
             }
             (key, _) => key,
@@ -52,7 +52,7 @@ impl Unread {
 pub(super) fn identify(
     rule: &Rule,
     head: &RequestHead<'_>,
-    cx: &mut Cx<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
     check_protocol(rule, head, cx)?;
     let mut values = None;
@@ -80,7 +80,7 @@ pub(super) fn identify(
         let problem = Problem::InvalidScope { why: error.to_string() };
         Unclaimed::Refused(problem, Counter::RejectedInvalidScope)
     })?;
-    if cx.common.has_one_caller {
+    if cx.env.has_one_caller {
         scope.mark_as_only_one();
     }
     if head.headers.number("content-length").unwrap_or(0) > rule.max_request_body_bytes {
@@ -109,7 +109,7 @@ fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
 }
 
 /// Checks for gRPC, upgrades and ambiguous requests, which could evade the rule.
-fn check_protocol(rule: &Rule, head: &RequestHead<'_>, cx: &Cx<'_>) -> Result<(), Unclaimed> {
+fn check_protocol(rule: &Rule, head: &RequestHead<'_>, cx: &StepContext<'_>) -> Result<(), Unclaimed> {
     if let Some(bypass) = protocol_bypass(head.headers) {
         let (policy, problem, counter) = if bypass == Bypass::Grpc {
             (rule.grpc, Problem::GrpcNotProtected, Counter::RejectedGrpc)
@@ -125,7 +125,7 @@ fn check_protocol(rule: &Rule, head: &RequestHead<'_>, cx: &Cx<'_>) -> Result<()
         format!("Methods are case-sensitive: write {method}")
     } else if head.authority().is_ambiguous {
         "The host must consist of a name and an optional port".to_owned()
-    } else if is_between_rules(&cx.common.config.rules, head) {
+    } else if is_between_rules(&cx.env.config.rules, head) {
         "The path is ambiguous: remove its dot segments".to_owned()
     } else {
         return Ok(());

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Cx, Effect, Forwarded, State, StoreOp, Warning};
+use super::{Effect, Forwarded, State, StepContext, StoreOp, Warning};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
@@ -70,7 +70,7 @@ impl Lease {
     }
 
     /// Asks for a renewal when a third of the lease is over.
-    pub fn renew_if_due(&mut self, cx: &mut Cx<'_>) {
+    pub fn renew_if_due(&mut self, cx: &mut StepContext<'_>) {
         if self.renewal.is_some() || self.is_lost || cx.now < self.renew_at {
             return;
         }
@@ -79,7 +79,7 @@ impl Lease {
         cx.push(Effect::Store(StoreOp::Renew(self.claim, write)));
     }
 
-    pub fn on_renewed(&mut self, answer: &Result<WriteReply, StoreError>, cx: &mut Cx<'_>) {
+    pub fn on_renewed(&mut self, answer: &Result<WriteReply, StoreError>, cx: &mut StepContext<'_>) {
         let asked_at = self.renewal.take().unwrap_or(self.asked_at);
         match answer {
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) => {
@@ -137,7 +137,7 @@ impl Handover {
     }
 
     /// Continues the claim in the next pass.
-    pub(super) fn adopt(self, cx: &mut Cx<'_>) -> State {
+    pub(super) fn adopt(self, cx: &mut StepContext<'_>) -> State {
         let Self { mut lease, request_origin, started, protected } = self;
         lease.ran_before = Some(Reason::Redirected);
         // The reply to a pending renewal goes to the pass that requested it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::clock::Timestamp;
 use crate::config::{Mode, Rule};
-use crate::quota::budget::NoRoom;
+use crate::quota::budget::QuotaError;
 use crate::quota::usage::{Charge, Usage, Witness};
 use crate::record::Owner;
 use crate::response::replay::{status_of, tombstone_of};
@@ -84,7 +84,7 @@ impl Records {
     ///
     /// # Errors
     /// Fails if the limit or the caller's share is exceeded.
-    pub(super) fn add(&mut self, claim: &ClaimRef, rule: &Rule, now: Timestamp) -> Result<(), NoRoom> {
+    pub(super) fn add(&mut self, claim: &ClaimRef, rule: &Rule, now: Timestamp) -> Result<(), QuotaError> {
         let Some(usage) = self.counter_of(rule.mode) else { return Ok(()) };
         let charge = Charge::new(claim.key.caller(), 1, rule.record_ttl, now);
         usage.admit(charge, now)?;

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use super::claim::{Marks, Request, ask};
+use super::claim::{HeadersToStrip, Request, ask};
 use super::identify::{Identity, Unclaimed, Unread, identify, too_large};
 use super::shadow::Shadow;
-use super::{Body, Cx, Effect, State, Warning};
+use super::{Body, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::{Execution, Mode, Rule};
 use crate::http::headers::{HeaderBlock, RequestHead};
@@ -39,10 +39,10 @@ pub(super) fn on_head(
     head: &RequestHead<'_>,
     end: bool,
     owner: Owner,
-    cx: &mut Cx<'_>,
+    cx: &mut StepContext<'_>,
 ) -> State {
     if rule.mode == Mode::Shadow {
-        Marks::own(head.headers).remove(cx);
+        HeadersToStrip::own(head.headers).remove(cx);
         return Shadow::begin(rule, head, end, owner, cx)
             .map_or(State::Bypassed, |shadow| State::Shadow(Box::new(shadow)));
     }
@@ -53,7 +53,7 @@ pub(super) fn on_head(
             if is_passed && head.headers.first(&rule.header).is_some() {
                 cx.count(Counter::BypassedKeyIgnored);
             }
-            return leave(why, &rule, Marks::own(head.headers), cx);
+            return leave(why, &rule, HeadersToStrip::own(head.headers), cx);
         }
     };
     let hasher = FingerprintHasher::start(&rule, head);
@@ -61,14 +61,14 @@ pub(super) fn on_head(
         key,
         client_key,
         owner,
-        provenance: cx.common.provenance(&rule, head.headers),
+        provenance: cx.env.provenance(&rule, head.headers),
         origin: head
             .headers
             .first("origin")
             .filter(|origin| origin.len() <= LONGEST_ORIGIN)
             .map(<[u8]>::to_vec),
-        marks: Marks::of_covered(&rule, head.headers),
-        held: cx.common.held.begin(key.caller()),
+        marks: HeadersToStrip::of_covered(&rule, head.headers),
+        held: cx.env.held.begin(key.caller()),
         is_body_open: false,
         is_inline_only: matches!(rule.execution, Execution::Detached { .. }) && !fits_a_callout(head.headers),
         rule,
@@ -82,7 +82,7 @@ pub(super) fn on_head(
 }
 
 /// Refuses or bypasses an unclaimed request.
-fn leave(why: Unclaimed, rule: &Rule, marks: Marks, cx: &mut Cx<'_>) -> State {
+fn leave(why: Unclaimed, rule: &Rule, marks: HeadersToStrip, cx: &mut StepContext<'_>) -> State {
     match why {
         Unclaimed::Refused(problem, counter) => cx.refuse(problem, counter, Some(rule)),
         Unclaimed::Passed(bypass) => {
@@ -97,7 +97,12 @@ fn leave(why: Unclaimed, rule: &Rule, marks: Marks, cx: &mut Cx<'_>) -> State {
 }
 
 /// Requests the claim once the needed parts of the request have arrived.
-fn claim(mut request: Request, unread: Option<Unread>, hasher: FingerprintHasher, cx: &mut Cx<'_>) -> State {
+fn claim(
+    mut request: Request,
+    unread: Option<Unread>,
+    hasher: FingerprintHasher,
+    cx: &mut StepContext<'_>,
+) -> State {
     let taken = hasher.finish();
     if taken.unfit.is_some() {
         cx.count(Counter::FingerprintFallback);
@@ -115,23 +120,29 @@ pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Resul
     if held.bytes().saturating_add(arrived as u64) > rule.max_request_body_bytes {
         return Err((too_large(rule), Counter::RejectedTooLarge));
     }
-    held.grow(arrived as u64).map_err(Cx::no_room)
+    held.grow(arrived as u64).map_err(StepContext::no_room)
 }
 
 impl Request {
     /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if the request is refused.
-    pub fn on_body(&mut self, arrived: usize, end: bool, cx: &mut Cx<'_>) -> Option<State> {
+    pub fn on_body(&mut self, arrived: usize, end: bool, cx: &mut StepContext<'_>) -> Option<State> {
         self.is_body_open = !end;
         // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been forwarded
         // unbuffered.
-        let (problem, counter) = Cx::no_room(self.held.grow(arrived as u64).err()?);
+        let (problem, counter) = StepContext::no_room(self.held.grow(arrived as u64).err()?);
         Some(cx.refuse(problem, counter, Some(&self.rule)))
     }
 }
 
 impl Reading {
-    pub fn on_body(mut self: Box<Self>, chunk: &[u8], arrived: usize, end: bool, cx: &mut Cx<'_>) -> State {
-        cx.common.has_seen_body = true;
+    pub fn on_body(
+        mut self: Box<Self>,
+        chunk: &[u8],
+        arrived: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        cx.env.has_seen_body = true;
         if let Err((problem, counter)) = hold(&mut self.request.held, &self.request.rule, arrived) {
             return cx.refuse(problem, counter, Some(&self.request.rule));
         }
@@ -143,17 +154,17 @@ impl Reading {
         State::Reading(self)
     }
 
-    pub fn on_trailers(mut self: Box<Self>, body: &[u8], cx: &mut Cx<'_>) -> State {
+    pub fn on_trailers(mut self: Box<Self>, body: &[u8], cx: &mut StepContext<'_>) -> State {
         self.hasher.update_body(body);
         self.request.is_inline_only = true;
         claim(self.request, self.unread, self.hasher, cx)
     }
 
-    pub fn on_ticked(self: Box<Self>, cx: &mut Cx<'_>) -> State {
+    pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if cx.now.since(self.progress_at) < self.request.rule.body_timeout && cx.now < self.until {
             return State::Reading(self);
         }
-        if !cx.common.has_seen_body {
+        if !cx.env.has_seen_body {
             cx.count(Counter::StopIterationMissing);
             cx.push(Effect::Warn(Warning::StopIterationMissing));
         }

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use crate::config::LEAST_EXECUTION_BYTES;
-use crate::quota::budget::{Budget, NoRoom, Reservation};
+use crate::quota::budget::{Budget, QuotaError, Reservation};
 use crate::request::caller::Caller;
 
 /// The part of a response that always counts towards `limits.detached_bytes`.
@@ -19,7 +19,7 @@ const RESERVE_FROM_BYTES: u64 = 64 << 20;
 
 /// What one detached execution has reserved.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct ExecutionMemory {
     request_bytes: u64,
     /// Its part of `limits.detached_bytes`.
     own: Reservation,
@@ -32,7 +32,7 @@ pub(super) fn reserve_for(detached_bytes: u64) -> Rc<Budget> {
     Budget::new(if detached_bytes >= RESERVE_FROM_BYTES { RESERVE_BYTES } else { 0 })
 }
 
-impl Room {
+impl ExecutionMemory {
     /// Reserves memory for a request body and a response. What the `reserve` lacks comes from `detached`.
     pub fn take(
         detached: &Rc<Budget>,
@@ -40,7 +40,7 @@ impl Room {
         caller: Caller,
         request_bytes: u64,
         response_bytes: u64,
-    ) -> Result<Self, NoRoom> {
+    ) -> Result<Self, QuotaError> {
         let reserved = reserve
             .reserve(caller, response_bytes.saturating_sub(USUAL_RESPONSE_BYTES))
             .unwrap_or_else(|_| reserve.begin(caller));

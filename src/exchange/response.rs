@@ -7,7 +7,7 @@ use super::claim::Request;
 use super::lease::{Handover, Lease};
 use super::request::hold;
 use super::saving::Delivery;
-use super::{ATTEMPT_HEADER, Body, Cx, Effect, State};
+use super::{ATTEMPT_HEADER, Body, Effect, State, StepContext};
 use crate::clock::Timestamp;
 use crate::config::{Commit, StatusMeaning};
 use crate::http::headers::HeaderBlock;
@@ -55,7 +55,13 @@ enum LastFrame {
 
 impl Request {
     /// Forwards the request upstream.
-    pub fn forward(self, claim: ClaimRef, protected: bool, asked_at: Timestamp, cx: &mut Cx<'_>) -> State {
+    pub fn forward(
+        self,
+        claim: ClaimRef,
+        protected: bool,
+        asked_at: Timestamp,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         self.marks.remove(cx);
         cx.announce(&claim);
         if claim.attempt > 1 {
@@ -80,7 +86,7 @@ impl Forwarded {
         (200..300).contains(&status) && self.lease.rule.statuses.meaning(status) == StatusMeaning::Replay
     }
 
-    pub fn on_body(mut self: Box<Self>, arrived: usize, end: bool, cx: &mut Cx<'_>) -> State {
+    pub fn on_body(mut self: Box<Self>, arrived: usize, end: bool, cx: &mut StepContext<'_>) -> State {
         let Some(held) = &mut self.held_back else { return State::Forwarded(self) };
         if let Err((problem, counter)) = hold(held, &self.lease.rule, arrived) {
             return self.give_back(problem, counter, cx);
@@ -89,14 +95,14 @@ impl Forwarded {
     }
 
     /// Resumes the request, unless another Envoy may have taken over by now.
-    pub fn go_on(self: Box<Self>, cx: &mut Cx<'_>) -> State {
+    pub fn go_on(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if self.protected && !self.lease.holds(cx.now) {
             return self.give_back(Problem::StoreUnavailable, Counter::StoreErrors, cx);
         }
         State::Forwarded(self)
     }
 
-    pub fn on_ticked(mut self: Box<Self>, cx: &mut Cx<'_>) -> State {
+    pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if self.held_back.is_some() && cx.now >= self.started.after(self.lease.rule.body_deadline) {
             return self.give_back(Problem::BodyTimeout, Counter::RejectedBodyTimeout, cx);
         }
@@ -105,7 +111,7 @@ impl Forwarded {
     }
 
     /// Refuses a request of which no part was forwarded.
-    fn give_back(self, problem: Problem, counter: Counter, cx: &mut Cx<'_>) -> State {
+    fn give_back(self, problem: Problem, counter: Counter, cx: &mut StepContext<'_>) -> State {
         let word = format!("refused.{}", problem.kind());
         let reply = cx.problem(problem, Some((&self.lease.client_key, &self.lease.claim.key)));
         cx.count(counter);
@@ -120,7 +126,7 @@ impl Forwarded {
         facts: &ResponseFacts<'_>,
         headers: Option<&HeaderBlock>,
         end: bool,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) -> State {
         let Self { mut lease, request_origin, started, protected, .. } = self;
         lease.note_attempts(facts.attempts);
@@ -139,15 +145,15 @@ impl Forwarded {
         let purpose = Purpose::Keep {
             request_origin: request_origin.as_deref(),
             provenance: &lease.provenance,
-            room: Some(cx.common.captured.begin(lease.claim.key.caller())),
+            room: Some(cx.env.captured.begin(lease.claim.key.caller())),
         };
         let head = ResponseHead { status: facts.status, headers, end };
-        let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.common);
+        let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.env);
         let responding = Responding { lease, started, capture, last_frame: LastFrame::Expected };
         if end { responding.finish(cx) } else { State::Responding(Box::new(responding)) }
     }
 
-    pub fn on_closed(self, facts: &ClosingFacts<'_>, cx: &mut Cx<'_>) -> State {
+    pub fn on_closed(self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
         let Self { lease, request_origin, started, protected, held_back } = self;
         if held_back.is_some() {
             return lease.end_stream(Outcome::NotSent, None, false, cx);
@@ -178,7 +184,13 @@ impl Responding {
         self.capture.needs()
     }
 
-    pub fn on_body(mut self: Box<Self>, chunk: &[u8], skipped: usize, end: bool, cx: &mut Cx<'_>) -> State {
+    pub fn on_body(
+        mut self: Box<Self>,
+        chunk: &[u8],
+        skipped: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         self.capture.on_body(chunk, skipped, &self.lease.rule);
         if end {
             return self.finish(cx);
@@ -193,12 +205,12 @@ impl Responding {
         State::Responding(self)
     }
 
-    pub fn on_trailers(mut self, cx: &mut Cx<'_>) -> State {
+    pub fn on_trailers(mut self, cx: &mut StepContext<'_>) -> State {
         self.capture.drop_body();
         self.finish(cx)
     }
 
-    pub fn on_ticked(mut self: Box<Self>, cx: &mut Cx<'_>) -> State {
+    pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if let LastFrame::Held(since) = self.last_frame
             && cx.now.since(since) >= LAST_FRAME_HELD
         {
@@ -208,7 +220,7 @@ impl Responding {
         State::Responding(self)
     }
 
-    pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut Cx<'_>) -> State {
+    pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
         match self.capture.on_closed(facts, &self.lease.rule) {
             Some(outcome) => self.lease.end_stream(outcome, None, false, cx),
             None => self.finish(cx),
@@ -216,8 +228,8 @@ impl Responding {
     }
 
     /// Ends the claim after the upstream response has ended.
-    fn finish(self, cx: &mut Cx<'_>) -> State {
-        cx.common.learn_time(&self.lease.rule, cx.now.since(self.started));
+    fn finish(self, cx: &mut StepContext<'_>) -> State {
+        cx.env.learn_time(&self.lease.rule, cx.now.since(self.started));
         let outcome = self.capture.outcome(&self.lease.rule);
         self.lease.end_stream(outcome, self.capture.finish(), true, cx)
     }

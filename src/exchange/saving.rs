@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use super::capture::Captured;
 use super::lease::Lease;
-use super::reservation::Room;
-use super::{Cx, Effect, Gate, Head, State, StoreOp};
+use super::reservation::ExecutionMemory;
+use super::{Effect, Gate, Head, State, StepContext, StoreOp};
 use crate::config::{Commit, Rule};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
@@ -29,7 +29,7 @@ pub(super) struct Saving {
     /// Covers the write of an inline execution.
     _captured: Option<Reservation>,
     /// Covers the request and the response of a detached execution.
-    room: Option<Room>,
+    room: Option<ExecutionMemory>,
 }
 
 /// How the client gets the answer whose record is being written.
@@ -85,7 +85,7 @@ impl Lease {
         outcome: Outcome,
         response: Option<Captured>,
         has_response: bool,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) -> State {
         let holds_response = has_response && self.rule.commit == Commit::BeforeResponseEnd;
         State::Saving(Box::new(self.end(outcome, response, Delivery::Stream { holds_response }, cx)))
@@ -97,7 +97,7 @@ impl Lease {
         outcome: Outcome,
         mut response: Option<Captured>,
         delivery: Delivery,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Saving {
         let Self { claim, rule, ran_before, .. } = self;
         let outcome = match (outcome, ran_before) {
@@ -115,7 +115,7 @@ impl Lease {
         let (write, word) = match claim_end(&rule, outcome) {
             ClaimEnd::Complete => {
                 let Captured { encoded, room } = response.unwrap_or_default();
-                let encoded = cx.common.records.fit(&claim, encoded, &rule, cx.now);
+                let encoded = cx.env.records.fit(&claim, encoded, &rule, cx.now);
                 has_body = !is_tombstone(&encoded);
                 if !has_body {
                     cx.count(Counter::Tombstones);
@@ -137,7 +137,7 @@ impl Lease {
                 (Write::Release, counter.name().into())
             }
         };
-        cx.common.records.end(&claim, &write, &rule, cx.now);
+        cx.env.records.end(&claim, &write, &rule, cx.now);
         cx.publish(&word, &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
         Saving { claim, rule, write, has_body, delivery, _captured: captured, room: None }
@@ -145,18 +145,18 @@ impl Lease {
 }
 
 /// Stores a redirect in a record of its own for retries, because the redirected request will take the key.
-fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut Cx<'_>) {
+fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
-    if cx.common.records.add(&claim, rule, cx.now).is_ok() {
-        let redirect = cx.common.records.fit(&claim, redirect, rule, cx.now);
+    if cx.env.records.add(&claim, rule, cx.now).is_ok() {
+        let redirect = cx.env.records.fit(&claim, redirect, rule, cx.now);
         let write = complete(&claim, redirect, rule, cx);
-        cx.common.records.end(&claim, &write, rule, cx.now);
+        cx.env.records.end(&claim, &write, rule, cx.now);
         cx.push(Effect::Outbox { claim, write, rule: Rc::clone(rule) });
     }
 }
 
-fn complete(claim: &ClaimRef, encoded: Vec<u8>, rule: &Rule, cx: &Cx<'_>) -> Write {
-    let response = Rc::from(cx.common.protection.seal(claim, encoded, cx.now));
+fn complete(claim: &ClaimRef, encoded: Vec<u8>, rule: &Rule, cx: &StepContext<'_>) -> Write {
+    let response = Rc::from(cx.env.protection.seal(claim, encoded, cx.now));
     Write::Complete { response, record_ttl: rule.record_ttl }
 }
 
@@ -169,7 +169,12 @@ fn bytes_of(write: &Write) -> u64 {
 
 impl Saving {
     /// Takes over the `room` of a detached execution, and the `reply` if a client waits for it.
-    pub fn hold_detached(&mut self, reply: Option<LocalReply>, mut room: Room, cx: &mut Cx<'_>) {
+    pub fn hold_detached(
+        &mut self,
+        reply: Option<LocalReply>,
+        mut room: ExecutionMemory,
+        cx: &mut StepContext<'_>,
+    ) {
         let mut held = bytes_of(&self.write);
         self.delivery = match reply {
             None => Delivery::NoClient,
@@ -190,7 +195,7 @@ impl Saving {
         self.room = Some(room);
     }
 
-    pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut Cx<'_>) {
+    pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         match &mut self.delivery {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
             Delivery::Before(own) => replace_head(own.take(), headers, cx),
@@ -199,7 +204,7 @@ impl Saving {
         }
     }
 
-    pub fn on_saved(self, answer: Result<WriteReply, StoreError>, cx: &mut Cx<'_>) -> State {
+    pub fn on_saved(self, answer: Result<WriteReply, StoreError>, cx: &mut StepContext<'_>) -> State {
         let Self { claim, rule, write, delivery, .. } = self;
         match answer {
             Ok(WriteReply::Applied) => {}
@@ -215,20 +220,20 @@ impl Saving {
             Delivery::Stream { .. } => State::Done,
             Delivery::After { mut reply, body_in_write } => {
                 if let (Some(length), Write::Complete { response, .. }) = (body_in_write, &write) {
-                    let opened = cx.common.protection.open(&claim.key, &claim.fingerprint, response.to_vec());
+                    let opened = cx.env.protection.open(&claim.key, &claim.fingerprint, response.to_vec());
                     reply.content = opened.unwrap_or_default();
                     reply.body_at = reply.content.len().saturating_sub(length);
                 }
                 cx.send(reply)
             }
             Delivery::Before(own) => State::Replying(own),
-            Delivery::NoClient => State::Spent,
+            Delivery::NoClient => State::ClientGone,
         }
     }
 }
 
 /// Restores the filter's own headers in the response that Envoy built from them.
-pub(super) fn replace_head(own: Option<HeaderBlock>, made: Option<&HeaderBlock>, cx: &mut Cx<'_>) {
+pub(super) fn replace_head(own: Option<HeaderBlock>, made: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
     if let Some(head) = own.zip(made).and_then(|(own, made)| put_right(&own, made)) {
         cx.push(Effect::ReplaceResponseHead(head));
     }

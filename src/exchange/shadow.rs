@@ -18,14 +18,14 @@ use sha2::{Digest as _, Sha256};
 use super::capture::{Capture, Purpose, ResponseHead};
 use super::identify::{Identity, Unclaimed, Unread, identify};
 use super::lease::Lease;
-use super::{Body, Cx, Effect, Event, Gate, Head, Needs, State, StoreAnswer, StoreOp};
+use super::{Body, Effect, Event, Gate, Head, Needs, State, StepContext, StoreAnswer, StoreOp};
 use crate::config::Rule;
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
 use crate::record::{ClaimTerms, Owner, Provenance};
-use crate::request::fingerprint::{FingerprintHasher, Plain, Taken};
+use crate::request::fingerprint::{FingerprintHasher, Plain, RequestDigests};
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::response::outcome::{
     ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, claim_end, closed_reason, response_source,
@@ -59,7 +59,7 @@ pub(super) struct Shadow {
 #[derive(Debug)]
 enum Phase {
     Hashing { hasher: FingerprintHasher, body: Vec<u8>, held: Reservation },
-    Asking { taken: Taken, ended: Option<(Outcome, Kept)> },
+    Asking { taken: RequestDigests, ended: Option<(Outcome, Kept)> },
     Holding(Lease),
     Ending,
     Done,
@@ -80,7 +80,7 @@ impl Shadow {
         head: &RequestHead<'_>,
         end: bool,
         owner: Owner,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Option<Self> {
         let (Identity { client_key, key }, unread) = match identify(&rule, head, cx) {
             Ok(identity) => identity,
@@ -92,11 +92,11 @@ impl Shadow {
         };
         let hasher = FingerprintHasher::start(&rule, head);
         let whole = end || !hasher.takes_body();
-        let held = cx.common.shadow_held.begin(key.caller());
+        let held = cx.env.shadow_held.begin(key.caller());
         let mut shadow = Self {
             key,
             client_key,
-            provenance: cx.common.provenance(&rule, head.headers),
+            provenance: cx.env.provenance(&rule, head.headers),
             rule,
             owner,
             unread,
@@ -110,7 +110,7 @@ impl Shadow {
         Some(shadow)
     }
 
-    pub(super) fn on_event(mut self: Box<Self>, event: Event<'_>, cx: &mut Cx<'_>) -> State {
+    pub(super) fn on_event(mut self: Box<Self>, event: Event<'_>, cx: &mut StepContext<'_>) -> State {
         match event {
             Event::RequestHead { .. }
             | Event::Adopted(_)
@@ -146,7 +146,7 @@ impl Shadow {
         }
     }
 
-    fn on_request_body(&mut self, chunk: &[u8], end: bool, cx: &mut Cx<'_>) {
+    fn on_request_body(&mut self, chunk: &[u8], end: bool, cx: &mut StepContext<'_>) {
         let Phase::Hashing { hasher, body, held } = &mut self.phase else { return };
         let has_room = held.grow(chunk.len() as u64).is_ok();
         if !has_room || held.bytes() > self.rule.max_request_body_bytes {
@@ -165,13 +165,13 @@ impl Shadow {
         }
     }
 
-    fn ask(&mut self, cx: &mut Cx<'_>) {
+    fn ask(&mut self, cx: &mut StepContext<'_>) {
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
         let Phase::Hashing { mut hasher, body, .. } = phase else { return };
         hasher.update_body(&body);
         if !body.is_empty() {
             let plain = Plain::from_bytes(Sha256::digest(&body).into());
-            self.spelling = cx.common.protection.fingerprint(plain).bytes().to_vec();
+            self.spelling = cx.env.protection.fingerprint(plain).bytes().to_vec();
         }
         let taken = hasher.finish();
         if taken.unfit.is_some() {
@@ -183,7 +183,7 @@ impl Shadow {
             Some(Err(Unclaimed::Passed(_))) => return,
             Some(Err(Unclaimed::Refused(..))) => return cx.count(Counter::ShadowRejected),
         }
-        let fingerprint = cx.common.protection.fingerprint(taken.current);
+        let fingerprint = cx.env.protection.fingerprint(taken.current);
         let terms = ClaimTerms {
             owner: self.owner,
             fingerprint,
@@ -199,7 +199,7 @@ impl Shadow {
         })));
     }
 
-    fn on_store_answered(&mut self, answer: StoreAnswer, cx: &mut Cx<'_>) {
+    fn on_store_answered(&mut self, answer: StoreAnswer, cx: &mut StepContext<'_>) {
         match (std::mem::replace(&mut self.phase, Phase::Done), answer) {
             (Phase::Asking { taken, ended }, StoreAnswer::Claim(answer)) => {
                 self.on_claim_answered(&taken, ended, answer, cx);
@@ -230,16 +230,16 @@ impl Shadow {
 
     fn on_claim_answered(
         &mut self,
-        taken: &Taken,
+        taken: &RequestDigests,
         ended: Option<(Outcome, Kept)>,
         answer: Result<ClaimReply, StoreError>,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) {
         let counter = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
-                let fingerprint = cx.common.protection.fingerprint(taken.current);
+                let fingerprint = cx.env.protection.fingerprint(taken.current);
                 let claim = ClaimRef { key: self.key, owner: self.owner, fingerprint, attempt };
-                if attempt == 1 && cx.common.records.add(&claim, &self.rule, cx.now).is_err() {
+                if attempt == 1 && cx.env.records.add(&claim, &self.rule, cx.now).is_err() {
                     self.phase = Phase::Ending;
                     cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
                     return cx.count(Counter::ShadowRejected);
@@ -262,9 +262,7 @@ impl Shadow {
                 | ClaimReply::Abandoned { fingerprint: found }
                 | ClaimReply::Completed { fingerprint: found, .. }
                 | ClaimReply::Failed { fingerprint: found, .. },
-            ) if !taken.all().any(|plain| cx.common.protection.is_of(found, plain)) => {
-                Counter::ShadowMismatches
-            }
+            ) if !taken.all().any(|plain| cx.env.protection.is_of(found, plain)) => Counter::ShadowMismatches,
             Ok(ClaimReply::InFlight { .. }) => Counter::ShadowConflicts,
             Ok(ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. }) => Counter::ShadowFailedReplies,
             Ok(ClaimReply::Completed { response, .. }) => match StoredResponse::decode(&response) {
@@ -293,7 +291,7 @@ impl Shadow {
         facts: &ResponseFacts<'_>,
         headers: Option<&HeaderBlock>,
         end: bool,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) {
         match response_source(facts, self.rule.trust_route_retries) {
             ResponseSource::Upstream => {}
@@ -303,13 +301,13 @@ impl Shadow {
             }
         }
         let head = ResponseHead { status: facts.status, headers, end };
-        self.response = Some(Capture::start(head, &self.rule, &self.client_key, Purpose::Measure, cx.common));
+        self.response = Some(Capture::start(head, &self.rule, &self.client_key, Purpose::Measure, cx.env));
         if end {
             self.on_response_end(cx);
         }
     }
 
-    fn on_response_body(&mut self, chunk: &[u8], skipped: usize, end: bool, cx: &mut Cx<'_>) {
+    fn on_response_body(&mut self, chunk: &[u8], skipped: usize, end: bool, cx: &mut StepContext<'_>) {
         let Some(capture) = &mut self.response else { return };
         capture.on_body(chunk, skipped, &self.rule);
         if end {
@@ -317,13 +315,13 @@ impl Shadow {
         }
     }
 
-    fn on_response_end(&mut self, cx: &mut Cx<'_>) {
+    fn on_response_end(&mut self, cx: &mut StepContext<'_>) {
         let Some(capture) = self.response.take() else { return };
         let kept = if capture.is_whole() { Kept::Whole } else { Kept::Tombstone };
         self.end(capture.outcome(&self.rule), kept(capture.status()), cx);
     }
 
-    fn on_closed(&mut self, facts: &ClosingFacts<'_>, cx: &mut Cx<'_>) {
+    fn on_closed(&mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) {
         let outcome = match &mut self.response {
             Some(capture) => capture.on_closed(facts, &self.rule),
             None => Some(Outcome::Failed(closed_reason(facts, false))),
@@ -337,13 +335,13 @@ impl Shadow {
         }
     }
 
-    fn on_ticked(&mut self, cx: &mut Cx<'_>) {
+    fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
         if let Phase::Holding(lease) = &mut self.phase {
             lease.renew_if_due(cx);
         }
     }
 
-    fn end(&mut self, outcome: Outcome, kept: Kept, cx: &mut Cx<'_>) {
+    fn end(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
             Phase::Asking { taken, .. } => {
                 self.phase = Phase::Asking { taken, ended: Some((outcome, kept)) };
@@ -357,7 +355,7 @@ impl Shadow {
                     ClaimEnd::Fail(reason) => Write::Fail { reason, failed_ttl: self.rule.failed_ttl },
                     ClaimEnd::Release(_) => Write::Release,
                 };
-                cx.common.records.end(&lease.claim, &write, &self.rule, cx.now);
+                cx.env.records.end(&lease.claim, &write, &self.rule, cx.now);
                 cx.push(Effect::Store(StoreOp::End(lease.claim, write)));
             }
             phase @ (Phase::Hashing { .. } | Phase::Ending | Phase::Done) => {

@@ -33,7 +33,7 @@ pub(super) enum State {
     /// `mode: shadow`.
     Shadow(Box<Shadow>),
     /// The client left during a detached execution. Its held request is never forwarded.
-    Spent,
+    ClientGone,
     /// Nothing is left to do.
     Done,
 }
@@ -101,13 +101,13 @@ impl State {
             Self::Saving(saving)                  => row(Unseen, saving.delivery.head(), Unseen,  false, saving.delivery.gate()),
             Self::Replying(own)                   => row(Unseen, if own.is_some() { Lines } else { Head::Unseen }, Unseen, false, Pass),
             Self::Shadow(shadow)                  => shadow.needs(),
-            Self::Spent                           => row(Unseen, Head::Unseen,    Unseen,           false, HoldRequest),
+            Self::ClientGone                           => row(Unseen, Head::Unseen,    Unseen,           false, HoldRequest),
         }
     }
 
     /// Whether the exchange ignores all events except the end of the stream.
     pub const fn is_inert(&self) -> bool {
-        matches!(self, Self::Idle | Self::Bypassed | Self::Replying(None) | Self::Spent | Self::Done)
+        matches!(self, Self::Idle | Self::Bypassed | Self::Replying(None) | Self::ClientGone | Self::Done)
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
     use crate::clock::Timestamp;
-    use crate::exchange::{Common, Effect, Event, Exchange, ExecutionAnswer, StoreAnswer, StoreOp};
+    use crate::exchange::{Effect, Event, Exchange, ExchangeEnv, ExecutionAnswer, StoreAnswer, StoreOp};
     use crate::http::headers::HeaderBlock;
     use crate::record::Owner;
     use crate::record::encryption::Protection;
@@ -138,7 +138,7 @@ mod tests {
         "Executing",
         "Saving",
         "Replying",
-        "Spent",
+        "ClientGone",
         "Done",
     ];
 
@@ -155,7 +155,7 @@ mod tests {
             State::Saving(_) => "Saving",
             State::Replying(_) => "Replying",
             State::Shadow(_) => "Shadow",
-            State::Spent => "Spent",
+            State::ClientGone => "ClientGone",
             State::Done => "Done",
         }
     }
@@ -212,8 +212,8 @@ mod tests {
             r#"{{"store": {{"shared_data": {{}}}}, "execute_cluster": "executions", "rules": [{{"name": "r", "match": {{"methods": ["POST"]}},
                 "scope": [{{"constant": "a"}}] {rule}}}]}}"#
         );
-        let mut common = Common::new(crate::config::load(text.as_bytes()).unwrap(), Protection::default());
-        let rule = common.config.rules[0].clone();
+        let mut env = ExchangeEnv::new(crate::config::load(text.as_bytes()).unwrap(), Protection::default());
+        let rule = env.config.rules[0].clone();
         let request = if has_key { Request::new().line("idempotency-key", "k") } else { Request::new() };
         let details =
             if rule.mode == crate::config::Mode::Enforce { "x-idempotency-execution-details" } else { "x" };
@@ -247,7 +247,7 @@ mod tests {
         let mut exchange = Exchange::default();
         seen.note(&exchange);
         for event in events {
-            let mut step = exchange.handle(event, Timestamp::from_millis(1), &mut common);
+            let mut step = exchange.handle(event, Timestamp::from_millis(1), &mut env);
             seen.note(&exchange);
             while let Some(op) = step
                 .effects
@@ -265,7 +265,7 @@ mod tests {
                     (StoreOp::Renew(..), _) => StoreAnswer::Renew(Ok(WriteReply::Applied)),
                     (StoreOp::End(..), _) => StoreAnswer::End(Ok(WriteReply::Applied)),
                 };
-                step = exchange.handle(Event::StoreAnswered(answer), Timestamp::from_millis(1), &mut common);
+                step = exchange.handle(Event::StoreAnswered(answer), Timestamp::from_millis(1), &mut env);
                 seen.note(&exchange);
             }
         }

@@ -17,12 +17,16 @@ pub struct Budget {
 
 /// Why a reservation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoRoom {
+pub enum QuotaError {
     /// The budget is exhausted.
     Full,
     /// The caller holds more than its share.
     OverShare,
 }
+
+/// The name of [`QuotaError`] in version 0.2.
+#[deprecated(since = "0.3.0", note = "use `QuotaError`")]
+pub type NoRoom = QuotaError;
 
 impl Budget {
     #[must_use]
@@ -50,7 +54,7 @@ impl Budget {
     ///
     /// # Errors
     /// Fails if the limit or the caller's share is exceeded.
-    pub fn reserve(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
+    pub fn reserve(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, QuotaError> {
         let mut reservation = self.begin(caller);
         reservation.grow(bytes)?;
         Ok(reservation)
@@ -60,7 +64,11 @@ impl Budget {
     ///
     /// # Errors
     /// Fails if the limit or this larger share is exceeded.
-    pub fn reserve_beyond_share(self: &Rc<Self>, caller: Caller, bytes: u64) -> Result<Reservation, NoRoom> {
+    pub fn reserve_beyond_share(
+        self: &Rc<Self>,
+        caller: Caller,
+        bytes: u64,
+    ) -> Result<Reservation, QuotaError> {
         let mut reservation = self.begin(caller);
         reservation.grow_within(bytes, 2)?;
         Ok(reservation)
@@ -91,15 +99,15 @@ impl Reservation {
     ///
     /// # Errors
     /// Fails if the limit or the caller's share is exceeded.
-    pub fn grow(&mut self, bytes: u64) -> Result<(), NoRoom> {
+    pub fn grow(&mut self, bytes: u64) -> Result<(), QuotaError> {
         self.grow_within(bytes, 1)
     }
 
-    fn grow_within(&mut self, bytes: u64, shares: u64) -> Result<(), NoRoom> {
+    fn grow_within(&mut self, bytes: u64, shares: u64) -> Result<(), QuotaError> {
         let Budget { limit, held, .. } = &*self.budget;
         let free = self.budget.free();
         if bytes > free {
-            return Err(NoRoom::Full);
+            return Err(QuotaError::Full);
         }
         if bytes == 0 {
             return Ok(());
@@ -108,7 +116,7 @@ impl Reservation {
         let of_caller = callers.get(&self.caller.number()).copied().unwrap_or_default();
         held.set(callers);
         if self.caller.excess(of_caller, free.saturating_mul(shares)) > 0 {
-            return Err(if is_heavy(of_caller, *limit) { NoRoom::OverShare } else { NoRoom::Full });
+            return Err(if is_heavy(of_caller, *limit) { QuotaError::OverShare } else { QuotaError::Full });
         }
         self.add(bytes);
         Ok(())
@@ -172,9 +180,9 @@ mod tests {
     fn what_was_taken_comes_back_and_never_exceeds_the_limit() {
         let budget = Budget::new(100);
         let mut first = budget.reserve(ALICE, 60).unwrap();
-        assert_eq!(budget.reserve(BOB, 41).unwrap_err(), NoRoom::Full);
+        assert_eq!(budget.reserve(BOB, 41).unwrap_err(), QuotaError::Full);
         let second = budget.reserve(BOB, 40).unwrap();
-        assert_eq!(first.grow(1), Err(NoRoom::Full));
+        assert_eq!(first.grow(1), Err(QuotaError::Full));
         assert_eq!((budget.taken(), first.bytes()), (100, 60));
         drop(second);
         assert_eq!(first.grow(40), Ok(()));
@@ -188,7 +196,7 @@ mod tests {
         let budget = Budget::new(1_000);
         let mut of_alice: Vec<_> = std::iter::from_fn(|| budget.reserve(ALICE, 10).ok()).collect();
         assert_eq!(budget.taken(), 760);
-        assert_eq!(budget.reserve(ALICE, 1).unwrap_err(), NoRoom::OverShare);
+        assert_eq!(budget.reserve(ALICE, 1).unwrap_err(), QuotaError::OverShare);
         for _ in 0..100 {
             assert!(budget.reserve(BOB, 200).is_ok());
         }

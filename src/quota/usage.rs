@@ -17,7 +17,7 @@ use std::time::Duration;
 use crate::cas::{Cas, CasError, Slot};
 use crate::clock::Timestamp;
 use crate::encoding::framing::Reader;
-use crate::quota::budget::NoRoom;
+use crate::quota::budget::QuotaError;
 use crate::quota::share::{Caller, is_heavy};
 use crate::record::ClaimRef;
 use crate::record::Owner;
@@ -149,7 +149,7 @@ impl Usage {
     ///
     /// # Errors
     /// Fails if it exceeds the limit or the caller's share.
-    pub fn admit(&mut self, charge: Charge, now: Timestamp) -> Result<(), NoRoom> {
+    pub fn admit(&mut self, charge: Charge, now: Timestamp) -> Result<(), QuotaError> {
         // Only a fresh view may refuse: other workers make room, too.
         if !self.parts.is_empty() && self.fits_batch(&charge) && self.check(&charge, now).is_ok() {
             self.batch_amount += charge.amount;
@@ -230,9 +230,9 @@ impl Usage {
     }
 
     /// Whether a charge has room in this worker's view.
-    fn check(&self, &Charge { caller, amount, .. }: &Charge, now: Timestamp) -> Result<(), NoRoom> {
+    fn check(&self, &Charge { caller, amount, .. }: &Charge, now: Timestamp) -> Result<(), QuotaError> {
         let total = self.total(now);
-        let left = self.limit.saturating_sub(total).checked_sub(amount).ok_or(NoRoom::Full)?;
+        let left = self.limit.saturating_sub(total).checked_sub(amount).ok_or(QuotaError::Full)?;
         // The share decides about the last unit of the charge.
         let is_within =
             |held: u64| caller.excess(held.saturating_add(amount.saturating_sub(1)), left + 1) == 0;
@@ -245,20 +245,20 @@ impl Usage {
             .filter_map(|part| part.callers.iter().find(|[hash, _]| *hash == caller.number()));
         match own.fold(0_u64, |held, [_, amount]| held.saturating_add(*amount)) {
             held if held == 0 || is_within(held) => Ok(()),
-            held if is_heavy(held, self.limit) => Err(NoRoom::OverShare),
-            _ => Err(NoRoom::Full),
+            held if is_heavy(held, self.limit) => Err(QuotaError::OverShare),
+            _ => Err(QuotaError::Full),
         }
     }
 
     /// Adds a charge to this worker's view if it has room.
-    fn count(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), NoRoom> {
+    fn count(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let Some(charge) = charge else { return Ok(()) };
         self.check(&charge, now).map(|()| self.apply(Change::Add(charge)))
     }
 
     /// Adds the batch and one more charge to the summary in one step, and returns whether that charge has room. If the host fails, the
     /// worker continues with its own count.
-    fn synchronize(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), NoRoom> {
+    fn synchronize(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_amount = 0;
         for _ in 0..MAX_TRIES {

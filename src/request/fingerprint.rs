@@ -10,11 +10,11 @@ use std::rc::Rc;
 
 use sha2::{Digest, Sha256};
 
-use crate::config::{AuthorityPart, BodyPart, Recipe, Rule};
+use crate::config::{AuthorityPart, BodyPart, FingerprintSpec, Rule};
 use crate::encoding::framing::{frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
 use crate::request::key::ShortHex;
-use crate::request::payload::{Canonical, Kind, Pointer, Selection, Unfit};
+use crate::request::payload::{Canonical, CanonicalizeError, Kind, Pointer, Selection};
 use crate::sorted::sorted_positions;
 
 /// The framing version. Records carry it, since fingerprints of different versions can't be compared.
@@ -52,7 +52,7 @@ pub struct FingerprintHasher {
     has_body: bool,
     current: Hashing,
     older: Vec<Hashing>,
-    unfit: Option<Unfit>,
+    unfit: Option<CanonicalizeError>,
     found: Found,
 }
 
@@ -92,21 +92,25 @@ impl Plain {
 }
 
 /// The body's values at the rule's [`key_pointers`](Rule::key_pointers), or the parse error.
-pub type Found = Result<Vec<Option<Vec<u8>>>, Unfit>;
+pub type Found = Result<Vec<Option<Vec<u8>>>, CanonicalizeError>;
 
 /// The result of hashing a request.
 #[derive(Debug, Clone)]
-pub struct Taken {
+pub struct RequestDigests {
     /// The hash under the current recipe.
     pub current: Plain,
     /// The hashes under previous recipes.
     pub older: Vec<Plain>,
     /// Why comparison by value fell back to bytes.
-    pub unfit: Option<Unfit>,
+    pub unfit: Option<CanonicalizeError>,
     pub found: Found,
 }
 
-impl Taken {
+/// The name of [`RequestDigests`] in version 0.2.
+#[deprecated(since = "0.3.0", note = "use `RequestDigests`")]
+pub type Taken = RequestDigests;
+
+impl RequestDigests {
     /// Returns the hashes of all recipes.
     pub fn all(&self) -> impl Iterator<Item = Plain> {
         std::iter::once(self.current).chain(self.older.iter().copied())
@@ -156,7 +160,7 @@ impl FingerprintHasher {
         // The same pass finds the values of the key.
         match current.update_body(&rule.fingerprint.body, kind, chunk, &rule.key_pointers) {
             Some(Ok(value)) => {
-                *unfit = value.is_empty().then_some(Unfit::NothingSelected);
+                *unfit = value.is_empty().then_some(CanonicalizeError::NothingSelected);
                 *found = Ok(value.found);
             }
             Some(Err(why)) => (*unfit, *found) = (Some(why), Err(why)),
@@ -173,10 +177,10 @@ impl FingerprintHasher {
 
     /// Returns the hashes. An absent body equals an empty one.
     #[must_use]
-    pub fn finish(self) -> Taken {
+    pub fn finish(self) -> RequestDigests {
         let Self { rule, has_body, current, older, unfit, found, .. } = self;
         let older = rule.older_recipes.iter().zip(older);
-        Taken {
+        RequestDigests {
             current: current.finish(&rule.fingerprint, has_body),
             older: older.map(|(recipe, hashing)| hashing.finish(recipe, has_body)).collect(),
             unfit,
@@ -191,7 +195,7 @@ impl fmt::Debug for FingerprintHasher {
     }
 }
 
-fn recipes(rule: &Rule) -> impl Iterator<Item = &Recipe> {
+fn recipes(rule: &Rule) -> impl Iterator<Item = &FingerprintSpec> {
     std::iter::once(&rule.fingerprint).chain(&rule.older_recipes)
 }
 
@@ -210,7 +214,7 @@ const BYTES: u8 = 1;
 const UNFIT: u8 = 2;
 
 impl Hashing {
-    fn start(recipe: &Recipe, head: &RequestHead<'_>) -> Self {
+    fn start(recipe: &FingerprintSpec, head: &RequestHead<'_>) -> Self {
         let mut hasher = Sha256::new();
         hasher.update([FINGERPRINT_VERSION]);
         update_framed(&mut hasher, head.method());
@@ -242,7 +246,7 @@ impl Hashing {
         kind: &Kind,
         chunk: &[u8],
         sought: &[Pointer],
-    ) -> Option<Result<Canonical, Unfit>> {
+    ) -> Option<Result<Canonical, CanonicalizeError>> {
         let selection = match part {
             BodyPart::Ignored => return None,
             BodyPart::Bytes => {
@@ -270,7 +274,7 @@ impl Hashing {
         self.hasher.update(bytes);
     }
 
-    fn finish(mut self, recipe: &Recipe, has_body: bool) -> Plain {
+    fn finish(mut self, recipe: &FingerprintSpec, has_body: bool) -> Plain {
         if matches!(recipe.body, BodyPart::Value(_)) && !has_body {
             self.hasher.update([UNFIT]);
         }
@@ -284,7 +288,7 @@ impl Hashing {
 }
 
 /// Returns the fingerprint suffix that identifies a recipe. Recipes from version 0.1.0 have none, so their fingerprints are unchanged.
-fn mark_of(recipe: &Recipe) -> Option<[u8; 8]> {
+fn mark_of(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
     let mut hasher = Sha256::new();
     match (&recipe.body, recipe.authority) {
         (BodyPart::Value(selection), _) => {
@@ -363,10 +367,10 @@ mod tests {
     use super::*;
     use crate::request::policy::fixture::{self, Request};
 
-    const DEFAULT: Recipe =
-        Recipe { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
+    const DEFAULT: FingerprintSpec =
+        FingerprintSpec { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
 
-    fn take(policy: &Recipe, request: &Request, chunks: &[&[u8]]) -> Fingerprint {
+    fn take(policy: &FingerprintSpec, request: &Request, chunks: &[&[u8]]) -> Fingerprint {
         let mut rule = fixture::rule();
         rule.fingerprint = policy.clone();
         let mut hasher = FingerprintHasher::start(&Rc::new(rule), &request.head());
@@ -385,8 +389,8 @@ mod tests {
         take(&DEFAULT, &Request::new(), chunks)
     }
 
-    fn listing(headers: &[&str]) -> Recipe {
-        Recipe { headers: headers.iter().map(|name| (*name).to_owned()).collect(), ..DEFAULT }
+    fn listing(headers: &[&str]) -> FingerprintSpec {
+        FingerprintSpec { headers: headers.iter().map(|name| (*name).to_owned()).collect(), ..DEFAULT }
     }
 
     fn assert_all_differ(targets: &[&str]) {
@@ -445,8 +449,8 @@ mod tests {
     /// E11
     #[test]
     fn the_authority_counts_without_case_unless_switched_off() {
-        let off = Recipe { authority: AuthorityPart::Ignored, ..DEFAULT };
-        let of = |policy: &Recipe, host: &str| take(policy, &Request::new().authority(host), &[]);
+        let off = FingerprintSpec { authority: AuthorityPart::Ignored, ..DEFAULT };
+        let of = |policy: &FingerprintSpec, host: &str| take(policy, &Request::new().authority(host), &[]);
         assert_eq!(of(&DEFAULT, "A.Example."), of(&DEFAULT, "a.example"));
         assert_ne!(of(&DEFAULT, "a.example"), of(&DEFAULT, "b.example"));
         assert_eq!(of(&off, "a.example"), of(&off, "b.example"));
@@ -530,7 +534,7 @@ mod tests {
 
     #[test]
     fn without_body_only_the_head_counts() {
-        let head_only = Recipe { body: BodyPart::Ignored, ..DEFAULT };
+        let head_only = FingerprintSpec { body: BodyPart::Ignored, ..DEFAULT };
         let request = Request::new();
         assert_eq!(take(&head_only, &request, &[b"x"]), take(&head_only, &request, &[]));
         assert_ne!(take(&head_only, &request, &[]), take(&DEFAULT, &request, &[]));

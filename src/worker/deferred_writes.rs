@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::host::Host;
-use super::spill_index::Aliases;
+use super::spill_index::SpillIndex;
 use super::store::Backend;
 use super::warnings::Warnings;
 use crate::cas::Cas;
@@ -27,7 +27,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 /// A worker's pending writes and handovers.
 #[derive(Debug)]
-pub struct Owed {
+pub struct DeferredWrites {
     outbox: Outbox,
     /// By the bytes of their owners.
     handovers: BTreeMap<[u8; 16], Waiting>,
@@ -35,7 +35,7 @@ pub struct Owed {
     adopted: Vec<(Vec<u8>, usize)>,
     /// The shared-data key for writes spilled at shutdown.
     spill_name: String,
-    aliases: Option<Aliases>,
+    spill_index: Option<SpillIndex>,
     next_look: Timestamp,
     warnings: Warnings,
 }
@@ -47,7 +47,7 @@ struct Waiting {
     until: Timestamp,
 }
 
-impl Owed {
+impl DeferredWrites {
     /// `store_name` must be the same for all workers on the same store.
     pub fn new(max_bytes: u64, store_name: &str) -> Self {
         let spill_name = format!("idem:outbox:{store_name}");
@@ -55,7 +55,7 @@ impl Owed {
             outbox: Outbox::new(max_bytes),
             handovers: BTreeMap::new(),
             adopted: Vec::new(),
-            aliases: None,
+            spill_index: None,
             spill_name,
             next_look: Timestamp::default(),
             warnings: Warnings::default(),
@@ -64,7 +64,7 @@ impl Owed {
 
     /// Also looks for writes under the other names that may lead to this Redis.
     pub fn watch_aliases(&mut self, key_prefix: &str) {
-        self.aliases = Some(Aliases::new(key_prefix));
+        self.spill_index = Some(SpillIndex::new(key_prefix));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -187,8 +187,8 @@ impl Owed {
         }
         self.next_look = now.after(LOOK_PAUSE);
         self.adopt_spill(host, &self.spill_name.clone(), now, &mut can_reach);
-        if let (Some(aliases), Backend::Remote(remote)) = (&mut self.aliases, store) {
-            aliases.check(&host.shared_data(), &self.spill_name, remote, now, || can_reach(host));
+        if let (Some(spill_index), Backend::Remote(remote)) = (&mut self.spill_index, store) {
+            spill_index.check(&host.shared_data(), &self.spill_name, remote, now, || can_reach(host));
         }
     }
 
@@ -200,7 +200,9 @@ impl Owed {
         answer: Result<WriteReply, StoreError>,
         now: Timestamp,
     ) {
-        if let Some(name) = self.aliases.as_mut().and_then(|aliases| aliases.on_answer(index, answer)) {
+        if let Some(name) =
+            self.spill_index.as_mut().and_then(|spill_index| spill_index.on_answer(index, answer))
+        {
             self.adopt_spill(host, &name, now, &mut |_| true);
         }
     }
@@ -222,8 +224,8 @@ impl Owed {
     }
 
     fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
-        if let Some(aliases) = &self.aliases {
-            aliases.announce(shared, name, now);
+        if let Some(spill_index) = &self.spill_index {
+            spill_index.announce(shared, name, now);
         }
     }
 

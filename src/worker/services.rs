@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::ExchangeId;
-use super::deferred_writes::Owed;
+use super::deferred_writes::DeferredWrites;
 use super::effort::Effort;
 use super::executions::{Executions, HeldRequest};
 use super::host::{HeaderMap, Host, HostError, LOG_LINE, StreamId};
@@ -11,7 +11,7 @@ use super::store::{Backend, By, Ticket, Waiting, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
 use crate::clock::Timestamp;
-use crate::exchange::{Common, Effect, Handover, Io, StoreAnswer, StoreOp};
+use crate::exchange::{Effect, ExchangeEnv, Handover, Io, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge, Histogram};
 use crate::quota::budget::Budget;
 use crate::record::Owner;
@@ -22,16 +22,16 @@ use crate::store::{Store as _, Write};
 const OWNERS: usize = 16;
 
 /// The worker state that an exchange borrows for an event.
-pub struct Ground<'a, H: Host> {
-    pub common: &'a mut Common,
-    pub shared: &'a mut Shared<H>,
+pub struct WorkerRefs<'a, H: Host> {
+    pub env: &'a mut ExchangeEnv,
+    pub shared: &'a mut Services<H>,
 }
 
 /// The state that effects act on.
-pub struct Shared<H: Host> {
+pub struct Services<H: Host> {
     pub host: H,
     pub store: Backend<H::Table>,
-    pub owed: Owed,
+    pub deferred: DeferredWrites,
     pub executions: Executions,
     pub ticker: Ticker,
     pub effort: Effort,
@@ -45,20 +45,26 @@ pub struct Shared<H: Host> {
     detached_shown: u64,
 }
 
-impl<H: Host> Shared<H> {
-    pub fn new(host: H, common: &Common, store: Backend<H::Table>, ticker: Ticker, owed: Owed) -> Self {
+impl<H: Host> Services<H> {
+    pub fn new(
+        host: H,
+        env: &ExchangeEnv,
+        store: Backend<H::Table>,
+        ticker: Ticker,
+        deferred: DeferredWrites,
+    ) -> Self {
         Self {
             host,
             store,
-            owed,
-            executions: Executions::through(common.config.execute_cluster.as_deref()),
+            deferred,
+            executions: Executions::through(env.config.execute_cluster.as_deref()),
             ticker,
             effort: Effort::default(),
             is_flush_due: false,
             warnings: Warnings::default(),
-            log_fields: common.config.log_fields,
+            log_fields: env.config.log_fields,
             owners: Vec::new(),
-            detached: Rc::clone(&common.detached),
+            detached: Rc::clone(&env.detached),
             detached_shown: 0,
         }
     }
@@ -97,7 +103,7 @@ impl<H: Host> Shared<H> {
             Backend::Embedded(_) => true,
             Backend::Remote(remote) => remote.is_idle(),
         };
-        !(self.owed.is_empty() && self.executions.is_empty() && is_store_idle)
+        !(self.deferred.is_empty() && self.executions.is_empty() && is_store_idle)
     }
 
     /// Counts a host error without failing the exchange.
@@ -116,14 +122,14 @@ impl<H: Host> Shared<H> {
 
     /// The claim that an earlier pass of this stream's request left.
     pub fn adopt(&mut self, stream: StreamId) -> Option<Handover> {
-        if !self.owed.has_handovers() {
+        if !self.deferred.has_handovers() {
             return None;
         }
-        self.owed.adopt(&self.host.offered(stream)?)
+        self.deferred.adopt(&self.host.offered(stream)?)
     }
 
     pub fn flush_owed(&mut self, is_reachable: bool, now: Timestamp) {
-        self.owed.flush(&mut self.host, &mut self.store, is_reachable, now);
+        self.deferred.flush(&mut self.host, &mut self.store, is_reachable, now);
     }
 
     /// Routes a store reply. Returns it with its exchange, if one is waiting.
@@ -133,17 +139,17 @@ impl<H: Host> Shared<H> {
         answer: Answer,
         now: Timestamp,
     ) -> Option<(ExchangeId, StoreAnswer)> {
-        let Self { store: Backend::Remote(remote), host, owed, .. } = self else { return None };
+        let Self { store: Backend::Remote(remote), host, deferred, .. } = self else { return None };
         let Waiting { since, by, .. } = remote.take(ticket, &answer, now)?;
         host.record(Histogram::StoreMillis, u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX));
         match by {
             By::Outbox(entry) => {
-                owed.settle(host, entry, write_answer(answer), now);
+                deferred.settle(host, entry, write_answer(answer), now);
                 self.is_flush_due = true;
                 None
             }
             By::Alias(index) => {
-                owed.on_alias_checked(host, index, write_answer(answer), now);
+                deferred.on_alias_checked(host, index, write_answer(answer), now);
                 None
             }
             By::Probe | By::Witness => None,
@@ -165,7 +171,7 @@ fn take_owner<H: Host>(owners: &mut Vec<[u8; 16]>, host: &H) -> Option<Owner> {
 
 /// Carries out the effects of one exchange's event.
 pub struct Effects<'a, H: Host> {
-    pub shared: &'a mut Shared<H>,
+    pub shared: &'a mut Services<H>,
     pub id: ExchangeId,
     /// Absent once the stream has closed: nothing can be done to it any more.
     pub stream: Option<StreamId>,
@@ -213,8 +219,8 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::Outbox { claim, write: Write::Release, .. } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
                 {}
             Effect::Outbox { claim, write, rule } => {
-                let Shared { owed, host, .. } = &mut *self.shared;
-                owed.add(host, claim, write, &rule, self.now);
+                let Services { deferred, host, .. } = &mut *self.shared;
+                deferred.add(host, claim, write, &rule, self.now);
                 // The client follows a redirect at once, and may repeat it at once.
                 if claim.is_of_redirect() {
                     self.shared.flush_owed(false, self.now);
@@ -224,7 +230,7 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::HandOver(handover) => {
                 let owner = handover.claim().owner;
                 self.on_stream(|host, stream| host.offer(stream, &owner));
-                self.shared.owed.hand_over(handover, self.now);
+                self.shared.deferred.hand_over(handover, self.now);
                 self.shared.speed_up();
             }
             Effect::Reply(reply) => {
@@ -268,7 +274,7 @@ impl<H: Host> Io for Effects<'_, H> {
 
     fn ask(&mut self, op: StoreOp) -> Option<StoreAnswer> {
         let (id, now) = (self.id, self.now);
-        let Shared { host, store, .. } = &mut *self.shared;
+        let Services { host, store, .. } = &mut *self.shared;
         match store {
             Backend::Embedded(store) => {
                 let answer = match op {

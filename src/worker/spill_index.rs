@@ -23,7 +23,7 @@ const MOST_CLAIMS: usize = 64;
 
 /// One worker's view of the notices.
 #[derive(Debug)]
-pub struct Aliases {
+pub struct SpillIndex {
     list_name: String,
     /// The version of the list whose claims the store was asked for.
     checked: Seen,
@@ -37,7 +37,7 @@ struct Notice<'a> {
     claims: &'a [u8],
 }
 
-impl Aliases {
+impl SpillIndex {
     pub fn new(key_prefix: &str) -> Self {
         Self { list_name: ["idem:spills:", key_prefix].concat(), checked: Seen::Absent, names: Vec::new() }
     }

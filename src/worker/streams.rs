@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::host::{Action, Direction, HeaderMap, Host, StreamId};
-use super::services::{Effects, Ground};
+use super::services::{Effects, WorkerRefs};
 use super::{ExchangeId, Worker};
 use crate::clock::Timestamp;
 use crate::config::Mode;
@@ -44,24 +44,24 @@ impl Entry {
     }
 
     /// Feeds an event in a callback of the stream's own: the returned [`Action`] releases what is no longer held.
-    fn feed<H: Host>(&mut self, event: Event<'_>, now: Timestamp, ground: &mut Ground<'_, H>) {
-        let step = self.exchange.handle(event, now, ground.common);
-        self.settle(step, now, ground);
+    fn feed<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        let step = self.exchange.handle(event, now, refs.env);
+        self.settle(step, now, refs);
     }
 
-    fn settle<H: Host>(&mut self, step: Step, now: Timestamp, ground: &mut Ground<'_, H>) {
+    fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
         let Self { id, stream, replied, .. } = *self;
-        let mut effects = Effects { shared: ground.shared, id, stream, now, replied, sent: 0 };
-        exchange::settle(&mut self.exchange, step, now, ground.common, &mut effects);
+        let mut effects = Effects { shared: refs.shared, id, stream, now, replied, sent: 0 };
+        exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
         self.replied = effects.replied;
         self.out = self.out.saturating_add(effects.sent);
     }
 
     /// Feeds an event in any other callback, and resumes what is no longer held.
-    pub fn feed_outside<H: Host>(&mut self, event: Event<'_>, now: Timestamp, ground: &mut Ground<'_, H>) {
-        ground.shared.effort.add_step();
+    pub fn feed_outside<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        refs.shared.effort.add_step();
         let before = self.exchange.needs().gate;
-        self.feed(event, now, ground);
+        self.feed(event, now, refs);
         let held = match before {
             Gate::HoldRequest => Direction::Request,
             Gate::HoldResponse => Direction::Response,
@@ -71,16 +71,16 @@ impl Entry {
             && before != self.exchange.needs().gate
             && !self.replied
         {
-            ground.shared.effort.add_action(0);
-            let resumed = ground.shared.host.resume(stream, held);
-            ground.shared.note(resumed);
+            refs.shared.effort.add_action(0);
+            let resumed = refs.shared.host.resume(stream, held);
+            refs.shared.note(resumed);
         }
     }
 
     /// Delivers the reply to a pending operation.
-    pub fn answer<H: Host>(&mut self, event: Event<'_>, now: Timestamp, ground: &mut Ground<'_, H>) {
+    pub fn answer<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
         self.out = self.out.saturating_sub(1);
-        self.feed_outside(event, now, ground);
+        self.feed_outside(event, now, refs);
     }
 
     /// Reserves memory for a detached response body; returns `false` on failure.
@@ -155,14 +155,11 @@ impl<H: Host> Worker<H> {
         if is_safe(&method) {
             return self.bypass(stream, Bypass::SafeMethod, false, headers.as_ref());
         }
-        let route = if self.common.config.route_metadata {
-            route_override(host, stream)
-        } else {
-            RouteOverride::None
-        };
-        let (path, rules) = (line(":path"), &self.common.config.rules);
+        let route =
+            if self.env.config.route_metadata { route_override(host, stream) } else { RouteOverride::None };
+        let (path, rules) = (line(":path"), &self.env.config.rules);
         let has_key = || {
-            let keys = &self.common.config.key_headers;
+            let keys = &self.env.config.key_headers;
             headers.as_ref().is_some_and(|lines| keys.iter().any(|key| lines.first(key).is_some()))
         };
         let Some(rules) = self.index.candidates(rules, &method, &path, &route) else {
@@ -208,14 +205,14 @@ impl<H: Host> Worker<H> {
         let attributes = StreamAttributes(&self.shared.host, stream);
         let head = RequestHead { headers, attributes: &attributes };
         let event = Event::RequestHead { rule, head: &head, end, owner };
-        let step = exchange.handle(event, now, &mut self.common);
+        let step = exchange.handle(event, now, &mut self.env);
         self.begin(stream, exchange, step, now)
     }
 
     fn begin_with(&mut self, stream: StreamId, event: Event<'_>) -> (Action, Option<ExchangeId>) {
         let now = self.shared.host.now();
         let mut exchange = Exchange::default();
-        let step = exchange.handle(event, now, &mut self.common);
+        let step = exchange.handle(event, now, &mut self.env);
         self.begin(stream, exchange, step, now)
     }
 
@@ -230,7 +227,7 @@ impl<H: Host> Worker<H> {
         self.last_id = self.last_id.wrapping_add(1);
         let id = ExchangeId(self.last_id);
         let mut entry = Entry::new(id, exchange, stream);
-        entry.settle(step, now, &mut Ground { common: &mut self.common, shared: &mut self.shared });
+        entry.settle(step, now, &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared });
         let action = entry.request_action();
         if entry.exchange.is_inert() && !entry.replied {
             return (action, None);
@@ -271,23 +268,23 @@ impl<H: Host> Worker<H> {
         &mut self,
         id: ExchangeId,
         otherwise: Action,
-        act: impl FnOnce(&mut Entry, &mut Ground<'_, H>, StreamId) -> Action,
+        act: impl FnOnce(&mut Entry, &mut WorkerRefs<'_, H>, StreamId) -> Action,
     ) -> Action {
         let Some(entry) = self.exchanges.get_mut(id) else { return otherwise };
         let Some(stream) = entry.stream else { return otherwise };
-        let action = act(entry, &mut Ground { common: &mut self.common, shared: &mut self.shared }, stream);
+        let action = act(entry, &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared }, stream);
         self.send_from_stream();
         action
     }
 
     /// Handles a request body chunk. `size` counts all buffered bytes.
     pub fn on_request_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
-        self.on_stream(id, Action::Pause, |entry, ground, stream| {
+        self.on_stream(id, Action::Pause, |entry, refs, stream| {
             let needs = entry.exchange.needs().request;
             if needs == Body::Unseen {
                 return entry.request_action();
             }
-            let host = &mut ground.shared.host;
+            let host = &mut refs.shared.host;
             let now = host.now();
             // The buffer still contains earlier chunks.
             let fresh = size.saturating_sub(entry.request_seen);
@@ -305,7 +302,7 @@ impl<H: Host> Worker<H> {
                     Event::RequestUnreadable
                 }
             };
-            entry.feed(event, now, ground);
+            entry.feed(event, now, refs);
             let action = entry.request_action();
             entry.request_seen = if action == Action::Pause { size } else { 0 };
             action
@@ -314,10 +311,10 @@ impl<H: Host> Worker<H> {
 
     /// Handles request trailers, which end the request in place of a final body callback.
     pub fn on_request_trailers(&mut self, id: ExchangeId) -> Action {
-        self.on_stream(id, Action::Pause, |entry, ground, stream| {
+        self.on_stream(id, Action::Pause, |entry, refs, stream| {
             let needs = entry.exchange.needs().request;
             if needs != Body::Unseen {
-                let host = &ground.shared.host;
+                let host = &refs.shared.host;
                 let now = host.now();
                 let body = if needs == Body::Whole {
                     request_body(host, stream, 0, entry.request_seen)
@@ -331,7 +328,7 @@ impl<H: Host> Worker<H> {
                     Some(chunk) => Event::RequestTrailers { body: chunk },
                     None => Event::RequestUnreadable,
                 };
-                entry.feed(event, now, ground);
+                entry.feed(event, now, refs);
             }
             entry.request_action()
         })
@@ -339,12 +336,12 @@ impl<H: Host> Worker<H> {
 
     /// Handles response headers from the service or Envoy.
     pub fn on_response_head(&mut self, id: ExchangeId, end: bool) -> Action {
-        self.on_stream(id, Action::Continue, |entry, ground, stream| {
+        self.on_stream(id, Action::Continue, |entry, refs, stream| {
             let needs = entry.exchange.needs().response_head;
             if needs == Head::Unseen {
                 return Action::Continue;
             }
-            let host = &ground.shared.host;
+            let host = &refs.shared.host;
             let headers =
                 if needs == Head::Arrival { None } else { host.headers(stream, HeaderMap::Response).ok() };
             let status = if needs == Head::Source { status(host, stream, headers.as_ref()) } else { 0 };
@@ -357,19 +354,19 @@ impl<H: Host> Worker<H> {
             };
             let facts = ResponseFacts { code_details: &code_details, attempts, status };
             let now = host.now();
-            entry.feed(Event::ResponseHead { facts, headers: headers.as_ref(), end }, now, ground);
+            entry.feed(Event::ResponseHead { facts, headers: headers.as_ref(), end }, now, refs);
             entry.response_action()
         })
     }
 
     /// Handles a response body chunk. `size` counts all buffered bytes.
     pub fn on_response_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
-        self.on_stream(id, Action::Continue, |entry, ground, stream| {
+        self.on_stream(id, Action::Continue, |entry, refs, stream| {
             let needs = entry.exchange.needs().response;
             if needs == Body::Unseen {
                 return entry.response_body_action(size);
             }
-            let host = &ground.shared.host;
+            let host = &refs.shared.host;
             let fresh = size.saturating_sub(entry.response_seen);
             let chunk = if fresh > 0 && needs == Body::Bytes {
                 host.body(stream, Direction::Response, entry.response_seen, fresh).unwrap_or_default()
@@ -378,23 +375,23 @@ impl<H: Host> Worker<H> {
             };
             let skipped = fresh.saturating_sub(chunk.len());
             let now = host.now();
-            entry.feed(Event::ResponseBody { chunk: &chunk, skipped, end }, now, ground);
+            entry.feed(Event::ResponseBody { chunk: &chunk, skipped, end }, now, refs);
             entry.response_body_action(size)
         })
     }
 
     /// Handles response trailers, which end the response.
     pub fn on_response_trailers(&mut self, id: ExchangeId) -> Action {
-        self.on_stream(id, Action::Continue, |entry, ground, stream| {
+        self.on_stream(id, Action::Continue, |entry, refs, stream| {
             if entry.exchange.needs().response != Body::Unseen {
-                let host = &ground.shared.host;
+                let host = &refs.shared.host;
                 let now = host.now();
                 let event = if has_remarks_only(host, stream, HeaderMap::ResponseTrailers) {
                     Event::ResponseBody { chunk: &[], skipped: 0, end: true }
                 } else {
                     Event::ResponseTrailers
                 };
-                entry.feed(event, now, ground);
+                entry.feed(event, now, refs);
             }
             entry.response_action()
         })
@@ -402,9 +399,9 @@ impl<H: Host> Worker<H> {
 
     /// Handles the stream's close, the last point at which its attributes are readable.
     pub fn on_close(&mut self, id: ExchangeId) {
-        self.on_stream(id, Action::Continue, |entry, ground, stream| {
+        self.on_stream(id, Action::Continue, |entry, refs, stream| {
             if !entry.exchange.is_inert() {
-                let host = &ground.shared.host;
+                let host = &refs.shared.host;
                 let is_asked = entry.exchange.needs().end;
                 let attribute =
                     |path| if is_asked { host.attribute(stream, path).ok().flatten() } else { None };
@@ -412,7 +409,7 @@ impl<H: Host> Worker<H> {
                 let flags = attribute(&["response", "flags"]).as_deref().and_then(number).unwrap_or(0);
                 let facts = ClosingFacts { code_details: &code_details, flags };
                 let now = host.now();
-                entry.feed(Event::StreamClosed(facts), now, ground);
+                entry.feed(Event::StreamClosed(facts), now, refs);
             }
             Action::Continue
         });

@@ -9,7 +9,9 @@ use idempotency::clock::Timestamp;
 use idempotency::config::Dialect;
 use idempotency::store::redis::resp::{decode, encode_command};
 use idempotency::store::redis::script::{Script, Scripts};
-use idempotency::store::redis::{Answer, Context, Errand, Job, Operation, SCRIPTS, Settled, gateway};
+use idempotency::store::redis::{
+    Answer, Command, Context, Operation, PendingCommand, SCRIPTS, Settled, gateway,
+};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use serde_json::json;
 
@@ -116,7 +118,8 @@ impl Way {
 
     fn run(&mut self, operation: Operation) -> Answer {
         self.set_clock(&operation.key(PREFIX));
-        let mut job = Job::new(Errand::Operation { ticket: 1, operation }, self.now, &self.context);
+        let mut job =
+            PendingCommand::new(Command::Operation { ticket: 1, operation }, self.now, &self.context);
         loop {
             let argv: Vec<Cow<'_, [u8]>> = job
                 .argv(&mut self.context, self.now)

@@ -116,7 +116,7 @@ fn an_operation_that_comes_too_late_does_nothing() {
     let renew = Operation::Write(claim_ref(1, 1), Write::Renew { lock_ttl: LIFE, record_ttl: LIFE });
     for late in [claim(&claim_ref(1, 1)), renew, complete(&claim_ref(1, 1), b"kept")] {
         worker.submit(late);
-        let delayed = worker.lane.next_message(&mut worker.context, worker.now);
+        let delayed = worker.pipeline.next_message(&mut worker.context, worker.now);
         std::thread::sleep(TIMEOUT);
         assert!(redis.call(&delayed).ends_with(b"$4\r\nlate\r\n"));
         assert_eq!(redis.command(&["EXISTS", &name(&claim_ref(1, 1))]), "0");
@@ -162,7 +162,7 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let mut settled = Vec::new();
     worker.now = worker.now.after(TIMEOUT);
-    assert!(worker.lane.on_tick(&worker.context, worker.now, &mut settled));
+    assert!(worker.pipeline.on_tick(&worker.context, worker.now, &mut settled));
     assert_eq!(only(answers(settled), ticket), Answer::NotSent);
 
     let ticket = worker.submit(claim(&claim_ref(2, 1)));
@@ -170,9 +170,9 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
     worker.now = worker.now.after(TIMEOUT / 2);
     let mut settled = Vec::new();
     // A tick may run before replies that have already arrived.
-    assert!(worker.lane.on_tick(&worker.context, worker.now, &mut settled));
+    assert!(worker.pipeline.on_tick(&worker.context, worker.now, &mut settled));
     worker.now = worker.now.after(Duration::from_millis(10));
-    assert!(!worker.lane.on_tick(&worker.context, worker.now, &mut settled));
+    assert!(!worker.pipeline.on_tick(&worker.context, worker.now, &mut settled));
     assert_eq!(worker.lose(), []);
     assert_eq!(claim_reply(only(worker.run_all(), ticket)), CLAIMED);
 }
@@ -185,7 +185,7 @@ fn a_large_response_is_whole_however_it_is_cut() {
     assert_eq!(write_reply(worker.run(complete(&claim_ref(1, 1), &kept))), Ok(WriteReply::Applied));
     let ticket = worker.submit(claim(&claim_ref(1, 2)));
     let mut answered = Vec::new();
-    while !worker.lane.is_idle() {
+    while !worker.pipeline.is_idle() {
         for piece in worker.send().chunks(16_384) {
             answered.extend(worker.receive(piece));
         }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::script::Scripts;
-use idempotency::store::redis::{Answer, Cause, Context, Errand, Job, Lane, Operation, SCRIPTS, Settled};
+use idempotency::store::redis::{
+    Answer, Cause, Command, Context, Operation, PendingCommand, Pipeline, SCRIPTS, Settled,
+};
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use testkit::RedisServer;
 pub use testkit::record::{LEASE, LIFE, PREFIX, claim, claim_for, claim_ref, complete, name, response};
@@ -14,7 +16,7 @@ pub const TIMEOUT: Duration = Duration::from_millis(250);
 /// A worker with one stream to Redis.
 pub struct Worker<'a> {
     pub redis: &'a RedisServer,
-    pub lane: Lane,
+    pub pipeline: Pipeline,
     pub context: Context,
     pub now: Timestamp,
     tickets: u64,
@@ -27,27 +29,27 @@ impl<'a> Worker<'a> {
 
     pub fn with_scripts(redis: &'a RedisServer, scripts: Scripts) -> Self {
         let context = Context::new(PREFIX.to_owned(), scripts, TIMEOUT);
-        Self { redis, lane: Lane::default(), context, now: Timestamp::from_millis(1_000), tickets: 0 }
+        Self { redis, pipeline: Pipeline::default(), context, now: Timestamp::from_millis(1_000), tickets: 0 }
     }
 
     pub fn submit(&mut self, operation: Operation) -> u64 {
         self.tickets += 1;
-        let errand = Errand::Operation { ticket: self.tickets, operation };
-        self.lane.submit(Job::new(errand, self.now, &self.context));
+        let command = Command::Operation { ticket: self.tickets, operation };
+        self.pipeline.submit(PendingCommand::new(command, self.now, &self.context));
         self.tickets
     }
 
     /// Sends the queued operations and returns the raw replies.
     pub fn send(&mut self) -> Vec<u8> {
-        let message = self.lane.next_message(&mut self.context, self.now);
+        let message = self.pipeline.next_message(&mut self.context, self.now);
         crate::call(self.redis, &message)
     }
 
     /// Delivers replies to the worker.
     pub fn receive(&mut self, replies: &[u8]) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
-        if !self.lane.on_data(replies.to_vec(), &mut self.context, self.now, &mut settled) {
-            self.lane.on_end(Cause::StrayReply, &mut self.context, self.now, &mut settled);
+        if !self.pipeline.on_data(replies.to_vec(), &mut self.context, self.now, &mut settled) {
+            self.pipeline.on_end(Cause::StrayReply, &mut self.context, self.now, &mut settled);
         }
         answers(settled)
     }
@@ -55,14 +57,14 @@ impl<'a> Worker<'a> {
     /// Ends the stream with operations pending.
     pub fn lose(&mut self) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
-        self.lane.on_end(Cause::NoAnswer, &mut self.context, self.now, &mut settled);
+        self.pipeline.on_end(Cause::NoAnswer, &mut self.context, self.now, &mut settled);
         answers(settled)
     }
 
     /// Runs until all queued operations are answered.
     pub fn run_all(&mut self) -> Vec<(u64, Answer)> {
         let mut answers = Vec::new();
-        while !self.lane.is_idle() {
+        while !self.pipeline.is_idle() {
             let replies = self.send();
             answers.extend(self.receive(&replies));
         }

@@ -1,6 +1,6 @@
 //! After an outage, the owner of an expired lease has time to write before a retry takes over.
 
-use idempotency::store::redis::{Errand, Job};
+use idempotency::store::redis::{Command, PendingCommand};
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use testkit::RedisServer;
 
@@ -26,12 +26,12 @@ fn servers_that_may_be_shards() -> [RedisServer; 2] {
 
 fn retry(redis: &RedisServer, suspects_outage: bool) -> ClaimReply {
     let mut worker = Worker::of(redis);
-    let errand = Errand::Operation { ticket: 1, operation: claim(&claim_ref(1, 2)) };
-    let mut job = Job::new(errand, worker.now, &worker.context);
+    let command = Command::Operation { ticket: 1, operation: claim(&claim_ref(1, 2)) };
+    let mut job = PendingCommand::new(command, worker.now, &worker.context);
     if suspects_outage {
         job.suspect_outage();
     }
-    worker.lane.submit(job);
+    worker.pipeline.submit(job);
     claim_reply(only(worker.run_all(), 1)).unwrap()
 }
 

@@ -236,10 +236,10 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
         worker.submit(operation);
     }
     let mut answers = Vec::new();
-    while !worker.lane.is_idle() {
+    while !worker.pipeline.is_idle() {
         let mut message = Vec::new();
         idempotency::store::redis::resp::encode_command(&mut message, &["AUTH", "filter", "any"]);
-        message.extend(worker.lane.next_message(&mut worker.context, worker.now));
+        message.extend(worker.pipeline.next_message(&mut worker.context, worker.now));
         let replies = redis.call(&message);
         let replies =
             replies.strip_prefix(b"+OK\r\n").unwrap_or_else(|| panic!("{}", replies.escape_ascii()));

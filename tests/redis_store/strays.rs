@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::resp::{Value, decode};
-use idempotency::store::redis::{Answer, Cause, Context, Errand, Job, Lane, SCRIPTS, Settled};
+use idempotency::store::redis::{
+    Answer, Cause, Command, Context, PendingCommand, Pipeline, SCRIPTS, Settled,
+};
 use idempotency::store::{ClaimReply, StoreError};
 use proptest::prelude::*;
 
@@ -71,24 +73,24 @@ proptest! {
     ) {
         let mut now = Timestamp::from_millis(1_000);
         let mut context = Context::new(PREFIX.to_owned(), SCRIPTS, TIMEOUT);
-        let mut lane = Lane::default();
+        let mut pipeline = Pipeline::default();
         let mut stream = Stream { on_the_way: Vec::new(), ends: false };
         let mut asked: BTreeMap<u64, Timestamp> = BTreeMap::new();
         let mut answered: BTreeMap<u64, Answer> = BTreeMap::new();
         let mut fates = fates.into_iter().cycle();
         let mut pauses = pauses.into_iter();
         let (mut next_claim, mut replied_at) = (now, now);
-        while asked.is_empty() || !lane.is_idle() || pauses.len() > 0 {
+        while asked.is_empty() || !pipeline.is_idle() || pauses.len() > 0 {
             let mut settled = Vec::new();
             if now >= next_claim && let Some(pause) = pauses.next() {
                 let ticket = asked.len() as u64 + 1;
                 asked.insert(ticket, now);
-                let errand = Errand::Operation { ticket, operation: claim(&claim_ref(ticket, 1)) };
-                lane.submit(Job::new(errand, now, &context));
+                let command = Command::Operation { ticket, operation: claim(&claim_ref(ticket, 1)) };
+                pipeline.submit(PendingCommand::new(command, now, &context));
                 next_claim = now.after(Duration::from_millis(pause));
             }
             // Answer each command and apply its fault.
-            let message = lane.next_message(&mut context, now);
+            let message = pipeline.next_message(&mut context, now);
             let mut rest = message.as_slice();
             while !rest.is_empty() {
                 let (command, after) = decode(rest).unwrap();
@@ -119,13 +121,13 @@ proptest! {
             let data: Vec<u8> = due.into_iter().flat_map(|(_, reply)| reply).collect();
             let mut is_well = !stream.ends;
             for piece in data.chunks(cut) {
-                is_well = is_well && lane.on_data(piece.to_vec(), &mut context, now, &mut settled);
+                is_well = is_well && pipeline.on_data(piece.to_vec(), &mut context, now, &mut settled);
             }
             if now.as_millis().is_multiple_of(10) {
-                is_well &= lane.on_tick(&context, now, &mut settled);
+                is_well &= pipeline.on_tick(&context, now, &mut settled);
             }
             if !is_well {
-                lane.on_end(Cause::NoAnswer, &mut context, now, &mut settled);
+                pipeline.on_end(Cause::NoAnswer, &mut context, now, &mut settled);
                 stream = Stream { on_the_way: Vec::new(), ends: false };
             }
             for settled in settled {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::quota::budget::NoRoom;
+use idempotency::quota::budget::QuotaError;
 use idempotency::quota::usage::{Charge, Usage};
 use idempotency::request::caller::Caller;
 use idempotency::store::Write;
@@ -57,11 +57,11 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
         Charge::of_ended(&claim, 1, LIFE, now)
     };
     assert!((0..4).all(|number| one.admit(charge(number), now).is_ok()));
-    assert_eq!(other.admit(charge(4), now), Err(NoRoom::Full));
+    assert_eq!(other.admit(charge(4), now), Err(QuotaError::Full));
     let oldest = other.due_witnesses(now)[0];
     assert!(other.due_witnesses(now).is_empty(), "a search follows a pause");
     other.lose(oldest.owner);
     other.flush(now);
     assert_eq!(other.due_witnesses(now).len(), 3, "after a loss, all others are doubted");
-    assert_eq!([5, 6].map(|number| one.admit(charge(number), now)), [Ok(()), Err(NoRoom::Full)]);
+    assert_eq!([5, 6].map(|number| one.admit(charge(number), now)), [Ok(()), Err(QuotaError::Full)]);
 }

@@ -26,7 +26,7 @@ pub enum Kind {
 
 /// Why a body can't be parsed as a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unfit {
+pub enum CanonicalizeError {
     /// Its headers name another format.
     Kind,
     /// It is compressed, names another character set, or begins with a byte order mark.
@@ -51,7 +51,11 @@ pub enum Unfit {
     NothingSelected,
 }
 
-impl Unfit {
+/// The name of [`CanonicalizeError`] in version 0.2.
+#[deprecated(since = "0.3.0", note = "use `CanonicalizeError`")]
+pub type Unfit = CanonicalizeError;
+
+impl CanonicalizeError {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -104,16 +108,21 @@ impl Kind {
     ///
     /// # Errors
     /// Returns the reason if the body can't be parsed.
-    pub fn read(&self, body: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, Unfit> {
+    pub fn read(
+        &self,
+        body: &[u8],
+        selection: &Selection,
+        sought: &[Pointer],
+    ) -> Result<Canonical, CanonicalizeError> {
         let fields = match self {
-            Self::Encoded => return Err(Unfit::Encoding),
-            Self::Json if body.starts_with("\u{feff}".as_bytes()) => return Err(Unfit::Encoding),
+            Self::Encoded => return Err(CanonicalizeError::Encoding),
+            Self::Json if body.starts_with("\u{feff}".as_bytes()) => return Err(CanonicalizeError::Encoding),
             Self::Json => return json::read(body, selection, sought),
             Self::Form => form::fields(body),
             Self::Multipart(boundary) => multipart::fields(body, boundary),
-            Self::Other => return Err(Unfit::Kind),
+            Self::Other => return Err(CanonicalizeError::Kind),
         };
-        let object = fields.ok_or(Unfit::Form)?.into_object();
+        let object = fields.ok_or(CanonicalizeError::Form)?.into_object();
         if *selection == Selection::All && sought.is_empty() {
             return Ok(Canonical::of(object));
         }

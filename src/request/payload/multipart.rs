@@ -86,9 +86,9 @@ fn plain_name(head: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use crate::http::headers::HeaderBlock;
-    use crate::request::payload::{Kind, Selection, Unfit};
+    use crate::request::payload::{CanonicalizeError, Kind, Selection};
 
-    fn canonical(content_type: &str, body: impl AsRef<[u8]>) -> Result<String, Unfit> {
+    fn canonical(content_type: &str, body: impl AsRef<[u8]>) -> Result<String, CanonicalizeError> {
         let kind = Kind::of(&HeaderBlock::from_pairs([("content-type", content_type)]));
         let mut written = Vec::new();
         let read = kind.read(body.as_ref(), &Selection::All, &[])?;
@@ -96,7 +96,7 @@ mod tests {
         Ok(String::from_utf8(written).unwrap())
     }
 
-    fn parts(boundary: &str, parts: &[&str]) -> Result<String, Unfit> {
+    fn parts(boundary: &str, parts: &[&str]) -> Result<String, CanonicalizeError> {
         let mut body: String = parts.iter().map(|part| format!("--{boundary}\r\n{part}\r\n")).collect();
         body += &format!("--{boundary}--\r\n");
         canonical(&format!("multipart/form-data; boundary=\"{boundary}\""), body)
@@ -151,7 +151,7 @@ mod tests {
             "form-data; name=\"ab\"\r\nContent-Disposition: form-data; name=\"c\"",
             "form-data\r\nContent-Type: text/plain; name=\"ab\"",
         ] {
-            assert_eq!(named(disposition), Err(Unfit::Form), "{disposition}");
+            assert_eq!(named(disposition), Err(CanonicalizeError::Form), "{disposition}");
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
     fn a_form_of_very_many_fields_is_no_value() {
         let form = |count: usize| canonical("application/x-www-form-urlencoded", "a&".repeat(count));
         assert!(form(100_000).is_ok());
-        assert_eq!(form(100_001), Err(Unfit::Form));
+        assert_eq!(form(100_001), Err(CanonicalizeError::Form));
     }
 
     #[test]
@@ -173,7 +173,7 @@ mod tests {
         for more in [format!("{whole}\r\nx"), format!("{whole}x"), format!("x\r\n{whole}")] {
             assert!(canonical("multipart/form-data; boundary=b", more).is_err());
         }
-        assert_eq!(canonical("multipart/form-data", &whole), Err(Unfit::Kind));
+        assert_eq!(canonical("multipart/form-data", &whole), Err(CanonicalizeError::Kind));
         assert!(canonical("multipart/form-data; boundary=", &whole).is_err());
     }
 
@@ -189,7 +189,7 @@ mod tests {
         assert_ne!(form(items), form("item[][sku]=a&item[][quantity]=1&item[][sku]=b"));
         assert_eq!(form("a[0]=1&a[1]=2"), form("a[1]=2&a[0]=1"));
         for body in ["a=%", "a=%z0", "a=%1", "%FF=1"] {
-            assert_eq!(form(body), Err(Unfit::Form), "{body}");
+            assert_eq!(form(body), Err(CanonicalizeError::Form), "{body}");
         }
     }
 

@@ -26,7 +26,7 @@ const MAGIC: [u8; 4] = *b"IDL\x04";
 
 /// The shortfall of a grant, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Missing {
+pub(super) struct Shortfall {
     pub(super) bytes: u64,
     /// The over-share caller whose bodies must be evicted.
     pub(super) of: Option<Caller>,
@@ -48,9 +48,9 @@ pub(super) fn first_grant(budget: u64, buckets: u32) -> u32 {
 
 /// A mutable copy of a ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ledger(Vec<u8>);
+pub(super) struct GrantTable(Vec<u8>);
 
-impl Ledger {
+impl GrantTable {
     /// A ledger that was never written.
     pub(super) fn unwritten(buckets: u32, granted: u32) -> Self {
         let total = u64::from(granted) * u64::from(buckets);
@@ -79,7 +79,7 @@ impl Ledger {
     }
 
     /// Returns how much must be freed before `bytes` more fit in the group's budget and the caller's share.
-    pub(super) fn missing(&self, bytes: u64, budget: u64, caller: Caller) -> Missing {
+    pub(super) fn missing(&self, bytes: u64, budget: u64, caller: Caller) -> Shortfall {
         let total = self.total();
         let free = budget.saturating_sub(total);
         // No caller exceeds the total, so most requests can skip the scan.
@@ -91,7 +91,7 @@ impl Ledger {
                 caller.excess(held.map(|account| u64::from(account.held)).sum(), free)
             }
         };
-        Missing { bytes: bytes.saturating_sub(free).max(excess), of: (excess > 0).then_some(caller) }
+        Shortfall { bytes: bytes.saturating_sub(free).max(excess), of: (excess > 0).then_some(caller) }
     }
 
     /// Grants at least `wanted` for the bucket's next version. Returns the grant or the shortfall.
@@ -101,7 +101,7 @@ impl Ledger {
         wanted: Account,
         budget: u64,
         caller: Caller,
-    ) -> Result<u32, Missing> {
+    ) -> Result<u32, Shortfall> {
         let known = self.account(position);
         let more = u64::from(wanted.granted.saturating_sub(known.granted));
         let mut granted = known.granted;
@@ -181,20 +181,20 @@ mod tests {
 
     #[test]
     fn a_bucket_that_asks_gets_some_spare_as_long_as_there_is_much() {
-        let mut ledger = Ledger::unwritten(2, first_grant(1_600, 2));
+        let mut ledger = GrantTable::unwritten(2, first_grant(1_600, 2));
         assert_eq!(ledger.total(), 400);
         assert_eq!(ledger.grant(0, says(1_000, 1), 1_600, Caller::UNKNOWN), Ok(1_050));
         assert_eq!(ledger.total(), 1_250);
-        let missing = Missing { bytes: 450, of: None };
+        let missing = Shortfall { bytes: 450, of: None };
         assert_eq!(ledger.grant(1, says(1_000, 1), 1_600, Caller::UNKNOWN), Err(missing));
         ledger.settle(0, says(500, 2));
         assert_eq!(ledger.grant(1, says(1_100, 1), 1_600, Caller::UNKNOWN), Ok(1_100));
-        assert_eq!(Ledger::read(ledger.bytes().to_vec(), 2), Some(ledger));
+        assert_eq!(GrantTable::read(ledger.bytes().to_vec(), 2), Some(ledger));
     }
 
     #[test]
     fn versions_are_compared_across_the_wrap() {
-        let mut ledger = Ledger::unwritten(2, 0);
+        let mut ledger = GrantTable::unwritten(2, 0);
         for (version, granted, total) in
             [(0x7000_0000, 1, 1), (0xe000_0000, 2, 2), (1, 3, 3), (0xffff_fffe, 4, 3), (1, 5, 5)]
         {
@@ -205,9 +205,9 @@ mod tests {
 
     #[test]
     fn a_ledger_of_other_size_or_magic_is_not_read() {
-        assert_eq!(Ledger::read(Ledger::unwritten(3, 1).bytes().to_vec(), 4), None);
-        assert_eq!(Ledger::read(vec![0; HEADER + 3 * ACCOUNT], 3), None);
-        assert_eq!(Ledger::read(Vec::new(), 0), None);
+        assert_eq!(GrantTable::read(GrantTable::unwritten(3, 1).bytes().to_vec(), 4), None);
+        assert_eq!(GrantTable::read(vec![0; HEADER + 3 * ACCOUNT], 3), None);
+        assert_eq!(GrantTable::read(Vec::new(), 0), None);
     }
 
     /// What a worker has done so far of a change of its bucket's grant.
@@ -230,7 +230,7 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         let (mut taken_back, mut lost) = (0, 0);
         for _ in 0..2_000 {
-            let mut ledger = Ledger::unwritten(1, 100);
+            let mut ledger = GrantTable::unwritten(1, 100);
             let (mut version, mut granted) = (0, 100);
             let mut workers = [Step::Idle; 4];
             for _ in 0..100 {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::bucket::Bucket;
 use super::entry::Kept;
-use super::grant_table::{Account, Ledger, Missing};
+use super::grant_table::{Account, GrantTable, Shortfall};
 use super::table::{Loaded, Place, load, swap};
 use super::{SharedDataStore, TRIES};
 use crate::cas::{Cas, Seen, Slot};
@@ -28,8 +28,8 @@ pub(super) struct GroupSweep {
 
 impl<C: Cas> SharedDataStore<C> {
     /// Requests a grant for the bucket's contents. A ledger error denies it, which safely yields a tombstone.
-    pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Missing> {
-        let none = Missing { bytes: u64::MAX, of: None };
+    pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Shortfall> {
+        let none = Shortfall { bytes: u64::MAX, of: None };
         let (group, position) =
             (self.geometry.group_of(place.bucket), self.geometry.position_of(place.bucket));
         let granted = u32::try_from(bucket.held_bytes()).map_err(|_| none)?;
@@ -47,14 +47,14 @@ impl<C: Cas> SharedDataStore<C> {
         Err(none)
     }
 
-    fn load_ledger(&mut self, group: u32) -> Result<(Ledger, Seen), StoreError> {
+    fn load_ledger(&mut self, group: u32) -> Result<(GrantTable, Seen), StoreError> {
         let slot = load(&self.cas, self.names.ledger(group))?;
         let seen = slot.seen();
         let buckets = self.geometry.buckets_in(group);
         let ledger = match slot {
-            Slot::Absent => Ledger::unwritten(buckets, self.first_grant),
+            Slot::Absent => GrantTable::unwritten(buckets, self.first_grant),
             Slot::Emptied { .. } => return Err(StoreError::Unreadable),
-            Slot::Present { bytes, .. } => Ledger::read(bytes, buckets).ok_or(StoreError::Unreadable)?,
+            Slot::Present { bytes, .. } => GrantTable::read(bytes, buckets).ok_or(StoreError::Unreadable)?,
         };
         Ok((ledger, seen))
     }
@@ -71,14 +71,14 @@ impl<C: Cas> SharedDataStore<C> {
 
     /// Reclaims unused grants from `first`, then from its group's next buckets in rotation. With `wanted`, also evicts the oldest bodies
     /// and stops once enough is free.
-    pub(super) fn sweep(&mut self, first: u32, now: Timestamp, wanted: Option<Missing>) {
+    pub(super) fn sweep(&mut self, first: u32, now: Timestamp, wanted: Option<Shortfall>) {
         let group = self.geometry.group_of(first);
         let Ok((ledger, _)) = self.load_ledger(group) else { return };
         let buckets = self.geometry.buckets_in(group);
         let (mut settled, mut freed) = (Vec::new(), 0_u64);
         for step in 0..=buckets.min(SWEEP_BUCKETS) {
             let missing =
-                wanted.map(|wanted| Missing { bytes: wanted.bytes.saturating_sub(freed), ..wanted });
+                wanted.map(|wanted| Shortfall { bytes: wanted.bytes.saturating_sub(freed), ..wanted });
             if missing.is_some_and(|missing| missing.bytes == 0) {
                 break;
             }
@@ -114,7 +114,7 @@ impl<C: Cas> SharedDataStore<C> {
         index: u32,
         now: Timestamp,
         granted: u32,
-        missing: Option<Missing>,
+        missing: Option<Shortfall>,
     ) -> Result<Option<Account>, StoreError> {
         for _ in 0..SWEEP_TRIES {
             let mut loaded = self.load_bucket(index)?;
@@ -140,7 +140,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// Turns the oldest bodies into tombstones until `missing` is free; returns their count.
     ///
     /// Their records stay: the keys are not run again, and retries learn that the response was not kept.
-    fn evict_bodies(&mut self, index: u32, loaded: &mut Loaded, granted: u32, missing: Missing) -> u64 {
+    fn evict_bodies(&mut self, index: u32, loaded: &mut Loaded, granted: u32, missing: Shortfall) -> u64 {
         let mut evicted = 0;
         while u64::from(granted).saturating_sub(loaded.bucket.held_bytes()) < missing.bytes {
             let bodies = loaded.bucket.entries().filter(|(_, entry)| {

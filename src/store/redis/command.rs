@@ -49,7 +49,7 @@ pub enum Answer {
 
 /// A request to Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Errand {
+pub enum Command {
     /// A store operation, whose reply carries the ticket.
     Operation { ticket: u64, operation: Operation },
     /// A check of the server that has this range of slots.
@@ -58,8 +58,8 @@ pub enum Errand {
 
 /// An errand in progress.
 #[derive(Debug)]
-pub struct Job {
-    errand: Errand,
+pub struct PendingCommand {
+    command: Command,
     step: Step,
     /// Orders the jobs of a caller; 0 until it is queued.
     pub(super) number: u64,
@@ -95,21 +95,21 @@ pub enum Settled {
     /// What a server says about itself, if it has answered.
     Eviction(Option<Report>),
     /// The job must be sent again, or its next step.
-    Again(Job),
+    Again(PendingCommand),
     /// The reply is not this job's.
-    Strayed(Job),
+    Strayed(PendingCommand),
 }
 
-impl Job {
+impl PendingCommand {
     #[must_use]
-    pub fn new(errand: Errand, now: Timestamp, context: &Context) -> Self {
-        let key = match &errand {
-            Errand::Operation { operation, .. } => operation.key(&context.key_prefix),
-            Errand::Eviction(range) => eviction::key(&context.key_prefix, *range),
+    pub fn new(command: Command, now: Timestamp, context: &Context) -> Self {
+        let key = match &command {
+            Command::Operation { operation, .. } => operation.key(&context.key_prefix),
+            Command::Eviction(range) => eviction::key(&context.key_prefix, *range),
         };
         let deadline = now.after(context.timeout);
         Self {
-            errand,
+            command,
             step: Step::Whole,
             number: 0,
             room: MAX_RESPONSE_BYTES,
@@ -159,7 +159,7 @@ impl Job {
     }
 
     const fn operation(&self) -> Option<&Operation> {
-        if let Errand::Operation { operation, .. } = &self.errand { Some(operation) } else { None }
+        if let Command::Operation { operation, .. } = &self.command { Some(operation) } else { None }
     }
 
     fn upload(&self) -> Option<Upload<'_>> {
@@ -256,9 +256,9 @@ impl Job {
         self.until = now.after(context.attempt_timeout()).min(self.deadline);
         let not_after = context.clock.after(range_of_slot(self.slot), now, self.until.since(now));
         let Context { key_prefix, scripts, grace, .. } = &*context;
-        let operation = match &self.errand {
-            Errand::Operation { operation, .. } => operation,
-            Errand::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
+        let operation = match &self.command {
+            Command::Operation { operation, .. } => operation,
+            Command::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
         };
         let script = self.script(scripts).unwrap_or(operation.script(scripts));
         let mut argv = operation.begin_argv(key_prefix, script, self.call, self.nonce, not_after);
@@ -306,7 +306,7 @@ impl Job {
             context.note(Cause::TimedOut);
             return self.give_up();
         }
-        let Errand::Operation { ticket, .. } = self.errand else {
+        let Command::Operation { ticket, .. } = self.command else {
             return Settled::Eviction(eviction::read(words));
         };
         match self.read(words) {
@@ -391,16 +391,16 @@ impl Job {
     /// Fails the job without a retry.
     #[must_use]
     pub fn give_up(self) -> Settled {
-        match self.errand {
-            Errand::Operation { ticket, .. } if !self.may_have_run => {
+        match self.command {
+            Command::Operation { ticket, .. } if !self.may_have_run => {
                 Settled::Answered(ticket, Answer::NotSent, self.quiet_at)
             }
-            Errand::Operation { .. } | Errand::Eviction(_) => self.answer_error(StoreError::Unavailable),
+            Command::Operation { .. } | Command::Eviction(_) => self.answer_error(StoreError::Unavailable),
         }
     }
 
     fn answer_error(self, error: StoreError) -> Settled {
-        let Errand::Operation { ticket, operation } = self.errand else { return Settled::Eviction(None) };
+        let Command::Operation { ticket, operation } = self.command else { return Settled::Eviction(None) };
         let answer = match (self.step, operation) {
             (Step::Download(_), _) => Answer::Claim(Err(StoreError::Interrupted)),
             (_, Operation::Claim(_)) => Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error)),

@@ -44,11 +44,11 @@ mod transfer;
 mod version;
 mod window;
 
-pub use self::command::{Answer, Errand, Job, Settled};
+pub use self::command::{Answer, Command, PendingCommand, Settled};
 pub use self::context::Context;
 pub use self::eviction::{Eviction, EvictionWatch};
 pub use self::fault::{Cause, Fault};
 pub use self::operation::Operation;
-pub use self::pipeline::Lane;
+pub use self::pipeline::Pipeline;
 pub use self::scheduler::{Attempt, Scheduler};
 pub use self::script::SCRIPTS;

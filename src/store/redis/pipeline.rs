@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::command::{Job, Settled};
+use super::command::{PendingCommand, Settled};
 use super::context::Context;
 use super::fault::Cause;
 use super::resp::{DecodeError, decode};
@@ -18,7 +18,7 @@ const USUAL_MESSAGE: usize = 1024;
 
 /// The operations on one stream.
 #[derive(Debug, Default)]
-pub struct Lane {
+pub struct Pipeline {
     waiting: Scheduler,
     /// In send order.
     out: VecDeque<Attempt>,
@@ -28,8 +28,8 @@ pub struct Lane {
     was_overdue: bool,
 }
 
-impl Lane {
-    pub fn submit(&mut self, job: Job) {
+impl Pipeline {
+    pub fn submit(&mut self, job: PendingCommand) {
         self.waiting.push(job);
     }
 
@@ -134,8 +134,8 @@ mod tests {
     #[test]
     fn the_beginning_of_a_reply_without_an_operation_ends_the_stream() {
         let mut context = Context::new(String::new(), SCRIPTS, Duration::from_secs(1));
-        let mut lane = Lane::default();
-        assert!(!lane.on_data(
+        let mut pipeline = Pipeline::default();
+        assert!(!pipeline.on_data(
             b"$999999999\r\n".to_vec(),
             &mut context,
             Timestamp::default(),

@@ -1,6 +1,6 @@
 //! Decides which job is sent next on one way to Redis, and how much of a response it carries.
 
-use super::command::{Job, Settled};
+use super::command::{PendingCommand, Settled};
 use super::context::Context;
 use super::fault::Cause;
 use super::queue::FairQueue;
@@ -21,7 +21,7 @@ const MAX_ADMITTED: usize = 16;
 /// A job that has its part of the window. It returns to the scheduler with its reply, or without one.
 #[derive(Debug)]
 pub struct Attempt {
-    pub job: Job,
+    pub job: PendingCommand,
     charge: Charge,
 }
 
@@ -31,7 +31,7 @@ pub struct Scheduler {
     queues: ByClass<FairQueue>,
     /// Downloads that wait for memory.
     downloads: FairQueue,
-    expired: Vec<Job>,
+    expired: Vec<PendingCommand>,
     window: Window,
     last_number: u64,
     /// When Redis last answered on this way.
@@ -73,14 +73,14 @@ struct Silence {
 
 impl Silence {
     /// The replies for other ranges don't count for a job that waits apart.
-    fn since_for(self, job: &Job, is_suspect: bool) -> Timestamp {
+    fn since_for(self, job: &PendingCommand, is_suspect: bool) -> Timestamp {
         let is_failing = is_suspect && self.failing_ranges.has(job.slot());
         if is_failing { self.busy_at } else { self.replied_at.max(self.busy_at) }
     }
 }
 
 impl Scheduler {
-    pub fn push(&mut self, mut job: Job) {
+    pub fn push(&mut self, mut job: PendingCommand) {
         if job.number == 0 {
             self.last_number += 1;
             job.number = self.last_number;
@@ -226,7 +226,7 @@ impl Scheduler {
 
     /// Ends the waiting jobs that have timed out.
     pub fn expire(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) {
-        settled.extend(self.expired.drain(..).map(Job::give_up));
+        settled.extend(self.expired.drain(..).map(PendingCommand::give_up));
         // After a long iteration of the event loop, a tick may precede replies that have already arrived.
         let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
         if self.ticked_at.replace(now).is_some_and(|before| now.since(before) > context.attempt_timeout()) {
@@ -236,7 +236,7 @@ impl Scheduler {
         let mut sweep = |queue: &mut FairQueue, is_suspect: bool| {
             let expired =
                 queue.sweep(|job| job.has_expired(silence.since_for(job, is_suspect), context, now));
-            settled.extend(expired.into_iter().map(Job::give_up));
+            settled.extend(expired.into_iter().map(PendingCommand::give_up));
         };
         Class::ALL.into_iter().for_each(|class| sweep(self.queues.get_mut(class), class.is_suspect()));
         sweep(&mut self.downloads, false);

@@ -3,7 +3,7 @@
 use super::Session;
 use crate::clock::Timestamp;
 use crate::sorted::IdMap;
-use crate::store::redis::{Attempt, Job, Scheduler};
+use crate::store::redis::{Attempt, PendingCommand, Scheduler};
 use crate::worker::host::{AnswerSize, CalloutId, Host};
 
 /// Further shards share the windows of these.
@@ -19,7 +19,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn submit<H: Host>(&mut self, host: &H, job: Job) {
+    pub fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
         let shard = host.shard_of(job.slot()) % MAX_SHARDS;
         self.shards.resize_with(self.shards.len().max(shard + 1), Scheduler::default);
         if let Some(waiting) = self.shards.get_mut(shard) {

@@ -4,7 +4,7 @@ use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::{Dialect, GatewayConfig};
 use crate::sorted::IdMap;
-use crate::store::redis::{Attempt, Job, Scheduler, gateway};
+use crate::store::redis::{Attempt, PendingCommand, Scheduler, gateway};
 use crate::worker::host::{AnswerSize, CalloutError, CalloutId, Host};
 
 /// The maximum concurrent callouts.
@@ -38,7 +38,7 @@ impl Gateway {
         })
     }
 
-    pub fn submit(&mut self, job: Job) {
+    pub fn submit(&mut self, job: PendingCommand) {
         self.waiting.push(job);
     }
 

@@ -16,7 +16,8 @@ use crate::clock::Timestamp;
 use crate::config::RedisConfig;
 use crate::store::redis::resp::decode;
 use crate::store::redis::{
-    Answer, Attempt, Cause, Context, Errand, Eviction, EvictionWatch, Job, SCRIPTS, Scheduler, Settled,
+    Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, SCRIPTS, Scheduler,
+    Settled,
 };
 
 /// How often each worker asks whether Redis evicts. The tests don't wait that long.
@@ -101,8 +102,8 @@ impl Link {
     /// Queues an operation; [`Self::send`] sends it.
     pub fn submit<H: Host>(&mut self, host: &H, request: Request) {
         let Request { ticket, operation, asked_at, wait_until, suspects_outage } = request;
-        let errand = Errand::Operation { ticket: ticket.0, operation };
-        let mut job = Job::new(errand, asked_at, &self.session.context);
+        let command = Command::Operation { ticket: ticket.0, operation };
+        let mut job = PendingCommand::new(command, asked_at, &self.session.context);
         job.wait_until(wait_until);
         if suspects_outage {
             job.suspect_outage();
@@ -129,7 +130,8 @@ impl Link {
 
     fn check_server<H: Host>(&mut self, host: &H, now: Timestamp) {
         if let Some(range) = self.eviction.asking() {
-            self.transport.submit(host, Job::new(Errand::Eviction(range), now, &self.session.context));
+            self.transport
+                .submit(host, PendingCommand::new(Command::Eviction(range), now, &self.session.context));
         }
     }
 
@@ -256,7 +258,7 @@ impl Link {
 }
 
 impl Transport {
-    fn submit<H: Host>(&mut self, host: &H, job: Job) {
+    fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
         match self {
             Self::Streams(streams) => streams.submit(job),
             Self::Gateway(gateway) => gateway.submit(job),

@@ -6,7 +6,7 @@ use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::RedisConfig;
 use crate::store::redis::slot::{part_of, range_of_slot};
-use crate::store::redis::{Cause, Job, Lane};
+use crate::store::redis::{Cause, PendingCommand, Pipeline};
 use crate::worker::host::{CalloutError, Host, PipeId};
 
 const NO_STREAM: &str = "the stream to Redis can't be opened: store.redis.cluster has no healthy endpoint";
@@ -25,7 +25,7 @@ pub(super) struct Streams {
 
 #[derive(Debug, Default)]
 struct Stream {
-    lane: Lane,
+    pipeline: Pipeline,
     pipe: Option<PipeId>,
     /// The current stream has received data.
     has_answered: bool,
@@ -41,15 +41,15 @@ impl Streams {
         Self { cluster: settings.cluster.clone(), reopen_pause: settings.timeout / 8, streams }
     }
 
-    pub fn submit(&mut self, job: Job) {
+    pub fn submit(&mut self, job: PendingCommand) {
         let at = part_of(range_of_slot(job.slot()), self.streams.len());
         if let Some(stream) = self.streams.get_mut(at) {
-            stream.lane.submit(job);
+            stream.pipeline.submit(job);
         }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.streams.iter().all(|stream| stream.lane.is_idle())
+        self.streams.iter().all(|stream| stream.pipeline.is_idle())
     }
 
     /// Returns `false` if another callback is needed.
@@ -61,7 +61,7 @@ impl Streams {
         may_open: bool,
     ) -> bool {
         let mut is_done = true;
-        for stream in self.streams.iter_mut().filter(|stream| stream.lane.has_waiting()) {
+        for stream in self.streams.iter_mut().filter(|stream| stream.pipeline.has_waiting()) {
             if stream.pipe.is_none() && now >= stream.reopen_at {
                 is_done &= may_open;
                 if may_open {
@@ -73,7 +73,7 @@ impl Streams {
                 is_done = false;
                 continue;
             }
-            let message = stream.lane.next_message(&mut session.context, now);
+            let message = stream.pipeline.next_message(&mut session.context, now);
             // A failed write shows up later as a stream close or a timeout.
             if !message.is_empty() {
                 host.write_pipe(pipe, &message);
@@ -93,7 +93,7 @@ impl Streams {
         let data = host.pipe_data(size).unwrap_or_default();
         let Some(stream) = self.streams.iter_mut().find(|stream| stream.pipe == Some(pipe)) else { return };
         stream.is_delivering = true;
-        if stream.lane.on_data(data, &mut session.context, now, &mut session.settled) {
+        if stream.pipeline.on_data(data, &mut session.context, now, &mut session.settled) {
             stream.has_answered = true;
             session.is_answered = true;
         } else {
@@ -116,7 +116,7 @@ impl Streams {
 
     pub fn on_tick<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) {
         for stream in &mut self.streams {
-            if !stream.lane.on_tick(&session.context, now, &mut session.settled) {
+            if !stream.pipeline.on_tick(&session.context, now, &mut session.settled) {
                 stream.on_silence(host, session, now);
             }
         }
@@ -161,6 +161,6 @@ impl Stream {
         if let Some(pipe) = self.pipe.take() {
             host.close_pipe(pipe);
         }
-        self.lane.on_end(cause, &mut session.context, now, &mut session.settled);
+        self.pipeline.on_end(cause, &mut session.context, now, &mut session.settled);
     }
 }

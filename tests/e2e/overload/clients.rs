@@ -22,7 +22,7 @@ pub enum Outcome {
     InFlight,
     StoreUnavailable,
     /// A limit of the filter had no room.
-    NoRoom,
+    QuotaError,
     NotKept,
     Failed,
     Mismatch,
@@ -40,7 +40,7 @@ impl Outcome {
     }
 
     pub fn asks_for_retry(self) -> bool {
-        matches!(self, Outcome::InFlight | Outcome::StoreUnavailable | Outcome::NoRoom)
+        matches!(self, Outcome::InFlight | Outcome::StoreUnavailable | Outcome::QuotaError)
     }
 }
 
@@ -229,7 +229,7 @@ fn judge(response: &Response, payment: &Payment, flaw: Flaw) -> Result<Outcome, 
         (Flaw::None, 424, Some("failed")) => Outcome::Failed,
         (Flaw::None | Flaw::OtherBody, 503, Some("store-unavailable")) => Outcome::StoreUnavailable,
         (Flaw::None | Flaw::OtherBody, 429, Some("over-share"))
-        | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => Outcome::NoRoom,
+        | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => Outcome::QuotaError,
         (Flaw::OtherBody, 422, Some("mismatch")) => Outcome::Mismatch,
         (Flaw::NoKey, 400, Some("missing-key")) => Outcome::MissingKey,
         (Flaw::Unfinished, 408, Some("body-timeout")) => Outcome::BodyTimeout,

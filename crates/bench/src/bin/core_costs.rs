@@ -22,7 +22,7 @@ use idempotency::http::authority::Authority;
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
-use idempotency::request::fingerprint::{Fingerprint, FingerprintHasher, Taken};
+use idempotency::request::fingerprint::{Fingerprint, FingerprintHasher, RequestDigests};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::policy::{Coverage, RouteOverride, RuleIndex, decide_coverage};
 use idempotency::request::scope::resolve_scope;
@@ -80,7 +80,7 @@ impl Core {
         StoreKey::derive("", &scope, &key)
     }
 
-    fn fingerprint(&self, body: &[u8]) -> Taken {
+    fn fingerprint(&self, body: &[u8]) -> RequestDigests {
         let mut hasher = FingerprintHasher::start(&self.config.rules[0], &self.head());
         // Envoy delivers the body in chunks.
         for chunk in body.chunks(16 << 10) {

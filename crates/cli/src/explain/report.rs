@@ -9,7 +9,7 @@ use idempotency::config::{
 use idempotency::http::headers::HeaderBlock;
 use idempotency::request::key::parse_key;
 use idempotency::request::key_sources::{places, read_head};
-use idempotency::request::payload::{Kind, Pointer, Selection, Unfit};
+use idempotency::request::payload::{CanonicalizeError, Kind, Pointer, Selection};
 use idempotency::request::scope::resolve_scope;
 use idempotency::response::outcome::{ClaimEnd, claim_end, upstream_outcome};
 use idempotency::response::refusal::REFUSAL_HEADER;
@@ -298,13 +298,13 @@ fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
     let form = |selection: &Selection| {
         let mut form = Vec::new();
         kind.read(&request.body, selection, &[])?.write(&mut |piece| form.extend_from_slice(piece));
-        Ok::<_, Unfit>(String::from_utf8_lossy(&form).into_owned())
+        Ok::<_, CanonicalizeError>(String::from_utf8_lossy(&form).into_owned())
     };
     let part = |source: &str, value: String| Part { source: source.to_owned(), value };
     let compared = match form(selection) {
         Ok(form) if !form.is_empty() => part("compared as", form),
         read => {
-            let unfit = read.err().unwrap_or(Unfit::NothingSelected);
+            let unfit = read.err().unwrap_or(CanonicalizeError::NothingSelected);
             return vec![part("compared byte by byte", unfit.as_str().to_owned())];
         }
     };

@@ -10,7 +10,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::{Selection, Unfit};
+use super::{CanonicalizeError, Selection};
 use crate::encoding::json_pointer::MOST_POINTERS;
 use crate::encoding::json_pointer::Pointer;
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
@@ -112,8 +112,8 @@ impl Canonical {
 ///
 /// # Errors
 /// Fails if the text has no canonical form.
-pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, Unfit> {
-    std::str::from_utf8(text).map_err(|_| Unfit::NotUtf8)?;
+pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, CanonicalizeError> {
+    std::str::from_utf8(text).map_err(|_| CanonicalizeError::NotUtf8)?;
     let (selected, is_wanted) = match selection {
         Selection::All => (&[][..], true),
         Selection::AllBut(pointers) => (pointers.as_slice(), true),
@@ -202,7 +202,7 @@ struct Container {
 
 impl<'a> Reader<'a> {
     #[inline(never)]
-    fn read(&mut self) -> Result<(), Unfit> {
+    fn read(&mut self) -> Result<(), CanonicalizeError> {
         // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
         let (text, mut at) = (self.text, 0);
         loop {
@@ -244,7 +244,7 @@ impl<'a> Reader<'a> {
                         return Ok(());
                     }
                     byte if byte == self.around.closes => at = self.close(at)?,
-                    _ => return Err(Unfit::Syntax),
+                    _ => return Err(CanonicalizeError::Syntax),
                 }
             }
         }
@@ -257,9 +257,9 @@ impl<'a> Reader<'a> {
         is_next
     }
 
-    fn take(&mut self, count: usize) -> Result<&'a [u8], Unfit> {
+    fn take(&mut self, count: usize) -> Result<&'a [u8], CanonicalizeError> {
         let end = self.at.saturating_add(count);
-        let taken = self.text.get(self.at..end).ok_or(Unfit::Syntax)?;
+        let taken = self.text.get(self.at..end).ok_or(CanonicalizeError::Syntax)?;
         self.at = end;
         Ok(taken)
     }
@@ -290,9 +290,9 @@ impl<'a> Reader<'a> {
         at
     }
 
-    fn open(&mut self, closes: u8) -> Result<(), Unfit> {
+    fn open(&mut self, closes: u8) -> Result<(), CanonicalizeError> {
         if self.outer.len() >= DEEPEST {
-            return Err(Unfit::TooDeep);
+            return Err(CanonicalizeError::TooDeep);
         }
         if self.around.selects {
             self.places.push(self.value);
@@ -306,20 +306,20 @@ impl<'a> Reader<'a> {
 
     /// Reads the name of a member, and begins its value.
     #[inline(always)]
-    fn name(&mut self, text: &[u8], at: usize) -> Result<usize, Unfit> {
+    fn name(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
         if byte_at(text, at) != b'"' {
-            return Err(Unfit::Syntax);
+            return Err(CanonicalizeError::Syntax);
         }
         let start = self.length(at);
         let after = self.string(text, at)?;
         let name_end = self.length(after) - 1;
         let at = self.skip_space(text, after);
         if byte_at(text, at) != b':' {
-            return Err(Unfit::Syntax);
+            return Err(CanonicalizeError::Syntax);
         }
         self.count += 1;
         if self.count > MOST_MEMBERS {
-            return Err(Unfit::TooMany);
+            return Err(CanonicalizeError::TooMany);
         }
         self.pending.push(Member { start, name_end, is_kept: true });
         if self.around.selects {
@@ -389,13 +389,13 @@ impl<'a> Reader<'a> {
     }
 
     #[inline(always)]
-    fn close(&mut self, at: usize) -> Result<usize, Unfit> {
+    fn close(&mut self, at: usize) -> Result<usize, CanonicalizeError> {
         let Container { closes, position, has_kept, .. } = self.around;
         if closes == b'}' {
             self.put_in_order(position, at)?;
             self.pending.truncate(position);
         }
-        self.around = self.outer.pop().ok_or(Unfit::Syntax)?;
+        self.around = self.outer.pop().ok_or(CanonicalizeError::Syntax)?;
         if self.around.selects {
             self.value = self.places.pop().unwrap_or(WHOLE);
             self.value.is_wanted |= has_kept;
@@ -405,7 +405,7 @@ impl<'a> Reader<'a> {
 
     /// Sorts the members from `first` on, whose object ends at `at`. Short objects are rewritten now. Long ones are left to
     /// [`Canonical::write`], to avoid a copy per nesting level.
-    fn put_in_order(&mut self, first: usize, at: usize) -> Result<(), Unfit> {
+    fn put_in_order(&mut self, first: usize, at: usize) -> Result<(), CanonicalizeError> {
         let Some(&Member { start, .. }) = self.pending.get(first) else { return Ok(()) };
         let end = self.length(at);
         // Read an unmodified object directly from the source.
@@ -446,14 +446,14 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn word(&self, at: usize) -> Result<usize, Unfit> {
+    fn word(&self, at: usize) -> Result<usize, CanonicalizeError> {
         let rest = self.text.get(at..).unwrap_or_default();
         let word = [&b"true"[..], b"false", b"null"].into_iter().find(|word| rest.starts_with(word));
-        Ok(at + word.ok_or(Unfit::Syntax)?.len())
+        Ok(at + word.ok_or(CanonicalizeError::Syntax)?.len())
     }
 
     #[inline(always)]
-    fn string(&mut self, text: &[u8], at: usize) -> Result<usize, Unfit> {
+    fn string(&mut self, text: &[u8], at: usize) -> Result<usize, CanonicalizeError> {
         let at = plain_end(text, at + 1);
         if byte_at(text, at) == b'"' {
             return Ok(at + 1);
@@ -464,11 +464,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the rest of a string from its first escape.
-    fn escapes(&mut self) -> Result<(), Unfit> {
+    fn escapes(&mut self) -> Result<(), CanonicalizeError> {
         while !self.skip(b'"') {
             self.copy(self.at);
             if !self.skip(b'\\') {
-                return Err(Unfit::Syntax);
+                return Err(CanonicalizeError::Syntax);
             }
             for byte in self.escaped()?.encode_utf8(&mut [0; 4]).bytes() {
                 push_byte(byte, &mut self.out);
@@ -482,7 +482,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes the escape after a backslash.
-    fn escaped(&mut self) -> Result<char, Unfit> {
+    fn escaped(&mut self) -> Result<char, CanonicalizeError> {
         Ok(match self.take(1)? {
             b"b" => '\x08',
             b"f" => '\x0c',
@@ -494,25 +494,25 @@ impl<'a> Reader<'a> {
                 if (0xd800..0xdc00).contains(&code) && self.skip(b'\\') && self.skip(b'u') {
                     let low = self.code_unit()?.wrapping_sub(0xdc00);
                     if low >= 0x400 {
-                        return Err(Unfit::LoneSurrogate);
+                        return Err(CanonicalizeError::LoneSurrogate);
                     }
                     code = 0x10000 + ((code - 0xd800) << 10) + low;
                 }
-                char::from_u32(code).ok_or(Unfit::LoneSurrogate)?
+                char::from_u32(code).ok_or(CanonicalizeError::LoneSurrogate)?
             }
             [byte @ (b'"' | b'\\' | b'/')] => char::from(*byte),
-            _ => return Err(Unfit::Syntax),
+            _ => return Err(CanonicalizeError::Syntax),
         })
     }
 
     /// Reads four hex digits.
-    fn code_unit(&mut self) -> Result<u32, Unfit> {
+    fn code_unit(&mut self) -> Result<u32, CanonicalizeError> {
         let add = |code: u32, digit: &u8| Some(code << 4 | char::from(*digit).to_digit(16)?);
-        self.take(4)?.iter().try_fold(0, add).ok_or(Unfit::Syntax)
+        self.take(4)?.iter().try_fold(0, add).ok_or(CanonicalizeError::Syntax)
     }
 
     #[inline(always)]
-    fn number(&mut self, text: &[u8], start: usize) -> Result<usize, Unfit> {
+    fn number(&mut self, text: &[u8], start: usize) -> Result<usize, CanonicalizeError> {
         let first = byte_at(text, start);
         let mut at = start + 1;
         while byte_at(text, at).is_ascii_digit() {
@@ -529,12 +529,12 @@ impl<'a> Reader<'a> {
         Ok(self.at)
     }
 
-    fn any_number(&mut self) -> Result<(), Unfit> {
+    fn any_number(&mut self) -> Result<(), CanonicalizeError> {
         let start = self.at;
         let is_negative = self.skip(b'-');
         let whole = self.digits()?;
         if whole.len() > 1 && whole.starts_with(b"0") {
-            return Err(Unfit::Syntax);
+            return Err(CanonicalizeError::Syntax);
         }
         let fraction = if self.skip(b'.') { self.digits()? } else { &[] };
         let has_exponent = self.skip(b'e') || self.skip(b'E');
@@ -561,12 +561,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads one or more digits.
-    fn digits(&mut self) -> Result<&'a [u8], Unfit> {
+    fn digits(&mut self) -> Result<&'a [u8], CanonicalizeError> {
         let start = self.at;
         while byte_at(self.text, self.at).is_ascii_digit() {
             self.at += 1;
         }
-        self.text.get(start..self.at).filter(|digits| !digits.is_empty()).ok_or(Unfit::Syntax)
+        self.text.get(start..self.at).filter(|digits| !digits.is_empty()).ok_or(CanonicalizeError::Syntax)
     }
 }
 
@@ -589,7 +589,12 @@ pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
 /// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
 /// `object` is the canonical text from `start`.
 #[inline(always)]
-fn sort(members: &[Member], object: &[u8], start: usize, order: &mut Vec<u64>) -> Result<bool, Unfit> {
+fn sort(
+    members: &[Member],
+    object: &[u8],
+    start: usize,
+    order: &mut Vec<u64>,
+) -> Result<bool, CanonicalizeError> {
     let name = |key: u64| {
         let member = members.get((key & WHICH) as usize)?;
         object.get(member.start - start..member.name_end - start)
@@ -615,7 +620,7 @@ fn sort(members: &[Member], object: &[u8], start: usize, order: &mut Vec<u64>) -
             if *one ^ *other <= WHICH {
                 match compare(*one, *other) {
                     Ordering::Less => break,
-                    Ordering::Equal => return Err(Unfit::RepeatedName),
+                    Ordering::Equal => return Err(CanonicalizeError::RepeatedName),
                     Ordering::Greater => {}
                 }
             } else if one < other {
@@ -637,7 +642,7 @@ fn write_number(
     fraction: usize,
     exponent: Option<i64>,
     out: &mut Vec<u8>,
-) -> Result<(), Unfit> {
+) -> Result<(), CanonicalizeError> {
     let digits = digits.get(count_zeros(digits.iter())..).unwrap_or_default();
     let zeros = count_zeros(digits.iter().rev());
     let digits = digits.get(..digits.len() - zeros).unwrap_or_default();
@@ -646,9 +651,9 @@ fn write_number(
         return Ok(());
     }
     // No text is long enough to make this overflow.
-    let exponent = exponent.ok_or(Unfit::Exponent)? + zeros as i64 - fraction as i64;
+    let exponent = exponent.ok_or(CanonicalizeError::Exponent)? + zeros as i64 - fraction as i64;
     if exponent.unsigned_abs() >= 10_u64.pow(MOST_EXPONENT_DIGITS as u32) {
-        return Err(Unfit::Exponent);
+        return Err(CanonicalizeError::Exponent);
     }
     let whole = digits.len() as i64 + exponent;
     let most = PLAIN_DIGITS as i64;

@@ -5,11 +5,11 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn canonical(text: impl AsRef<[u8]>) -> Result<String, Unfit> {
+fn canonical(text: impl AsRef<[u8]>) -> Result<String, CanonicalizeError> {
     select(text, &Selection::All)
 }
 
-fn select(text: impl AsRef<[u8]>, selection: &Selection) -> Result<String, Unfit> {
+fn select(text: impl AsRef<[u8]>, selection: &Selection) -> Result<String, CanonicalizeError> {
     let mut written = Vec::new();
     read(text.as_ref(), selection, &[])?.write(&mut |part| written.extend_from_slice(part));
     Ok(String::from_utf8(written).unwrap())
@@ -64,7 +64,7 @@ fn numbers_are_compared_by_their_exact_value() {
             assert_eq!(canonical(text).as_deref(), Ok(expected), "{text}");
         }
     }
-    assert_eq!(canonical("1e1000000000000000000"), Err(Unfit::Exponent));
+    assert_eq!(canonical("1e1000000000000000000"), Err(CanonicalizeError::Exponent));
 }
 
 #[test]
@@ -133,23 +133,23 @@ fn what_is_no_value_says_why() {
         "0x1",
         "\u{feff}{}",
     ] {
-        assert_eq!(canonical(text), Err(Unfit::Syntax), "{text}");
+        assert_eq!(canonical(text), Err(CanonicalizeError::Syntax), "{text}");
     }
     for (text, why) in [
-        (r#""\ud800""#, Unfit::LoneSurrogate),
-        (r#""\udc00""#, Unfit::LoneSurrogate),
-        (r#""\ud800\ud800""#, Unfit::LoneSurrogate),
-        (r#"{"a":1,"a":1}"#, Unfit::RepeatedName),
-        (r#"{"a":1,"b":2,"\u0061":1}"#, Unfit::RepeatedName),
-        (&deep(128), Unfit::TooDeep),
-        (&deep(100_000), Unfit::TooDeep),
-        (&r#"{"a":"#.repeat(100_000), Unfit::TooDeep),
-        (&many(100_001), Unfit::TooMany),
-        (&many(1_000_000), Unfit::TooMany),
+        (r#""\ud800""#, CanonicalizeError::LoneSurrogate),
+        (r#""\udc00""#, CanonicalizeError::LoneSurrogate),
+        (r#""\ud800\ud800""#, CanonicalizeError::LoneSurrogate),
+        (r#"{"a":1,"a":1}"#, CanonicalizeError::RepeatedName),
+        (r#"{"a":1,"b":2,"\u0061":1}"#, CanonicalizeError::RepeatedName),
+        (&deep(128), CanonicalizeError::TooDeep),
+        (&deep(100_000), CanonicalizeError::TooDeep),
+        (&r#"{"a":"#.repeat(100_000), CanonicalizeError::TooDeep),
+        (&many(100_001), CanonicalizeError::TooMany),
+        (&many(1_000_000), CanonicalizeError::TooMany),
     ] {
         assert_eq!(canonical(text).err(), Some(why), "{}", text.get(..20).unwrap_or(text));
     }
-    assert_eq!(canonical(b"\"\xff\""), Err(Unfit::NotUtf8));
+    assert_eq!(canonical(b"\"\xff\""), Err(CanonicalizeError::NotUtf8));
     assert!(canonical(deep(127)).is_ok());
     assert!(canonical(many(100_000)).is_ok());
 }
