@@ -11,7 +11,7 @@ use super::clients::{Crowd, is_final};
 use super::history::{Fault, History, Life, Millis, Rest, Rule, Store, millis};
 use super::ledger::Ledger;
 use super::upstream::{LARGEST_KEPT, Upstream, mix};
-use crate::crashes::traps as traps_of;
+use crate::failures::crashes::traps as traps_of;
 use testkit::*;
 
 /// The longest interval between configuration pushes.

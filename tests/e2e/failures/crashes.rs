@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::guarantees::{attempts, leases};
+use crate::failures::guarantees::{attempts, leases};
 
 use testkit::*;
 

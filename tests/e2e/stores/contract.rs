@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 
 use testkit::*;
 
-#[path = "../store_contract/suite.rs"]
+#[path = "../../store_contract/suite.rs"]
 pub mod suite;
 
 /// The filter as a store driver: one operation for each POST.

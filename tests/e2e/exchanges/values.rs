@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::detached::detached_plugin;
+use crate::execution::detached::detached_plugin;
 use testkit::*;
 
 const WRITTEN: [&str; 3] = [

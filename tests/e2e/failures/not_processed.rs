@@ -35,7 +35,7 @@ fn refusing_service(refusal: Refusal, executions: Arc<AtomicUsize>) -> Server {
 
 /// The same rule, inline and detached.
 fn plugins() -> [Value; 2] {
-    [default_plugin(), crate::detached::detached_plugin(json!({}))]
+    [default_plugin(), crate::execution::detached::detached_plugin(json!({}))]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
-use crate::detached::detached_plugin;
+use crate::execution::detached::detached_plugin;
 use testkit::*;
 
 const LARGEST_RESPONSE: usize = 256 << 10;

@@ -5,7 +5,7 @@ use tempfile::TempDir;
 
 use testkit::*;
 
-use crate::detached::{detached_plugin, leave_during_execution};
+use crate::execution::detached::{detached_plugin, leave_during_execution};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_grpc_call_gets_the_status_of_an_error() {

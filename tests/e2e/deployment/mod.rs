@@ -1,0 +1,6 @@
+//! The shipped files, the two builds and the release.
+
+pub mod hosts;
+pub mod mesh;
+pub mod release;
+pub mod shipped_configurations;

@@ -1,0 +1,11 @@
+//! Requests and responses as clients and other filters send them.
+
+pub mod bad_input;
+pub mod chain;
+pub mod fidelity;
+pub mod other_filters;
+pub mod recipes;
+pub mod requests;
+pub mod response_sizes;
+pub mod stop_iteration;
+pub mod values;

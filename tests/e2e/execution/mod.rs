@@ -1,0 +1,4 @@
+//! Detached execution.
+
+pub mod detached;
+pub mod detached_equivalence;

@@ -1,0 +1,8 @@
+//! Executions that fail, and Envoys that crash.
+
+pub mod crashes;
+pub mod guarantees;
+pub mod hops;
+pub mod not_processed;
+pub mod outcomes;
+pub mod ways_out;

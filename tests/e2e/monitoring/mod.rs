@@ -1,0 +1,4 @@
+//! Metrics, alerts, access logs and traces.
+
+pub mod observability;
+pub mod telemetry;

@@ -1,0 +1,11 @@
+//! The ways to Redis, and its faults.
+
+pub mod failover;
+pub mod gateways;
+pub mod moved_primary;
+pub mod redis_cluster;
+pub mod redis_eviction;
+pub mod redis_faults;
+pub mod redis_pair;
+pub mod redis_requests;
+pub mod transports;
