@@ -86,7 +86,7 @@ const CASES: [(char, &[u8]); 11] = [
 
 #[test]
 fn every_public_case_is_there_once_with_a_test() {
-    let text = read("docs/cases.md");
+    let text = read("docs/dev/cases.md");
     let rows: Vec<Vec<&str>> = text
         .lines()
         .filter(|line| line.starts_with('|') && !line.starts_with("| id |") && !line.starts_with("|---"))
@@ -140,9 +140,9 @@ fn no_document_promises_one_execution_for_certain() {
     }
 }
 
-/// The modules of docs/architecture.md, from the top down.
+/// The modules of docs/dev/architecture.md, from the top down.
 fn modules() -> Vec<String> {
-    let page = read("docs/architecture.md");
+    let page = read("docs/dev/architecture.md");
     let table = page.split("| module |").nth(1).unwrap().split("\n\n").next().unwrap();
     let module =
         |line: &str| Some(line.strip_prefix("| `src/")?.split('`').next()?.trim_end_matches('/').to_owned());

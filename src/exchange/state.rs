@@ -294,7 +294,7 @@ mod tests {
                 walk(rule, claim, status, client_leaves, &mut seen);
             }
         }
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/architecture.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/dev/architecture.md");
         let page = std::fs::read_to_string(&path).unwrap();
         let (before, rest) = page.split_once("| state |").expect("the table of the states");
         let (_, after) = rest.split_once("\n\n").unwrap();
@@ -304,7 +304,7 @@ mod tests {
         } else {
             assert!(
                 page == made,
-                "docs/architecture.md has another table of states: UPDATE_DOCUMENTS=1 cargo test --lib state writes it anew"
+                "docs/dev/architecture.md has another table of states: UPDATE_DOCUMENTS=1 cargo test --lib state writes it anew"
             );
         }
     }
