@@ -3,3 +3,4 @@
 pub mod authority;
 pub mod header_names;
 pub mod headers;
+pub mod name_set;
