@@ -1,5 +1,10 @@
 //! The transitions of a record as Lua, and the two ways to call them.
 
+/// Sets `now` to the time of Redis. The command's own scripts begin with it.
+pub const NOW_LUA: &str = include_str!("scripts/now.lua");
+/// Reads the record under `KEYS[1]`.
+pub const RECORD_LUA: &str = include_str!("scripts/record.lua");
+
 /// A script's source and digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script {
