@@ -8,9 +8,6 @@
     reason = "clippy.toml allows them only inside test functions"
 )]
 
-#[path = "../fuzz/properties/mod.rs"]
-mod properties;
-
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
@@ -59,7 +56,7 @@ fn neighbours_of_the_corpus_keep_its_properties() {
     const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
     let mut broken = Vec::new();
     for (target, property) in TARGETS {
-        let mut random = testkit::Rng::new(1);
+        let mut random = simulation::Rng::new(1);
         let mut draw = |below: usize| random.below(below.max(1));
         let inputs = inputs(target);
         let neighbours = (2_000 / inputs.len()).min(60);

@@ -3,8 +3,7 @@
 use idempotency::store::redis::{Command, PendingCommand};
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use testkit::RedisServer;
-
-use crate::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, name, only};
+use testkit::redis_store::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, name, only};
 
 const TAKEN_OVER: ClaimReply = ClaimReply::Claimed { attempt: 2 };
 

@@ -10,17 +10,12 @@
     missing_docs
 )]
 
-mod contract;
-mod faults;
-mod fixture;
 mod grace;
 mod scripts;
 mod strays;
-#[path = "../store_contract/suite.rs"]
-mod suite;
 mod transfers;
 
-/// Sends commands and returns the replies. The native module runs these tests with its own `call`.
-fn call(redis: &testkit::RedisServer, commands: &[u8]) -> Vec<u8> {
-    redis.call(commands)
-}
+use testkit::RedisServer;
+
+testkit::redis_contract_tests!(RedisServer::call);
+testkit::redis_fault_tests!(RedisServer::call);

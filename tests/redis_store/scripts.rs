@@ -6,9 +6,8 @@ use idempotency::record::Reason;
 use idempotency::store::redis::script::{SCRIPTS, Script, Scripts};
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, StoreError, Write, WriteReply};
-
-use crate::fixture::{LEASE, LIFE, Worker, claim, claim_for, claim_ref, complete, name};
 use testkit::RedisServer;
+use testkit::redis_store::fixture::{LEASE, LIFE, Worker, claim, claim_for, claim_ref, complete, name};
 
 #[test]
 fn each_script_has_the_name_that_redis_gives_it() {

@@ -11,8 +11,7 @@ use idempotency::store::redis::{
 };
 use idempotency::store::{ClaimReply, StoreError};
 use proptest::prelude::*;
-
-use crate::fixture::{PREFIX, TIMEOUT, claim, claim_ref};
+use testkit::redis_store::fixture::{PREFIX, TIMEOUT, claim, claim_ref};
 
 /// What happens to a reply.
 #[derive(Debug, Clone, Copy)]

@@ -5,8 +5,9 @@ use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::store::redis::Answer;
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use testkit::RedisServer;
-
-use crate::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, complete, name, only, write_reply};
+use testkit::redis_store::fixture::{
+    LEASE, LIFE, Worker, claim, claim_ref, claim_reply, complete, name, only, write_reply,
+};
 
 fn large(size: usize) -> Vec<u8> {
     let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();

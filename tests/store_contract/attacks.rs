@@ -4,11 +4,11 @@ use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::request::key::StoreKey;
 use idempotency::store::ClaimReply;
 use idempotency::store::embedded::SharedDataStore;
+use simulation::contract::callers::{VICTIMS_KEYS, by, flood_with_answers, flood_with_keys, run_and_retry};
+use simulation::contract::operation::{Operation, Reply, at, claim};
+use simulation::fake_cas::FakeCas;
 
-use crate::callers::{VICTIMS_KEYS, by, flood_with_answers, flood_with_keys, run_and_retry};
-use crate::operation::{Operation, Reply, at, claim};
 use crate::{config, open};
-use testkit::fake_cas::FakeCas;
 
 /// `IDEMPOTENCY_ATTACK_TRIES=1000000` repeats this with a million tries.
 fn tries() -> u64 {
@@ -62,7 +62,7 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
     let settings = table(WhenFull::Reject);
     let theirs = settings.clone();
     cas.before_each_step(move |step, _| {
-        if step == testkit::fake_cas::Step::Swap && std::mem::take(&mut is_first) {
+        if step == simulation::fake_cas::Step::Swap && std::mem::take(&mut is_first) {
             let mut store = SharedDataStore::open(other.clone(), "n", &theirs, [1; 16]).unwrap();
             claim(1, 1).run(&mut store, at(0));
         }

@@ -9,11 +9,13 @@ use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::store::embedded::{Geometry, StoreEvents};
 use idempotency::store::{ClaimReply, Store as _, StoreError, Write, WriteReply};
+use simulation::Rng;
+use simulation::contract::operation::{
+    LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write,
+};
+use simulation::fake_cas::FakeCas;
 
-use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write};
 use crate::{config, open, worker_on};
-use testkit::Rng;
-use testkit::fake_cas::FakeCas;
 
 const CLAIMED: Reply = Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }));
 const FULL: Reply = Reply::Claim(Err(StoreError::Full));

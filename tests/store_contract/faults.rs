@@ -5,10 +5,12 @@ use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
 use idempotency::store::embedded::Geometry;
 use idempotency::store::{ClaimReply, Write, WriteReply};
+use simulation::contract::operation::{
+    LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write,
+};
+use simulation::fake_cas::FakeCas;
 
-use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write};
 use crate::{config, open, worker_on};
-use testkit::fake_cas::FakeCas;
 
 /// A body's slot: the response and its mark.
 fn slot_bytes(length: usize) -> u64 {

@@ -12,13 +12,10 @@
 
 mod attacks;
 mod bounds;
-mod callers;
 mod faults;
 mod model;
 mod opening;
-mod operation;
 mod races;
-mod suite;
 mod usage;
 
 use std::time::Duration;
@@ -27,9 +24,9 @@ use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
-use testkit::{fake_cas::FakeCas, reference::ReferenceStore};
-
-use crate::suite::Subject;
+use simulation::contract::suite::{self, Subject};
+use simulation::fake_cas::FakeCas;
+use simulation::reference::ReferenceStore;
 
 /// The hash seed for record placement.
 const SEED: [u8; 16] = [7; 16];

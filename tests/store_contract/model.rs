@@ -6,11 +6,11 @@ use idempotency::record::Reason;
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::store::Write;
 use proptest::prelude::*;
+use simulation::contract::operation::{LEASE, LIFE, Operation, claim, complete, response, write};
+use simulation::fake_cas::FakeCas;
+use simulation::reference::ReferenceStore;
 
-use crate::operation::{LEASE, LIFE, Operation, claim, complete, response, write};
 use crate::{config, open};
-use testkit::fake_cas::FakeCas;
-use testkit::reference::ReferenceStore;
 
 fn any_operation() -> impl Strategy<Value = Operation> {
     let (key, owner) = (0u64..12, 0u64..4);

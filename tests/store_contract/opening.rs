@@ -4,11 +4,11 @@ use idempotency::config::WhenFull;
 use idempotency::store::Store as _;
 use idempotency::store::embedded::{Geometry, OpenError, SharedDataStore};
 use idempotency::store::{ClaimReply, StoreError};
+use simulation::Rng;
+use simulation::contract::operation::{Operation, Reply, at, claim, complete, response};
+use simulation::fake_cas::FakeCas;
 
-use crate::operation::{Operation, Reply, at, claim, complete, response};
 use crate::{SEED, config};
-use testkit::Rng;
-use testkit::fake_cas::FakeCas;
 
 const MEBIBYTE: u64 = 1 << 20;
 

@@ -12,11 +12,11 @@ use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::{Store, Write};
+use simulation::contract::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, response, write};
+use simulation::fake_cas::FakeCas;
+use simulation::reference::ReferenceStore;
 
-use crate::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, response, write};
 use crate::{config, open, worker_on};
-use testkit::fake_cas::FakeCas;
-use testkit::reference::ReferenceStore;
 
 /// The setup and the time of a race.
 #[derive(Debug, Clone)]

@@ -7,9 +7,8 @@ use idempotency::quota::budget::QuotaError;
 use idempotency::quota::usage::{Charge, Usage};
 use idempotency::request::caller::Caller;
 use idempotency::store::Write;
-use testkit::fake_cas::FakeCas;
-
-use crate::operation::{LIFE, Operation, write};
+use simulation::contract::operation::{LIFE, Operation, write};
+use simulation::fake_cas::FakeCas;
 
 #[test]
 fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {

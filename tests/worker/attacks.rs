@@ -7,10 +7,9 @@ use idempotency::store::WriteReply;
 use idempotency::store::redis::{Answer as StoreAnswer, Operation};
 use idempotency::worker::host::{CalloutId, StreamId};
 use serde_json::{Value, json};
+use simulation::proxy::{Answer, Memory, Proxy, Request, carry_out};
+use simulation::reference::ReferenceStore;
 
-use testkit::reference::ReferenceStore;
-
-use crate::proxy::{Answer, Memory, Proxy, Request, carry_out};
 use crate::{SECOND, configuration};
 
 pub const MEBIBYTE: usize = 1 << 20;

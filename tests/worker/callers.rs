@@ -5,8 +5,8 @@ use prost::Message;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
 use serde_json::json;
+use simulation::proxy::{Proxy, Request};
 
-use crate::proxy::{Proxy, Request};
 use crate::{configuration, proxy, with_rule};
 
 const FILTER: &str = "envoy.filters.http.jwt_authn";

@@ -9,10 +9,10 @@ use idempotency::request::fingerprint::Fingerprint;
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, StoreError, Write, WriteReply};
 use serde_json::json;
+use simulation::proxy::{Memory, Proxy, carry_out};
+use simulation::reference::ReferenceStore;
 
-use crate::proxy::{Memory, Proxy, carry_out};
 use crate::{SECOND, configuration, crash, proxy, with_remote_store, with_rule};
-use testkit::reference::ReferenceStore;
 
 #[test]
 fn the_first_request_runs_and_the_retry_is_replayed() {

@@ -2,9 +2,9 @@
 //! as ten calls that return none.
 
 use serde_json::json;
+use simulation::proxy::{Proxy, Request};
 
 use super::{configuration, with_rule};
-use crate::proxy::{Proxy, Request};
 use crate::redis::on_redis;
 
 #[test]

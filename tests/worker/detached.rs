@@ -3,11 +3,11 @@
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::{Value, json};
+use simulation::proxy::{Answer, Call, Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use crate::attacks::{SETTINGS, Target};
-use crate::proxy::{Answer, Call, Memory, Proxy, Request};
 use crate::{SECOND, configuration};
-use testkit::reference::ReferenceStore;
 
 const DETAILS: &str = "x-idempotency-execution-details";
 const ATTEMPTS: &str = "x-idempotency-execution-attempts";
@@ -34,14 +34,20 @@ fn with_remote_store(rule: Value) -> (Proxy, ReferenceStore) {
     (Proxy::with_remote_store(&Memory::default(), &detached(&json!({}), &rule)), ReferenceStore::default())
 }
 
-impl Proxy {
+trait Executions {
     /// Completes the oldest execution, with the execution listener's headers.
+    fn finish_execution(&mut self, status: &str, body: impl AsRef<[u8]>);
+
+    /// Counts the detached executions, and asserts that no stream was forwarded.
+    fn runs(&mut self) -> u32;
+}
+
+impl Executions for Proxy {
     fn finish_execution(&mut self, status: &str, body: impl AsRef<[u8]>) {
         let lines = [(":status", status), (DETAILS, "via_upstream"), (ATTEMPTS, "1"), ("location", "/pay/1")];
         self.answer_callout(&lines, body);
     }
 
-    /// Counts the detached executions, and asserts that no stream was forwarded.
     fn runs(&mut self) -> u32 {
         assert!(self.executions.is_empty(), "a stream went on");
         self.host().callouts_sent

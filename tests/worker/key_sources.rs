@@ -2,8 +2,8 @@
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
+use simulation::proxy::{Proxy, Request};
 
-use crate::proxy::{Proxy, Request};
 use crate::with_rule;
 
 fn with_key(from: Value) -> Proxy {

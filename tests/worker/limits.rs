@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use idempotency::config::{self, LEAST_BYTES_PER_RECORD};
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
 
 use crate::attacks::{MEBIBYTE, SETTINGS, Setting, Target};
-use crate::proxy::{Memory, Proxy, Request};
 use crate::{SECOND, configuration};
 
 pub const EMBEDDED: Setting = SETTINGS[0];

@@ -3,9 +3,9 @@
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::json;
+use simulation::proxy::Call;
 
 use crate::SECOND;
-use crate::proxy::Call;
 use crate::redis::on_redis;
 
 #[test]

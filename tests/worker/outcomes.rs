@@ -2,8 +2,8 @@
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;
+use simulation::proxy::{Call, Request};
 
-use crate::proxy::Request;
 use crate::{proxy, with_rule};
 
 #[test]
@@ -98,7 +98,7 @@ fn a_503_after_an_earlier_attempt_is_unknown_unless_retries_are_trusted() {
 fn what_the_proxy_does_not_say_of_a_response_proves_nothing() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
-    proxy.host().refused = vec![crate::proxy::Call::Attribute];
+    proxy.host().refused = vec![Call::Attribute];
     proxy.respond_as(id, ("no_healthy_upstream", None), 503);
     proxy.host().refused.clear();
     assert_eq!(proxy.retry("b"), "424 failed");

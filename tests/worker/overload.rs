@@ -9,10 +9,10 @@ use idempotency::request::key::StoreKey;
 use idempotency::store::redis::slot::slot_of;
 use idempotency::worker::host::{CalloutError, StreamId};
 use serde_json::json;
-use testkit::Rng;
+use simulation::Rng;
+use simulation::proxy::{Call, Memory, Proxy, Request};
 
 use crate::path::Path;
-use crate::proxy::{Call, Memory, Proxy, Request};
 use crate::redis::{Redis, on_redis};
 use crate::{SECOND, configuration, crash, with_rule};
 

@@ -3,8 +3,8 @@
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::json;
+use simulation::proxy::{Call, Proxy};
 
-use crate::proxy::{Call, Proxy};
 use crate::redis::{Redis, on_redis};
 use crate::{SECOND, configuration, proxy};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use idempotency::store::redis::resp::{Value, decode};
 use idempotency::store::redis::slot::slot_of;
 use idempotency::worker::host::PipeId;
+use simulation::proxy::Proxy;
 
-use crate::proxy::Proxy;
 use crate::redis::Redis;
 
 const OP_TIMEOUT_MILLIS: f64 = 100.0;

@@ -4,10 +4,10 @@ use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
 use idempotency::store::redis::Operation;
 use serde_json::{Value, json};
-use testkit::fake_cas::FakeCas;
-use testkit::reference::ReferenceStore;
+use simulation::fake_cas::FakeCas;
+use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
-use crate::proxy::{Memory, Proxy, Request};
 use crate::{SECOND, configuration};
 
 const SECRET: &[u8] = b"card 4111 1111 1111 1111";
@@ -27,7 +27,12 @@ fn sealing() -> Value {
     configuration(&protect(&["1"], Some("1")), &json!({}))
 }
 
-impl Proxy {
+trait Payments {
+    fn pay(&mut self, key: &str);
+    fn assert_replayed(&mut self, key: &str);
+}
+
+impl Payments for Proxy {
     fn pay(&mut self, key: &str) {
         let id = self.post(key, "amount=1");
         assert_eq!(self.outcome(id), "forwarded", "{key}");

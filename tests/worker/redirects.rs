@@ -3,12 +3,12 @@
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::redis::Answer;
 use serde_json::json;
+use simulation::proxy::Request;
+use simulation::reference::ReferenceStore;
 
 use crate::attacks::{SETTINGS, Target};
-use crate::proxy::Request;
 use crate::redis::on_redis;
 use crate::{SECOND, proxy, with_remote_store, with_rule};
-use testkit::reference::ReferenceStore;
 
 /// The retry starts at the original URL, but the redirected request now owns the key.
 #[test]

@@ -15,10 +15,10 @@ use idempotency::store::redis::{Operation, SCRIPTS};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store as _, Write, WriteReply};
 use idempotency::worker::host::PipeId;
 use serde_json::{Value as Json, json};
+use simulation::proxy::{Memory, Proxy, carry_out};
+use simulation::reference::ReferenceStore;
 
 use crate::configuration;
-use crate::proxy::{Memory, Proxy, carry_out};
-use testkit::reference::ReferenceStore;
 
 const PREFIX: &str = "idem:";
 const READ_ONLY: &str = "-NOREPLICAS Not enough good replicas to write.\r\n";

@@ -6,11 +6,11 @@ use idempotency::metrics::Counter;
 use idempotency::store::redis::script::Script;
 use idempotency::store::redis::{Answer, SCRIPTS};
 use serde_json::json;
+use simulation::proxy::{Call, Memory, Proxy, carry_out};
+use simulation::reference::ReferenceStore;
 
-use crate::proxy::{Call, Memory, Proxy, carry_out};
 use crate::redis::on_redis;
 use crate::{SECOND, configuration, proxy, with_remote_store};
-use testkit::reference::ReferenceStore;
 
 /// A worker spills at most 32 MiB of responses. Beyond that, it records only that they ran.
 #[test]

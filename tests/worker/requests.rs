@@ -2,8 +2,8 @@
 
 use idempotency::metrics::Counter;
 use serde_json::json;
+use simulation::proxy::{Call, Memory, Proxy, Request};
 
-use crate::proxy::{Call, Memory, Proxy, Request};
 use crate::redis::on_redis;
 use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
 
@@ -193,7 +193,7 @@ fn a_body_that_was_held_goes_on_only_whole() {
     let begun = |part: &str| {
         let mut proxy =
             with_remote_store(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
-        let mut store = testkit::reference::ReferenceStore::default();
+        let mut store = simulation::reference::ReferenceStore::default();
         let id = proxy.begin(&Request::post("k", ""));
         if !part.is_empty() {
             proxy.request_body(id, part, false);

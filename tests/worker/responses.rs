@@ -2,12 +2,12 @@
 
 use idempotency::metrics::Counter;
 use serde_json::json;
+use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use crate::attacks::Target;
 use crate::limits::{EMBEDDED, REDIS, payment};
-use crate::proxy::{Memory, Proxy, Request};
 use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
-use testkit::reference::ReferenceStore;
 
 #[test]
 fn a_replay_has_the_lines_that_were_kept_and_no_others() {

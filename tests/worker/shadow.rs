@@ -3,12 +3,12 @@
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use crate::limits::payment;
-use crate::proxy::{Memory, Proxy, Request};
 use crate::redis::Redis;
 use crate::{configuration, with_remote_store, with_rule};
-use testkit::reference::ReferenceStore;
 
 #[test]
 fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {

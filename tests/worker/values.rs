@@ -3,8 +3,8 @@
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
 
-use crate::proxy::{Memory, Proxy, Request};
 use crate::{SECOND, configuration, with_rule};
 
 const JSON: &str = "application/json";

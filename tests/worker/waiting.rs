@@ -2,8 +2,8 @@
 
 use idempotency::metrics::Counter;
 use serde_json::json;
+use simulation::proxy::{Memory, Proxy};
 
-use crate::proxy::{Memory, Proxy};
 use crate::{SECOND, configuration};
 
 fn proxy() -> Proxy {

@@ -9,9 +9,6 @@
     reason = "a test ends by panicking"
 )]
 
-#[path = "../../../tests/store_contract/operation.rs"]
-#[allow(dead_code, reason = "for the tests of all stores")]
-mod operation;
 #[path = "../src/table.rs"]
 mod table;
 
@@ -19,8 +16,8 @@ use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::codec::EMPTY;
 use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store as _, Write, WriteReply};
+use simulation::contract::operation::{self, Operation, Reply, at, claim, complete};
 
-use self::operation::{Operation, Reply, at, claim, complete};
 use self::table::TableStore;
 
 const KEYS: u64 = 1_000_000;

@@ -10,17 +10,8 @@
     reason = "a test ends by panicking"
 )]
 
-#[path = "../../../tests/redis_store/contract.rs"]
-mod contract;
-#[path = "../../../tests/redis_store/faults.rs"]
-mod faults;
-#[path = "../../../tests/redis_store/fixture.rs"]
-#[allow(unused_imports, reason = "for the tests of the library")]
-mod fixture;
 #[path = "../src/redis/mod.rs"]
 mod redis;
-#[path = "../../../tests/store_contract/suite.rs"]
-mod suite;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -38,6 +29,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{Receiver, channel};
 
 use self::redis::{Outcome, Redis};
+
+testkit::redis_contract_tests!(call);
+testkit::redis_fault_tests!(call);
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

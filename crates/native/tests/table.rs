@@ -9,12 +9,6 @@
     reason = "a test ends by panicking"
 )]
 
-#[path = "../../../tests/store_contract/callers.rs"]
-mod callers;
-#[path = "../../../tests/store_contract/operation.rs"]
-mod operation;
-#[path = "../../../tests/store_contract/suite.rs"]
-mod suite;
 #[path = "../src/table.rs"]
 mod table;
 
@@ -28,9 +22,10 @@ use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+use simulation::contract::callers;
+use simulation::contract::operation::{Reply, at, claim, complete, response};
+use simulation::contract::suite::{self, Subject};
 
-use self::operation::{Reply, at, claim, complete, response};
-use self::suite::Subject;
 use self::table::TableStore;
 
 const LIFE: Duration = Duration::from_secs(3_600);

@@ -14,10 +14,10 @@ use idempotency::store::redis::{
 };
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use serde_json::json;
-
-use crate::stores::contract::suite;
+use simulation::contract::suite;
 use testkit::link::proxy_on_port;
 use testkit::redis_cluster::{SHARDS, SLOTS, slot_of};
+use testkit::redis_store::VIRTUAL_TIME;
 use testkit::*;
 
 const PREFIX: &str = "idem:";
@@ -25,7 +25,7 @@ const PREFIX: &str = "idem:";
 /// Gives each record a virtual clock in its own slot, since shards share no key. The scripts' hashes are unknown to
 /// Redis, so each operation is sent by hash and then by source.
 fn on_virtual_time() -> Scripts {
-    let clock = include_str!("../../redis_store/virtual_time.lua")
+    let clock = VIRTUAL_TIME
         .replace("'clock'", "'{' .. KEYS[1] .. '}clock'")
         .replace("'deadlines'", "'{' .. KEYS[1] .. '}deadlines'");
     let script = |script: Script| Script {

@@ -9,12 +9,10 @@ use idempotency::store::redis::Operation;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use simulation::contract::suite;
 use tokio::runtime::Handle;
 
 use testkit::*;
-
-#[path = "../../store_contract/suite.rs"]
-pub mod suite;
 
 /// The filter as a store driver: one operation for each POST.
 async fn driver() -> Envoy {

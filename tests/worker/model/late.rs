@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-
 use idempotency::clock::Timestamp;
 use idempotency::worker::host::PipeId;
+use serde_json::json;
+use simulation::proxy::Proxy;
 
 use super::{RUNS, from_environment};
 use crate::SECOND;
-use crate::proxy::Proxy;
 use crate::redis::{Redis, on_redis};
 
 /// The worker's tick: a tenth of its time-out.

@@ -18,9 +18,8 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use testkit::Rng;
-
 use oracle::{Broken, Verdict, Violation, broken};
+use simulation::Rng;
 use steps::Step;
 use store::Mistake;
 use world::{Settings, Tally, World};

@@ -18,12 +18,12 @@ use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{Write, WriteReply};
 use idempotency::worker::host::StreamId;
 use serde_json::json;
+use simulation::proxy::{Memory, Message, Proxy};
+use simulation::reference::ReferenceStore;
 use stateright::{Checker, HasDiscoveries, Model, Property};
-use testkit::reference::ReferenceStore;
 
 use super::oracle::{Broken, Ending, Oracle, Rules, Verdict, broken};
 use super::store::{Mistake, carry_out_with, unavailable};
-use crate::proxy::{Memory, Message, Proxy};
 
 const LOCK_TTL: u64 = 60_000;
 const DAY: u64 = 24 * 3_600_000;

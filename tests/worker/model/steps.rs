@@ -1,6 +1,6 @@
 //! The steps that a run consists of, and which of them can be taken next.
 
-use testkit::Rng;
+use simulation::Rng;
 
 use super::world::{LOCK_TTL, RECORD_TTL, TICK, World};
 

@@ -5,9 +5,8 @@ use idempotency::config::OnAbandoned;
 use idempotency::record::Reason;
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{StoreError, Write, WriteReply};
-use testkit::reference::ReferenceStore;
-
-use crate::proxy::carry_out;
+use simulation::proxy::carry_out;
+use simulation::reference::ReferenceStore;
 
 /// A deliberate mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

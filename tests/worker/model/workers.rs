@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use idempotency::metrics::Gauge;
+use simulation::proxy::{Memory, Proxy};
 
 use super::oracle::{Broken, Ending, Verdict, broken};
 use super::world::{LOCK_TTL, TICK, World};
-use crate::proxy::{Memory, Proxy};
 
 /// The time a worker has after an outage to renew its leases and flush its outbox.
 const PATIENCE: u64 = LOCK_TTL / 4 + TICK;

@@ -9,15 +9,15 @@ use idempotency::record::Owner;
 use idempotency::request::key::StoreKey;
 use idempotency::worker::host::{CalloutId, StreamId};
 use serde_json::json;
-use testkit::Rng;
-use testkit::reference::ReferenceStore;
+use simulation::Rng;
+use simulation::proxy::{Answer, Memory, Message, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use super::link::Op;
 use super::oracle::{Broken, Ending, Oracle, Rules, Verdict, Violation, broken};
 use super::steps::{Action, Move, OpId, Step};
 use super::store::Mistake;
 use super::workers::Seat;
-use crate::proxy::{Answer, Memory, Message, Proxy, Request};
 
 pub const LOCK_TTL: u64 = 60_000;
 pub const RECORD_TTL: u64 = 400_000;

@@ -5,19 +5,32 @@ use std::time::Duration;
 use idempotency::store::redis::{Answer, Cause, Operation, SCRIPTS};
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
-use crate::fixture::{
+use super::Call;
+use super::fixture::{
     LIFE, TIMEOUT, Worker, answers, claim, claim_ref, claim_reply, complete, name, only, response,
     write_reply,
 };
-use testkit::RedisServer;
+use crate::redis::RedisServer;
+
+cases![redis_fault_tests in faults:
+    scripts_flushed_between_claim_and_completion_lose_nothing,
+    out_of_memory_is_no_answer_and_changes_nothing,
+    a_redis_that_refuses_takes_no_claim,
+    a_claim_whose_reply_is_lost_finds_itself,
+    an_operation_that_comes_too_late_does_nothing,
+    a_worker_learns_the_clock_of_redis_from_its_replies,
+    one_unreadable_record_spoils_nobody_elses_answer,
+    what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream,
+    a_large_response_is_whole_however_it_is_cut,
+    a_probe_changes_nothing_and_fails_where_writes_fail,
+];
 
 const CLAIMED: Result<ClaimReply, StoreError> = Ok(ClaimReply::Claimed { attempt: 1 });
 
 // H11
-#[test]
-fn scripts_flushed_between_claim_and_completion_lose_nothing() {
+fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     let holder = claim_ref(1, 1);
     assert_eq!(worker.claim(claim(&holder)), CLAIMED);
     redis.command(&["SCRIPT", "FLUSH"]);
@@ -37,10 +50,9 @@ fn scripts_flushed_between_claim_and_completion_lose_nothing() {
 }
 
 // H08: an error is neither "claimed" nor "taken".
-#[test]
-fn out_of_memory_is_no_answer_and_changes_nothing() {
+fn out_of_memory_is_no_answer_and_changes_nothing(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     let holder = claim_ref(1, 1);
     assert_eq!(worker.claim(claim(&holder)), CLAIMED);
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -54,20 +66,19 @@ fn out_of_memory_is_no_answer_and_changes_nothing() {
     assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
 }
 
-#[test]
-fn a_redis_that_refuses_takes_no_claim() {
+fn a_redis_that_refuses_takes_no_claim(call: Call) {
     for (arguments, cause) in [
         // A replica without a primary serves what it has.
         (["--replicaof", "127.0.0.1 1"], Cause::ReadOnly),
         (["--min-replicas-to-write", "1"], Cause::NoReplicas),
     ] {
         let redis = RedisServer::start_with(&arguments);
-        let mut worker = Worker::of(&redis);
+        let mut worker = Worker::through(&redis, call);
         assert_eq!(worker.claim(claim(&claim_ref(1, 1))), Err(StoreError::Unavailable));
         assert_eq!(worker.context.take_causes(), [cause]);
     }
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     worker.send();
     let refused = worker.receive(b"-NOAUTH Authentication required.\r\n");
@@ -76,10 +87,9 @@ fn a_redis_that_refuses_takes_no_claim() {
 }
 
 // A12: repeating a claim whose reply was lost finds the same claim.
-#[test]
-fn a_claim_whose_reply_is_lost_finds_itself() {
+fn a_claim_whose_reply_is_lost_finds_itself(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     worker.claim(claim(&claim_ref(9, 1))).unwrap();
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     worker.send();
@@ -105,10 +115,9 @@ fn a_claim_whose_reply_is_lost_finds_itself() {
 }
 
 /// A delayed operation arrives after its caller has timed out.
-#[test]
-fn an_operation_that_comes_too_late_does_nothing() {
+fn an_operation_that_comes_too_late_does_nothing(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     worker.claim(claim(&claim_ref(9, 1))).unwrap();
     for script in [SCRIPTS.renew, SCRIPTS.complete] {
         redis.command(&["SCRIPT", "LOAD", script.source]);
@@ -125,10 +134,9 @@ fn an_operation_that_comes_too_late_does_nothing() {
     }
 }
 
-#[test]
-fn a_worker_learns_the_clock_of_redis_from_its_replies() {
+fn a_worker_learns_the_clock_of_redis_from_its_replies(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let first = worker.send();
     assert!(first.ends_with(b"late\r\n") || first.starts_with(b"-NOSCRIPT"), "{}", first.escape_ascii());
@@ -141,10 +149,9 @@ fn a_worker_learns_the_clock_of_redis_from_its_replies() {
     assert_eq!(claim_reply(only(worker.receive(&replies), ticket)), CLAIMED);
 }
 
-#[test]
-fn one_unreadable_record_spoils_nobody_elses_answer() {
+fn one_unreadable_record_spoils_nobody_elses_answer(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     redis.command(&["SET", &name(&claim_ref(2, 1)), "1"]);
     for key in 1..=3 {
         worker.submit(claim(&claim_ref(key, 1)));
@@ -155,10 +162,9 @@ fn one_unreadable_record_spoils_nobody_elses_answer() {
     assert_eq!(answers, [CLAIMED, Err(StoreError::Unreadable), CLAIMED]);
 }
 
-#[test]
-fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
+fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let mut settled = Vec::new();
     worker.now = worker.now.after(TIMEOUT);
@@ -177,10 +183,9 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream() {
     assert_eq!(claim_reply(only(worker.run_all(), ticket)), CLAIMED);
 }
 
-#[test]
-fn a_large_response_is_whole_however_it_is_cut() {
+fn a_large_response_is_whole_however_it_is_cut(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     let kept = response(&(0..3_000_000_u32).map(|at| at.to_le_bytes()[1]).collect::<Vec<u8>>());
     assert_eq!(write_reply(worker.run(complete(&claim_ref(1, 1), &kept))), Ok(WriteReply::Applied));
     let ticket = worker.submit(claim(&claim_ref(1, 2)));
@@ -195,10 +200,9 @@ fn a_large_response_is_whole_however_it_is_cut() {
     assert!(claim_reply(only(answered, ticket)) == Ok(completed));
 }
 
-#[test]
-fn a_probe_changes_nothing_and_fails_where_writes_fail() {
+fn a_probe_changes_nothing_and_fails_where_writes_fail(call: Call) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::through(&redis, call);
     assert_eq!(worker.claim(claim(&claim_ref(1, 1))), CLAIMED);
     let mut probe = |of: ClaimRef| write_reply(worker.run(Operation::Probe(of.key, of.owner)));
     let claims = [claim_ref(1, 1), claim_ref(1, 2), claim_ref(2, 1)];

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use idempotency::config::{self, Config};
 use idempotency::worker::host::StreamId;
-
-use super::proxy::{Memory, Message, Proxy, Request};
+use simulation::proxy::{Memory, Message, Proxy, Request};
 
 const SECRET: &[u8] = b"the victim's card";
 const KEY: &str = "k";

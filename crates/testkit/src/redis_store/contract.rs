@@ -5,16 +5,22 @@ use std::time::Duration;
 use idempotency::store::redis::script::{SCRIPTS, Script, Scripts};
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
+use simulation::contract::suite::{self, Subject};
 
-use crate::fixture::{Worker, claim_reply, only, write_reply};
-use crate::suite::{self, Subject};
-use testkit::RedisServer;
+use super::fixture::{Worker, claim_reply, only, write_reply};
+use super::{Call, VIRTUAL_TIME};
+use crate::redis::RedisServer;
+
+cases![redis_contract_tests in contract:
+    redis_keeps_the_contract,
+    redis_keeps_the_contract_where_every_reply_is_lost_once,
+    redis_keeps_the_contract_where_it_forgets_every_script,
+];
 
 /// Loads the scripts with a virtual clock, using the hashes that Redis returns.
 fn on_virtual_time(redis: &RedisServer) -> Scripts {
     let virtual_time = |script: Script| {
-        let source: &'static str =
-            Box::leak([include_str!("virtual_time.lua"), script.source].concat().into_boxed_str());
+        let source: &'static str = Box::leak([VIRTUAL_TIME, script.source].concat().into_boxed_str());
         let sha1: &'static str = Box::leak(redis.command(&["SCRIPT", "LOAD", source]).into_boxed_str());
         Script { source, sha1 }
     };
@@ -42,10 +48,10 @@ struct OverRedis<'a> {
 }
 
 impl<'a> OverRedis<'a> {
-    fn new(redis: &'a RedisServer, weather: Weather) -> Self {
+    fn new(redis: &'a RedisServer, call: Call, weather: Weather) -> Self {
         let scripts = on_virtual_time(redis);
         let mut subject = Self {
-            workers: [(); 2].map(|()| Worker::with_scripts(redis, scripts)),
+            workers: [(); 2].map(|()| Worker::with_scripts(redis, call, scripts)),
             turn: 0,
             clock: 0,
             weather,
@@ -85,22 +91,19 @@ impl Subject for OverRedis<'_> {
     }
 }
 
-#[test]
-fn redis_keeps_the_contract() {
+fn redis_keeps_the_contract(call: Call) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, Weather::Fair));
+    suite::run_all(&mut OverRedis::new(&redis, call, Weather::Fair));
 }
 
 // A12: every store operation is safe to repeat.
-#[test]
-fn redis_keeps_the_contract_where_every_reply_is_lost_once() {
+fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, Weather::RepliesLost));
+    suite::run_all(&mut OverRedis::new(&redis, call, Weather::RepliesLost));
 }
 
 // H11
-#[test]
-fn redis_keeps_the_contract_where_it_forgets_every_script() {
+fn redis_keeps_the_contract_where_it_forgets_every_script(call: Call) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, Weather::ScriptsForgotten));
+    suite::run_all(&mut OverRedis::new(&redis, call, Weather::ScriptsForgotten));
 }

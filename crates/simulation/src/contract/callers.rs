@@ -5,7 +5,7 @@ use idempotency::record::Reason;
 use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store, StoreError, Write, WriteReply};
 
-use crate::operation::{LIFE, Operation, Reply, at, claim, complete, replayed, response, write};
+use super::operation::{LIFE, Operation, Reply, at, claim, complete, replayed, response, write};
 
 const ATTACKER: u64 = 1;
 const VICTIM: u64 = 2;

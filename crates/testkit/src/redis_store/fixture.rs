@@ -8,8 +8,10 @@ use idempotency::store::redis::{
     Answer, Cause, Command, Context, Operation, PendingCommand, Pipeline, SCRIPTS, Settled,
 };
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
-use testkit::RedisServer;
-pub use testkit::record::{LEASE, LIFE, PREFIX, claim, claim_for, claim_ref, complete, name, response};
+
+use super::Call;
+pub use crate::record::{LEASE, LIFE, PREFIX, claim, claim_for, claim_ref, complete, name, response};
+use crate::redis::RedisServer;
 
 pub const TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -19,17 +21,30 @@ pub struct Worker<'a> {
     pub pipeline: Pipeline,
     pub context: Context,
     pub now: Timestamp,
+    call: Call,
     tickets: u64,
 }
 
 impl<'a> Worker<'a> {
     pub fn of(redis: &'a RedisServer) -> Self {
-        Self::with_scripts(redis, SCRIPTS)
+        Self::through(redis, RedisServer::call)
     }
 
-    pub fn with_scripts(redis: &'a RedisServer, scripts: Scripts) -> Self {
+    /// A worker whose commands `call` carries.
+    pub fn through(redis: &'a RedisServer, call: Call) -> Self {
+        Self::with_scripts(redis, call, SCRIPTS)
+    }
+
+    pub fn with_scripts(redis: &'a RedisServer, call: Call, scripts: Scripts) -> Self {
         let context = Context::new(PREFIX.to_owned(), scripts, TIMEOUT);
-        Self { redis, pipeline: Pipeline::default(), context, now: Timestamp::from_millis(1_000), tickets: 0 }
+        Self {
+            redis,
+            pipeline: Pipeline::default(),
+            context,
+            now: Timestamp::from_millis(1_000),
+            call,
+            tickets: 0,
+        }
     }
 
     pub fn submit(&mut self, operation: Operation) -> u64 {
@@ -42,7 +57,7 @@ impl<'a> Worker<'a> {
     /// Sends the queued operations and returns the raw replies.
     pub fn send(&mut self) -> Vec<u8> {
         let message = self.pipeline.next_message(&mut self.context, self.now);
-        crate::call(self.redis, &message)
+        (self.call)(self.redis, &message)
     }
 
     /// Delivers replies to the worker.

@@ -2,9 +2,6 @@
 //!
 //! Each case gets a [`Subject`], uses fresh keys and advances time itself. It needs no existing data, so the list
 //! can run repeatedly against one store.
-//!
-//! This file knows stores and their contract only: `tests/e2e` includes it by path and runs it through the compiled
-//! filter.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;

@@ -10,7 +10,8 @@ use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
-use testkit::Rng;
+
+use crate::Rng;
 
 pub const LEASE: Duration = Duration::from_secs(60);
 pub const LIFE: Duration = Duration::from_secs(3_600);

@@ -18,7 +18,7 @@ use idempotency::worker::host::{
 };
 
 use super::{Answer, Memory, Request};
-use testkit::fake_cas::FakeCas;
+use crate::fake_cas::FakeCas;
 
 pub(super) const LOSES_DATA: &str = "a request goes on before its end, and a part of its body was held";
 const BAD_ARGUMENT: HostError = HostError(2);

@@ -3,7 +3,13 @@
 //! The fuzz targets search for violations, and `tests/corpus.rs` replays the corpus in the ordinary tests. Reference
 //! implementations are libraries, or simple code written independently of the product.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "a violation panics"
+)]
 
 mod config;
 mod headers;
@@ -11,9 +17,6 @@ mod isolation;
 mod key;
 mod outcome;
 mod payload;
-#[path = "../../tests/worker/proxy/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "most of it is for the tests of the worker")]
-mod proxy;
 mod redis;
 mod request;
 mod stored;

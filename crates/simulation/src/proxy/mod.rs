@@ -5,6 +5,7 @@
 //! clients ([`Proxy::received`]). `allow_on_headers_stop_iteration` is on.
 
 mod host;
+mod shortcuts;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,10 +23,10 @@ use idempotency::store::Store;
 use idempotency::store::redis::{self, Operation};
 use idempotency::worker::host::{Action, AnswerSize, CalloutId, Direction, PipeId, StreamId};
 use idempotency::worker::{self, ExchangeId, Ticket, Worker};
-use testkit::fake_cas::FakeCas;
 
 pub use self::host::{Call, FakeHost};
 use self::host::{LOSES_DATA, Stream};
+use crate::fake_cas::FakeCas;
 
 /// The smallest response buffer that the filter must support, in bytes.
 const SMALLEST_BUFFER: usize = 16 * 1024;

@@ -12,7 +12,7 @@ use idempotency::request::key::StoreKey;
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::outbox::Outbox;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
-use testkit::fake_cas::FakeCas;
+use simulation::fake_cas::FakeCas;
 
 /// Decodes arbitrary bytes as a stored response.
 pub fn record_codec(data: &[u8]) {

@@ -1,0 +1,41 @@
+//! Steps that most scenarios repeat, each as one call.
+
+use idempotency::worker::host::StreamId;
+
+use super::Proxy;
+use crate::reference::ReferenceStore;
+
+impl Proxy {
+    /// Describes a request's state: `held`, `forwarded`, a refusal's status and type, or a response's status and body.
+    pub fn outcome(&self, id: StreamId) -> String {
+        let Some(response) = self.received.get(&id) else {
+            return if self.executions.contains(&id) { "forwarded" } else { "held" }.to_owned();
+        };
+        let status = response.status;
+        if let Some(kind) = response.line("x-idempotency-refusal") {
+            return format!("{status} {kind}");
+        }
+        let source = if response.line("idempotent-replayed") == Some("true") { "replayed " } else { "" };
+        format!("{source}{status} {}", String::from_utf8_lossy(&response.body)).trim_end().to_owned()
+    }
+
+    /// Sends a request with the key `k` and returns its outcome.
+    pub fn retry(&mut self, body: &str) -> String {
+        let id = self.post("k", body);
+        self.outcome(id)
+    }
+
+    /// Sends a request with the key `k`, and lets `store` answer its claim.
+    pub fn claim_from(&mut self, store: &mut ReferenceStore, body: &str) -> StreamId {
+        let id = self.post("k", body);
+        self.answer_from(store);
+        id
+    }
+
+    /// A first request with the key `k` and the body `b` is executed, with this response.
+    pub fn execute(&mut self, status: u16, body: &str) -> StreamId {
+        let id = self.post("k", "b");
+        self.respond(id, status, body);
+        id
+    }
+}
