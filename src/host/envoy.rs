@@ -251,7 +251,6 @@ impl Host for Envoy {
         hostcalls::header(map_of(map), name)
     }
 
-    #[inline]
     fn headers(&self, stream: StreamId, map: HeaderMap) -> Result<HeaderBlock, HostError> {
         self.on(stream)?;
         block(map_of(map))
@@ -263,7 +262,6 @@ impl Host for Envoy {
         hostcalls::buffer(buffer, start, size)
     }
 
-    #[inline]
     fn attribute(&self, stream: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
         self.on(stream)?;
         // Envoy looks into metadata by protobuf reflection. Asking for all of it is cheaper, but only if it is empty.

@@ -8,8 +8,6 @@
 //! never copies them again. `flags` bit 0: the body was not kept (a tombstone). Bit 1: the response is sealed. Then the body is another
 //! encoding that is unreadable without the key, and the nonce and key id replace the origin.
 
-use std::fmt;
-
 use crate::encoding::framing::Reader;
 
 /// The format this build writes.
@@ -23,21 +21,14 @@ pub const EMPTY: usize = FIXED;
 const BODY_LENGTH_AT: usize = 10;
 
 /// Why a stored response can't be decoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A format this build does not know.
+    #[error("kept response of unknown format {0}")]
     Version(u8),
     /// Too short, too long, or lengths that don't add up.
+    #[error("kept response is malformed")]
     Malformed,
-}
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => write!(f, "kept response of unknown format {version}"),
-            Self::Malformed => f.write_str("kept response is malformed"),
-        }
-    }
 }
 
 /// Encodes a response incrementally: first the head, then body chunks.

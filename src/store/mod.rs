@@ -22,7 +22,6 @@ pub mod shared_data {
     pub use crate::cas;
 }
 
-use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -147,8 +146,9 @@ pub enum WriteReply {
 }
 
 /// Why a store operation failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
+#[error("{}", self.as_str())]
 pub enum StoreError {
     /// The store is full. This never fails open.
     Full,
@@ -173,12 +173,6 @@ impl StoreError {
             Self::Unreadable => "unreadable",
             Self::Interrupted => "interrupted",
         }
-    }
-}
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

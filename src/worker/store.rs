@@ -9,6 +9,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
+
 use super::ExchangeId;
 use super::health::{GRACE, Health, Sign};
 use crate::clock::Timestamp;
@@ -16,7 +18,6 @@ use crate::config::{Config, OnAbandoned, StoreConfig};
 use crate::exchange::{StoreAnswer, StoreOp};
 use crate::record::Owner;
 use crate::request::key::StoreKey;
-use crate::sorted::IdMap;
 use crate::store::outbox::EntryId;
 use crate::store::redis::{Answer, Operation};
 use crate::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
@@ -31,12 +32,6 @@ pub enum Backend<T> {
 /// Identifies an operation on a remote store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub(super) u64);
-
-impl From<Ticket> for u64 {
-    fn from(ticket: Ticket) -> Self {
-        ticket.0
-    }
-}
 
 /// An operation to send.
 #[derive(Debug)]
@@ -109,9 +104,9 @@ pub struct Remote {
     timeout: Duration,
     last_ticket: u64,
     requests: VecDeque<Request>,
-    waiting: IdMap<Ticket, Waiting>,
+    waiting: FxHashMap<Ticket, Waiting>,
     /// The operations queued behind each owner's in-flight one. See [`queue_of`].
-    queues: IdMap<u64, VecDeque<Request>>,
+    queues: FxHashMap<u64, VecDeque<Request>>,
     /// The owner of the latest operation that ended, if that was a claim and never reached the store.
     unclaimed: Option<Owner>,
 }
@@ -129,8 +124,8 @@ impl Remote {
             timeout,
             last_ticket: 0,
             requests: VecDeque::new(),
-            waiting: IdMap::default(),
-            queues: IdMap::default(),
+            waiting: FxHashMap::default(),
+            queues: FxHashMap::default(),
             unclaimed: None,
         }
     }
@@ -198,7 +193,7 @@ impl Remote {
         let suspects_outage = matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
         self.waiting.insert(ticket, Waiting { key, owner, is_release, since: now, by });
         let request = Request { ticket, operation, asked_at: now, wait_until, suspects_outage };
-        match self.queues.get_mut(queue_of(&owner)) {
+        match self.queues.get_mut(&queue_of(&owner)) {
             Some(queue) => queue.push_back(request),
             None => {
                 self.queues.insert(queue_of(&owner), VecDeque::new());
@@ -218,7 +213,7 @@ impl Remote {
 
     /// Finishes an operation, returns its requester and unblocks the owner's next one.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
-        let waiting = self.waiting.remove(ticket)?;
+        let waiting = self.waiting.remove(&ticket)?;
         let is_claim = matches!(waiting.by, By::Exchange { asked: Asked::Claim | Asked::PatientClaim, .. });
         self.unclaimed = (is_claim && *answer == Answer::NotSent).then_some(waiting.owner);
         if let (By::Witness, Answer::Write(Ok(WriteReply::Stale))) = (&waiting.by, answer) {
@@ -236,10 +231,10 @@ impl Remote {
             Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => Sign::Read,
         };
         self.health.on_answer(&waiting.key, sign, now);
-        if let Some(queue) = self.queues.get_mut(queue_of(&waiting.owner)) {
+        if let Some(queue) = self.queues.get_mut(&queue_of(&waiting.owner)) {
             match queue.pop_front() {
                 Some(next) => self.requests.push_back(next),
-                None => drop(self.queues.remove(queue_of(&waiting.owner))),
+                None => drop(self.queues.remove(&queue_of(&waiting.owner))),
             }
         }
         Some(waiting)
@@ -252,8 +247,10 @@ impl Remote {
     /// Discards unsent operations and returns all pending tickets.
     pub fn abandon(&mut self) -> Vec<Ticket> {
         self.requests.clear();
-        self.queues = IdMap::default();
-        self.waiting.iter().map(|(number, _)| Ticket(number)).collect()
+        self.queues.clear();
+        let mut tickets: Vec<_> = self.waiting.keys().copied().collect();
+        tickets.sort_unstable();
+        tickets
     }
 }
 

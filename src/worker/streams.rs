@@ -239,7 +239,6 @@ impl<H: Host> Worker<H> {
     }
 
     /// Passes an uncovered request. With `has_key`, its client may expect protection.
-    #[inline]
     fn bypass(
         &mut self,
         stream: StreamId,
@@ -270,7 +269,7 @@ impl<H: Host> Worker<H> {
         otherwise: Action,
         act: impl FnOnce(&mut Entry, &mut WorkerRefs<'_, H>, StreamId) -> Action,
     ) -> Action {
-        let Some(entry) = self.exchanges.get_mut(id) else { return otherwise };
+        let Some(entry) = self.exchanges.get_mut(&id) else { return otherwise };
         let Some(stream) = entry.stream else { return otherwise };
         let action = act(entry, &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared }, stream);
         self.send_from_stream();
@@ -418,10 +417,10 @@ impl<H: Host> Worker<H> {
 
     /// Detaches a dropped stream. Without a prior [`Self::on_close`], its claim ends when the lease expires.
     pub fn forget_stream(&mut self, id: ExchangeId) {
-        if let Some(entry) = self.exchanges.get_mut(id) {
+        if let Some(entry) = self.exchanges.get_mut(&id) {
             entry.close();
             if entry.is_over() {
-                self.exchanges.remove(id);
+                self.exchanges.remove(&id);
             }
         }
     }

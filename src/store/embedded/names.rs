@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 
 use super::geometry::Geometry;
-use crate::encoding::digits::push_number;
 
 /// Longest namespace that is spelt out in a name.
 const LONGEST_SPELT: usize = 64;
@@ -51,8 +51,8 @@ impl Names {
     fn name(&mut self, parts: &[(char, u32)]) -> &str {
         self.buffer.truncate(self.prefix);
         for (mark, number) in parts {
-            self.buffer.push(*mark);
-            push_number::<16>(&mut self.buffer, u64::from(*number));
+            // Writing to a string can't fail.
+            let _ = write!(self.buffer, "{mark}{number:x}");
         }
         &self.buffer
     }
@@ -61,23 +61,9 @@ impl Names {
 /// Injective: letters, digits, `_`, `.` and `-` stand for themselves, other bytes are escaped as `%XX`; a long
 /// namespace becomes `~` and its SHA-256, and `~` itself is always escaped.
 fn spelt(namespace: &str) -> String {
-    let mut spelt = String::with_capacity(namespace.len().min(LONGEST_SPELT) + 1);
-    for byte in namespace.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-') {
-            spelt.push(char::from(byte));
-        } else {
-            let _ = write!(spelt, "%{byte:02X}");
-        }
-        if spelt.len() > LONGEST_SPELT {
-            spelt.clear();
-            spelt.push('~');
-            for byte in Sha256::digest(namespace.as_bytes()) {
-                let _ = write!(spelt, "{byte:02x}");
-            }
-            break;
-        }
-    }
-    spelt
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-');
+    let spelt = utf8_percent_encode(namespace, ESCAPED).to_string();
+    if spelt.len() > LONGEST_SPELT { format!("~{}", hex::encode(Sha256::digest(namespace))) } else { spelt }
 }
 
 #[cfg(test)]

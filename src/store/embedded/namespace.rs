@@ -5,8 +5,6 @@
 //! ```
 //! The seed is secret: with it, a client could choose keys that share a bucket. Numbers are little-endian. `max_records` is the creator's, kept for the message to an operator only.
 
-use std::fmt;
-
 use sha2::{Digest as _, Sha256};
 
 use super::geometry::{Geometry, NAMESPACE_BYTES, Seed};
@@ -16,9 +14,14 @@ use crate::cas::{Cas, CasError, Seen, Slot};
 use crate::encoding::framing::update_framed;
 
 /// Why a table can't be opened.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// The namespace holds a table of another geometry.
+    #[error(
+        "namespace \"{namespace}\" holds a table for max_records {} ({}), this configuration's max_records {} needs another \
+         ({}); starting empty would run live keys again: restart Envoy, choose a new `namespace`, or go back to max_records {}",
+        held.1, held.0, wanted.1, wanted.0, held.1
+    )]
     OtherGeometry {
         namespace: String,
         /// The existing geometry and its `max_records`.
@@ -27,8 +30,16 @@ pub enum OpenError {
         wanted: (Geometry, u32),
     },
     /// The namespace holds something this build can't read.
+    #[error(
+        "namespace \"{namespace}\" holds a table of a format this build can't read; starting empty would run live keys again: \
+         restart Envoy, or choose a new `namespace`"
+    )]
     Unreadable { namespace: String },
     /// The index alone takes more than `max_bytes`.
+    #[error(
+        "max_bytes {max_bytes} is too small: the index of max_records {max_records} alone takes {index_bytes}, and response \
+         bodies need room beside it"
+    )]
     TooFewBytes {
         max_bytes: u64,
         max_records: u32,
@@ -36,35 +47,9 @@ pub enum OpenError {
         index_bytes: u64,
     },
     /// The host refused.
+    #[error("the host refused to read or write shared data")]
     Host,
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OtherGeometry { namespace, held, wanted } => write!(
-                f,
-                "namespace \"{namespace}\" holds a table for max_records {} ({}), this configuration's max_records \
-                 {} needs another ({}); starting empty would run live keys again: restart Envoy, choose a new \
-                 `namespace`, or go back to max_records {}",
-                held.1, held.0, wanted.1, wanted.0, held.1
-            ),
-            Self::Unreadable { namespace } => write!(
-                f,
-                "namespace \"{namespace}\" holds a table of a format this build can't read; starting empty would \
-                 run live keys again: restart Envoy, or choose a new `namespace`"
-            ),
-            Self::TooFewBytes { max_bytes, max_records, index_bytes } => write!(
-                f,
-                "max_bytes {max_bytes} is too small: the index of max_records {max_records} alone takes \
-                 {index_bytes}, and response bodies need room beside it"
-            ),
-            Self::Host => f.write_str("the host refused to read or write shared data"),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 const MAGIC: [u8; 4] = *b"IDMG";
 

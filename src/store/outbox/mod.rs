@@ -10,7 +10,7 @@ mod spill;
 pub use spill::{Spill, spilled_claims};
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,7 +23,6 @@ use crate::quota::budget::{Budget, Reservation};
 use crate::record::{Reason, in_flight_ttl};
 use crate::request::caller::Caller;
 use crate::response::replay::tombstone_of;
-use crate::sorted::IdMap;
 
 /// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: u64 = 65_536;
@@ -42,12 +41,6 @@ const FAILURES_OF_A_ROUND: u8 = 3;
 /// Identifies an outbox entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId(u64);
-
-impl From<EntryId> for u64 {
-    fn from(id: EntryId) -> Self {
-        id.0
-    }
-}
 
 #[derive(Debug)]
 struct Entry {
@@ -105,11 +98,11 @@ impl Schedule {
         (self.first_attempts, self.retries) = Default::default();
     }
 
-    fn next_due(&mut self, entries: &IdMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
+    fn next_due(&mut self, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
         let pop = |due: &mut Due| loop {
             let Reverse((due_at, id)) = *due.peek().filter(|Reverse((due_at, _))| *due_at <= now)?;
             due.pop();
-            if entries.get(id).is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at) {
+            if entries.get(&id).is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at) {
                 return Some(id);
             }
         };
@@ -122,7 +115,7 @@ impl Schedule {
 /// The writes of one worker that are still to be applied.
 #[derive(Debug)]
 pub struct Outbox {
-    entries: IdMap<EntryId, Entry>,
+    entries: BTreeMap<EntryId, Entry>,
     writes_due: Schedule,
     /// Releases have lower priority than other writes.
     releases_due: Schedule,
@@ -136,7 +129,7 @@ impl Outbox {
     #[must_use]
     pub fn new(max_bytes: u64) -> Self {
         Self {
-            entries: IdMap::default(),
+            entries: BTreeMap::new(),
             writes_due: Schedule::new(Pace::OF_OUTCOMES),
             releases_due: Schedule::new(Pace::OF_RELEASES),
             next_id: 0,
@@ -156,7 +149,7 @@ impl Outbox {
     }
 
     pub fn clear(&mut self) {
-        self.entries = IdMap::default();
+        self.entries.clear();
         self.writes_due.clear();
         self.releases_due.clear();
     }
@@ -224,7 +217,7 @@ impl Outbox {
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
         let Self { entries, writes_due, releases_due, .. } = self;
         let id = writes_due.next_due(entries, now).or_else(|| releases_due.next_due(entries, now))?;
-        let entry = entries.get_mut(id)?;
+        let entry = entries.get_mut(&id)?;
         // A write that fails every time must not starve its lease.
         let write = if entry.needs_renewal(now) {
             entry.out = Out::Renewal;
@@ -239,7 +232,7 @@ impl Outbox {
     /// Returns when the entry's lease must be renewed. Its write may take until then.
     #[must_use]
     pub fn renewal_of(&self, id: EntryId) -> Option<Timestamp> {
-        self.entries.get(id).filter(|entry| !entry.is_release()).map(|entry| entry.renew_at)
+        self.entries.get(&id).filter(|entry| !entry.is_release()).map(|entry| entry.renew_at)
     }
 
     /// Lets every outcome be retried when it is due. Once the store answers, owners have only a short grace to write.
@@ -249,7 +242,7 @@ impl Outbox {
 
     /// Schedules an entry's next operation.
     fn wait(&mut self, id: EntryId) {
-        let Some(entry) = self.entries.get(id) else { return };
+        let Some(entry) = self.entries.get(&id) else { return };
         let schedule = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
         let due = if entry.is_retry { &mut schedule.retries } else { &mut schedule.first_attempts };
         due.push(Reverse((entry.due_at(), id)));
@@ -263,7 +256,7 @@ impl Outbox {
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) {
-        let Some(entry) = self.entries.get_mut(id) else { return };
+        let Some(entry) = self.entries.get_mut(&id) else { return };
         let renewal = entry.out == Out::Renewal;
         entry.out = Out::Nothing;
         if std::mem::replace(&mut entry.is_retry, answer.is_err()) && answer.is_ok() {
@@ -329,7 +322,7 @@ impl Outbox {
             entry.is_retry = false;
         }
         let waiting = self.entries.iter().filter(|(_, entry)| entry.out == Out::Nothing);
-        let waiting: Vec<EntryId> = waiting.map(|(id, _)| EntryId(id)).collect();
+        let waiting: Vec<EntryId> = waiting.map(|(id, _)| *id).collect();
         self.writes_due.clear();
         self.releases_due.clear();
         waiting.into_iter().for_each(|id| self.wait(id));
@@ -346,7 +339,7 @@ impl Outbox {
     }
 
     fn forget(&mut self, id: EntryId) {
-        self.entries.remove(id);
+        self.entries.remove(&id);
     }
 }
 

@@ -49,7 +49,7 @@ impl Outbox {
     #[must_use]
     pub fn spill(&self, earlier: &[u8], room: u64, now: Timestamp) -> Spill {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
-        let responses: u64 = self.entries.iter().map(|(_, entry)| entry.room.bytes()).sum();
+        let responses: u64 = self.entries.values().map(|entry| entry.room.bytes()).sum();
         let mut bytes = Vec::with_capacity(
             1 + earlier.len() + self.len() * (FRAMING + FIXED + 2) + responses.min(room) as usize,
         );
@@ -60,7 +60,7 @@ impl Outbox {
             let size = budget.free().min(entry.len().saturating_sub(FIXED) as u64);
             reserved.extend(budget.reserve_beyond_share(caller, size));
         }
-        for (_, entry) in self.entries.iter() {
+        for entry in self.entries.values() {
             let caller = entry.claim.key.caller();
             let (degraded, room) = super::fit(&entry.write, caller, &budget);
             reserved.push(room);

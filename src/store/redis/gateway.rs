@@ -8,6 +8,9 @@
 
 use std::borrow::Cow;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
 use super::resp::{Value, decode, push_bulk, push_length};
 use crate::config::Dialect;
 use crate::config::json::Json;
@@ -82,17 +85,8 @@ pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
 
 fn push_segment(path: &mut String, word: &[u8]) {
     path.push('/');
-    for byte in word {
-        // Escape dots too: Webdis reads the suffix after the last one as the reply format.
-        if byte.is_ascii_alphanumeric() {
-            path.push(char::from(*byte));
-        } else {
-            path.push('%');
-            for digit in [byte >> 4, byte & 15] {
-                path.push(char::from_digit(u32::from(digit), 16).unwrap_or('0').to_ascii_uppercase());
-            }
-        }
-    }
+    // Escape dots too: Webdis reads the suffix after the last one as the reply format.
+    path.extend(percent_encode(word, NON_ALPHANUMERIC));
 }
 
 fn push_json(out: &mut Vec<u8>, argv: &[Cow<'_, [u8]>]) {
@@ -157,32 +151,7 @@ fn push_value(out: &mut Vec<u8>, value: &Json) -> Option<()> {
 
 /// Decodes padded base64 (RFC 4648 section 4).
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
-    let (groups, []) = text.as_chunks::<4>() else { return None };
-    let mut out = Vec::with_capacity(text.len());
-    for (nth, group) in groups.iter().enumerate() {
-        let padding = group.iter().rev().take_while(|byte| **byte == b'=').count();
-        if padding > 2 || padding > 0 && nth.saturating_add(1) != groups.len() {
-            return None;
-        }
-        let mut bits = 0_u32;
-        for byte in group.iter().take(4 - padding) {
-            bits = bits << 6 | u32::from(sextet(*byte)?);
-        }
-        let [_, bytes @ ..] = (bits << (6 * padding)).to_be_bytes();
-        out.extend_from_slice(bytes.get(..3 - padding)?);
-    }
-    Some(out)
-}
-
-const fn sextet(byte: u8) -> Option<u8> {
-    Some(match byte {
-        b'A'..=b'Z' => byte - b'A',
-        b'a'..=b'z' => byte - b'a' + 26,
-        b'0'..=b'9' => byte - b'0' + 52,
-        b'+' => 62,
-        b'/' => 63,
-        _ => return None,
-    })
+    BASE64_STANDARD.decode(text).ok()
 }
 
 #[cfg(test)]

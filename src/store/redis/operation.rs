@@ -7,7 +7,6 @@ use super::fault::{Cause, Fault};
 use super::resp::Value;
 use super::script::{Call, Script, Scripts};
 use crate::config::OnAbandoned;
-use crate::encoding::digits::{push_hex, push_number};
 use crate::record::{Owner, Provenance, Reason};
 use crate::request::fingerprint::{FINGERPRINT_VERSION, Fingerprint};
 use crate::request::key::{StoreKey, hex, parse_hex};
@@ -70,9 +69,7 @@ impl Operation {
     /// The key's name in Redis.
     #[must_use]
     pub fn key(&self, key_prefix: &str) -> String {
-        let mut key = String::with_capacity(key_prefix.len() + 64) + key_prefix;
-        push_hex(&mut key, self.store_key().bytes());
-        key
+        [key_prefix, &self.store_key().hex()].concat()
     }
 
     /// Returns the record's key.
@@ -161,9 +158,7 @@ pub(super) fn millis(duration: Duration) -> Cow<'static, [u8]> {
 }
 
 pub(super) fn decimal(number: impl Into<u64>) -> Cow<'static, [u8]> {
-    let mut digits = String::with_capacity(20);
-    push_number::<10>(&mut digits, number.into());
-    owned(digits)
+    owned(itoa::Buffer::new().format(number.into()).to_owned())
 }
 
 /// Parses the reply of `claim.lua`, after the prefix that [`frame.lua`](super::script) adds.

@@ -1,8 +1,9 @@
 //! Carries commands through the host's own Redis client. Each shard has a window of its own, so a hung one holds no other up.
 
+use rustc_hash::FxHashMap;
+
 use super::Session;
 use crate::clock::Timestamp;
-use crate::sorted::IdMap;
 use crate::store::redis::{Attempt, PendingCommand, Scheduler};
 use crate::worker::host::{AnswerSize, CalloutId, Host};
 
@@ -15,7 +16,7 @@ const CLIENT_FAILS: &str = "no answer in time: is it up, and does store.redis.ur
 pub(super) struct Client {
     shards: Vec<Scheduler>,
     /// The commands in flight, with their shards.
-    out: IdMap<CalloutId, (usize, Attempt)>,
+    out: FxHashMap<CalloutId, (usize, Attempt)>,
 }
 
 impl Client {
@@ -38,7 +39,7 @@ impl Client {
             while let Some(mut attempt) = waiting.pop(&session.context, now) {
                 let timeout = attempt.job.time_for_try(&session.context, now);
                 match host.command(&attempt.job.argv(&mut session.context, now), timeout) {
-                    Ok(id) => self.out.insert(id, (shard, attempt)),
+                    Ok(id) => drop(self.out.insert(id, (shard, attempt))),
                     Err(_) => {
                         session.settled.push(waiting.on_refused(attempt));
                         break;
@@ -70,7 +71,7 @@ impl Client {
     }
 
     fn take(&mut self, id: CalloutId) -> Option<(&mut Scheduler, Attempt)> {
-        let (shard, attempt) = self.out.remove(id)?;
+        let (shard, attempt) = self.out.remove(&id)?;
         Some((self.shards.get_mut(shard)?, attempt))
     }
 

@@ -1,9 +1,10 @@
 //! Carries commands to an HTTP gateway, with one callout for each.
 
+use rustc_hash::FxHashMap;
+
 use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::{Dialect, GatewayConfig};
-use crate::sorted::IdMap;
 use crate::store::redis::{Attempt, PendingCommand, Scheduler, gateway};
 use crate::worker::host::{AnswerSize, CalloutError, CalloutId, Host};
 
@@ -23,7 +24,7 @@ pub(super) struct Gateway {
     /// The value of `authorization`.
     authorization: Option<String>,
     waiting: Scheduler,
-    out: IdMap<CalloutId, Attempt>,
+    out: FxHashMap<CalloutId, Attempt>,
 }
 
 impl Gateway {
@@ -34,7 +35,7 @@ impl Gateway {
             authority: settings.authority.clone(),
             authorization: settings.token_env.as_deref().map(bearer).transpose()?,
             waiting: Scheduler::default(),
-            out: IdMap::default(),
+            out: FxHashMap::default(),
         })
     }
 
@@ -66,7 +67,7 @@ impl Gateway {
             lines.extend(self.authorization.as_deref().map(|value| ("authorization", value)));
             let timeout = attempt.job.time_for_try(&session.context, now);
             match host.callout(&self.cluster, &lines, &request.body, timeout) {
-                Ok(id) => self.out.insert(id, attempt),
+                Ok(id) => drop(self.out.insert(id, attempt)),
                 Err(error) => {
                     session.report(match error {
                         CalloutError::UnknownCluster => UNKNOWN_CLUSTER,
@@ -87,7 +88,7 @@ impl Gateway {
         size: AnswerSize,
         now: Timestamp,
     ) {
-        let Some(attempt) = self.out.remove(id) else { return };
+        let Some(attempt) = self.out.remove(&id) else { return };
         // A failed callout has no response to read.
         let head = if size.lines == 0 { None } else { host.answer_head() };
         let status = head.and_then(|head| head.number(":status")?.try_into().ok());
