@@ -429,10 +429,10 @@ impl Request {
 fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut StepContext<'_>) {
     for (name, value) in &stored.headers {
         if *name == FIRST_TRACE {
-            cx.push(Effect::PublishField("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
+            cx.push(Effect::Publish("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
         } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
             let age = cx.env.unix_seconds.saturating_sub(time);
-            cx.push(Effect::PublishField("idempotency.age", age.to_string()));
+            cx.push(Effect::Publish("idempotency.age", age.to_string()));
         }
     }
 }

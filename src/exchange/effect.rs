@@ -48,10 +48,8 @@ pub enum Effect {
     ClaimHeld,
     /// The claim is no longer held.
     ClaimEnded,
-    /// Set the line that the access log shows.
-    Publish(String),
     /// Set the filter state of this name, for loggers and tracers.
-    PublishField(&'static str, String),
+    Publish(&'static str, String),
     /// Pass the claim to the next pass of an internal redirect.
     HandOver(Handover),
     /// Log a warning.

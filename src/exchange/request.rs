@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use super::access_log::{LogEntry, LogOutcome};
 use super::claim::{HeadersToStrip, Request, ask};
 use super::identify::{Identity, Unclaimed, Unread, identify, too_large};
 use super::shadow::Shadow;
@@ -90,7 +91,7 @@ fn leave(why: Unclaimed, rule: &Rule, marks: HeadersToStrip, cx: &mut StepContex
             if let Some(counter) = Counter::bypassed(bypass) {
                 cx.count(counter);
             }
-            cx.push(Effect::Publish(bypass.log_line(&rule.name)));
+            cx.log(&LogEntry::without_key(LogOutcome::Bypassed(bypass), Some(&rule.name)));
             State::Bypassed
         }
     }

@@ -6,12 +6,12 @@ use super::ExchangeId;
 use super::deferred_writes::DeferredWrites;
 use super::effort::Effort;
 use super::executions::{Executions, HeldRequest};
-use super::host::{HeaderMap, Host, HostError, LOG_LINE, StreamId};
+use super::host::{HeaderMap, Host, HostError, StreamId};
 use super::store::{Backend, By, Ticket, Waiting, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
 use crate::clock::Timestamp;
-use crate::exchange::{Effect, ExchangeEnv, Handover, Io, StoreAnswer, StoreOp};
+use crate::exchange::{Effect, ExchangeEnv, Handover, Io, LogEntry, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge, Histogram};
 use crate::quota::budget::Budget;
 use crate::record::Owner;
@@ -87,11 +87,12 @@ impl<H: Host> Services<H> {
     }
 
     /// Sets the access log line and, if enabled, its fields.
-    pub fn publish(&mut self, stream: StreamId, line: &str) -> Result<(), HostError> {
-        let fields = log_fields(line).take(if self.log_fields { usize::MAX } else { 0 });
-        std::iter::once((LOG_LINE, line))
-            .chain(fields)
-            .try_for_each(|(name, value)| self.host.publish(stream, name, value))
+    pub fn log(&mut self, stream: StreamId, entry: &LogEntry<'_>) -> Result<(), HostError> {
+        let mut result = Ok(());
+        entry.publish(self.log_fields, |name, value| {
+            result = result.and(self.host.publish(stream, name, &value))
+        });
+        result
     }
 
     pub fn speed_up(&mut self) {
@@ -182,18 +183,6 @@ pub struct Effects<'a, H: Host> {
     pub sent: u32,
 }
 
-/// Splits `outcome rule=… attempt=… key=…` into filter state names and values.
-fn log_fields(line: &str) -> impl Iterator<Item = (&'static str, &str)> {
-    const NAMED: [(&str, &str); 3] =
-        [("rule", "idempotency.rule"), ("attempt", "idempotency.attempt"), ("key", "idempotency.record")];
-    line.split(' ').filter_map(|part| match part.split_once('=') {
-        None => Some(("idempotency.outcome", part)),
-        Some((name, value)) => {
-            NAMED.iter().find(|(known, _)| *known == name).map(|(_, state)| (*state, value))
-        }
-    })
-}
-
 impl<H: Host> Effects<'_, H> {
     fn on_stream(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
         if let Some(stream) = self.stream {
@@ -252,13 +241,7 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::ReplaceResponseHead(lines) => {
                 self.on_stream(|host, stream| host.replace_response_head(stream, &lines));
             }
-            Effect::Publish(line) => {
-                if let Some(stream) = self.stream {
-                    let result = self.shared.publish(stream, &line);
-                    self.shared.note(result);
-                }
-            }
-            Effect::PublishField(name, value) => {
+            Effect::Publish(name, value) => {
                 self.on_stream(|host, stream| host.publish(stream, name, &value));
             }
             Effect::Count(counter) => self.shared.host.count(counter, 1),

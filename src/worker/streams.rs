@@ -9,7 +9,9 @@ use super::{ExchangeId, Worker};
 use crate::clock::Timestamp;
 use crate::config::Mode;
 use crate::encoding::digits::parse_decimal;
-use crate::exchange::{self, Body, Event, Exchange, Gate, Head, ROUTE_MISCONFIGURED, Step};
+use crate::exchange::{
+    self, Body, Event, Exchange, Gate, Head, LogEntry, LogOutcome, ROUTE_MISCONFIGURED, Step,
+};
 use crate::http::authority::Authority;
 use crate::http::header_names::REMOVED;
 use crate::http::headers::{Attributes, HeaderBlock, RequestHead};
@@ -252,7 +254,7 @@ impl<H: Host> Worker<H> {
         let mut done = Ok(());
         if has_key {
             self.shared.host.count(Counter::BypassedKeyIgnored, 1);
-            done = self.shared.publish(stream, &bypass.log_line("-"));
+            done = self.shared.log(stream, &LogEntry::without_key(LogOutcome::Bypassed(bypass), None));
         }
         // If the headers are unreadable, assume that all are present.
         for name in REMOVED.iter().filter(|name| headers.is_none_or(|lines| lines.first(name).is_some())) {

@@ -1,0 +1,58 @@
+//! What the access log shows of an exchange.
+
+use crate::request::key::StoreKey;
+use crate::request::policy::Bypass;
+
+/// The filter state that holds the whole line.
+pub const LOG_LINE: &str = "idempotency";
+
+/// What the filter did with a request.
+#[derive(Debug, Clone, Copy)]
+pub struct LogEntry<'a> {
+    pub outcome: LogOutcome<'a>,
+    /// The name of its rule, if one covers it.
+    pub rule: Option<&'a str>,
+    pub attempt: u32,
+    pub key: Option<&'a StoreKey>,
+}
+
+/// The first word of the line.
+#[derive(Debug, Clone, Copy)]
+pub enum LogOutcome<'a> {
+    Word(&'a str),
+    /// With the kind of its problem.
+    Refused(&'a str),
+    Bypassed(Bypass),
+}
+
+impl<'a> LogEntry<'a> {
+    /// The entry of a request that has no record.
+    #[must_use]
+    pub const fn without_key(outcome: LogOutcome<'a>, rule: Option<&'a str>) -> Self {
+        Self { outcome, rule, attempt: 0, key: None }
+    }
+
+    /// Passes the name and value of each filter state to `publish`: the line, and `with_fields` each of its parts.
+    pub fn publish(&self, with_fields: bool, mut publish: impl FnMut(&'static str, String)) {
+        let (group, word) = match self.outcome {
+            LogOutcome::Word(word) => ("", word),
+            LogOutcome::Refused(kind) => ("refused.", kind),
+            LogOutcome::Bypassed(bypass) => ("bypassed.", bypass.as_str()),
+        };
+        let rule = self.rule.unwrap_or("-");
+        let mut digits = itoa::Buffer::new();
+        let attempt = digits.format(self.attempt);
+        let record = self.key.and_then(|key| key.bytes().first_chunk::<4>()).map(hex::encode);
+        let record = record.as_deref().unwrap_or("-");
+        publish(LOG_LINE, [group, word, " rule=", rule, " attempt=", attempt, " key=", record].concat());
+        if with_fields {
+            publish("idempotency.outcome", [group, word].concat());
+            publish("idempotency.rule", rule.to_owned());
+            publish("idempotency.attempt", attempt.to_owned());
+            publish("idempotency.record", record.to_owned());
+            if let Some(key) = self.key {
+                publish("idempotency.caller", format!("{:08x}", key.caller().number() >> 32));
+            }
+        }
+    }
+}
