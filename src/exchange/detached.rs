@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
-use super::capture::{Capture, Captured, Purpose, ResponseHead};
-use super::claim::Request;
 use super::lease::{self, Lease};
+use super::request::Request;
 use super::reservation::ExecutionMemory;
 use super::saving::Delivery;
 use super::{ATTEMPT_HEADER, Effect, ExchangeEnv, State, StepContext, Warning};
@@ -22,6 +21,7 @@ use crate::metrics::Counter;
 use crate::quota::budget::QuotaError;
 use crate::record::Reason;
 use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::response::capture::{Capture, Captured, Purpose, ResponseHead};
 use crate::response::outcome::{
     ExecutionFacts, Outcome, ResponseSource, TELLTALE_BYTES, execution_source, is_sent_elsewhere,
     upstream_outcome,
@@ -243,8 +243,13 @@ fn judge(
         | Outcome::Failed(_)) => frozen,
     };
     let head = ResponseHead { status, headers: Some(headers), end: body.is_some_and(<[u8]>::is_empty) };
-    let purpose = Purpose::Keep { request_origin, provenance: &lease.provenance, room: None };
-    let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.env);
+    let purpose = Purpose::Keep {
+        request_origin,
+        provenance: &lease.provenance,
+        logged_time: cx.env.logged_time(),
+        room: None,
+    };
+    let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
     match body {
         Some(body) if !has_trailers => capture.on_body(body, 0, &lease.rule),
         Some(_) | None => capture.drop_body(),

@@ -102,4 +102,9 @@ impl ExchangeEnv {
     pub(super) fn index_of(&self, rule: &Rule) -> Option<usize> {
         self.config.rules.iter().position(|candidate| std::ptr::eq(&**candidate, rule))
     }
+
+    /// The time to store with a response, if the access log shows the age of replays.
+    pub(super) fn logged_time(&self) -> Option<u64> {
+        self.config.log_fields.then_some(self.unix_seconds)
+    }
 }

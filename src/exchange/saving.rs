@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::capture::Captured;
 use super::lease::Lease;
 use super::reservation::ExecutionMemory;
 use super::{Effect, Gate, Head, State, StepContext, StoreOp};
@@ -12,6 +11,7 @@ use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::codec::is_tombstone;
+use crate::response::capture::Captured;
 use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
 use crate::response::replay::EXECUTED;
 use crate::response::reply::{LocalReply, put_right};

@@ -15,7 +15,6 @@ use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
 
-use super::capture::{Capture, Purpose, ResponseHead};
 use super::identify::{Identity, Unclaimed, Unread, identify};
 use super::lease::Lease;
 use super::{Body, Effect, Event, Gate, Head, Needs, State, StepContext, StoreAnswer, StoreOp};
@@ -27,6 +26,7 @@ use crate::record::codec::{ResponseEncoder, StoredResponse};
 use crate::record::{ClaimTerms, Owner, Provenance};
 use crate::request::fingerprint::{FingerprintHasher, Plain, RequestDigests};
 use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::response::capture::{Capture, Purpose, ResponseHead};
 use crate::response::outcome::{
     ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, claim_end, closed_reason, response_source,
 };
@@ -139,7 +139,7 @@ impl Shadow {
             response_head: if self.response.is_none() && is_open { Head::Source } else { Head::Unseen },
             end: is_open,
             response: match &self.response {
-                Some(capture) => capture.needs(),
+                Some(capture) => Body::for_capture(capture),
                 None => Body::Unseen,
             },
             gate: Gate::Pass,
@@ -301,7 +301,7 @@ impl Shadow {
             }
         }
         let head = ResponseHead { status: facts.status, headers, end };
-        self.response = Some(Capture::start(head, &self.rule, &self.client_key, Purpose::Measure, cx.env));
+        self.response = Some(Capture::start(head, &self.rule, &self.client_key, Purpose::Measure));
         if end {
             self.on_response_end(cx);
         }

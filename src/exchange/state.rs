@@ -1,12 +1,14 @@
 //! The states of an exchange, and what each needs to see. Everything that affects the state of an exchange is in this folder.
 
-use super::claim::{Claiming, Waiting};
+use super::claiming::{Claiming, Waiting};
 use super::detached::Executing;
-use super::request::Reading;
-use super::response::{Forwarded, Responding};
+use super::forwarded::Forwarded;
+use super::reading::Reading;
+use super::responding::Responding;
 use super::saving::Saving;
 use super::shadow::Shadow;
 use crate::http::headers::HeaderBlock;
+use crate::response::capture::Capture;
 
 #[derive(Debug)]
 pub(super) enum State {
@@ -56,6 +58,12 @@ pub enum Body {
     Bytes,
     /// Chunk sizes, then the whole body at the end.
     Whole,
+}
+
+impl Body {
+    pub(super) const fn for_capture(capture: &Capture) -> Self {
+        if capture.reads_body() { Self::Bytes } else { Self::Frames }
+    }
 }
 
 /// What an exchange needs to see of the response's head.

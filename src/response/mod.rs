@@ -1,5 +1,8 @@
 //! What the service answered, what is kept of it, and what the filter answers itself.
 
+pub(crate) mod capture;
+mod code_details;
+mod intermediary;
 pub mod outcome;
 pub mod refusal;
 pub mod replay;

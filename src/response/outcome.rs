@@ -4,10 +4,18 @@
 //! Envoy. Details are those of `source/common/stream_info/` and `source/common/router/router.cc`; an unknown one
 //! is a failure, since it proves nothing.
 
-use miniz_oxide::inflate::decompress_to_vec_with_limit;
-
+pub use super::code_details::VIA_UPSTREAM;
+use super::code_details::{
+    EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, NOTHING_RAN, OWN_DETAILS, TIMEOUTS,
+};
+use super::intermediary::{
+    ENVOY_RESET_TEXT, ENVOY_TIMEOUT_TEXTS, is_intermediary_failure, is_never_processed,
+};
+pub use super::intermediary::{
+    TELLTALE_BYTES, UNREADABLE, is_unreadable_text, may_be_intermediary, may_become_intermediary,
+    may_report_loss,
+};
 use crate::config::{OnFailure, Rule, StatusMeaning};
-use crate::http::headers::HeaderBlock;
 use crate::record::Reason;
 
 /// Envoy's attributes when response headers arrive.
@@ -86,68 +94,6 @@ pub enum Released {
     /// A failure under `on_failure: release` or `on_unknown: release`.
     Failure,
 }
-
-/// The details of an upstream's response.
-pub const VIA_UPSTREAM: &[u8] = b"via_upstream";
-
-const EARLY_RESET: &[u8] = b"upstream_reset_before_response_started{";
-const LATE_RESET: &[u8] = b"upstream_reset_after_response_started{";
-
-/// Reset reasons after which the upstream has surely not processed the request (`source/common/http/utility.cc`, `resetReasonToString`):
-/// a connection pool never bound it to a connection, or the upstream refused the stream. The latter is a `RST_STREAM` with `REFUSED_STREAM`,
-/// or a `GOAWAY` whose last stream is an earlier one (RFC 9113 sections 6.8 and 8.7).
-const NEVER_PROCESSED: [&[u8]; 5] = [
-    b"local_connection_failure",
-    b"remote_connection_failure",
-    b"connection_timeout",
-    b"overflow",
-    b"remote_refused_stream_reset",
-];
-
-/// The prefix of this filter's response code details.
-const OWN_DETAILS: &[u8] = b"idempotency_";
-
-/// Refusals that guarantee nothing was forwarded.
-const NOTHING_RAN: [&[u8]; 15] = [
-    b"missing_key",
-    b"invalid_key",
-    b"invalid_scope",
-    b"invalid_request",
-    b"grpc_not_protected",
-    b"upgrade_not_protected",
-    b"body_timeout",
-    b"payload_too_large",
-    b"in_flight",
-    b"mismatch",
-    b"store_unavailable",
-    b"store_full",
-    b"over_share",
-    b"execution_unavailable",
-    b"misconfigured",
-];
-
-/// Details of replies made where no host was ever picked.
-const NEVER_ROUTED: [&[u8]; 8] = [
-    b"route_not_found",
-    b"cluster_not_found",
-    b"no_healthy_upstream",
-    b"maintenance_mode",
-    b"direct_response",
-    b"drop_overload",
-    b"unconditional_drop_overload",
-    b"no_cluster_info",
-];
-
-const TIMEOUTS: [&[u8]; 8] = [
-    b"response_timeout",
-    b"upstream_per_try_timeout",
-    b"upstream_per_try_idle_timeout",
-    b"upstream_max_stream_duration_reached",
-    b"max_duration_timeout",
-    b"stream_idle_timeout",
-    b"duration_timeout",
-    b"request_overall_timeout",
-];
 
 /// `CoreResponseFlag::DownstreamConnectionTermination`, `DownstreamProtocolError` and `DownstreamRemoteReset`: a
 /// connection that closed, one that Envoy closed because of what came on it, and a stream that was reset.
@@ -307,136 +253,6 @@ pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
     }
 }
 
-/// The number of body bytes that identify an intermediary's reply. An error page may have its styles before Envoy's text.
-pub const TELLTALE_BYTES: usize = 16 * 1024;
-
-const ENVOY_RESET_TEXT: &[u8] = b"upstream connect error or disconnect/reset before headers";
-/// [`ENVOY_RESET_TEXT`] before and after its slash, which JSON and HTML may escape.
-const ENVOY_RESET_HALVES: (&[u8], &[u8]) = (b"upstream connect error or disconnect", b"reset before headers");
-/// The slash and its escapes.
-const SLASHES: [&[u8]; 7] = [b"/", b"\\/", b"\\u002f", b"\\u002F", b"&#47;", b"&#x2f;", b"&#x2F;"];
-/// The first bytes of gzip without optional fields, as Envoy writes it, and the length of that header (RFC 1952 section 2.3).
-const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08\x00";
-const GZIP_HEADER_BYTES: usize = 10;
-const ENVOY_RESET_REASON: &[u8] = b". reset reason: ";
-const ENVOY_TIMEOUT_TEXTS: [&[u8]; 4] = [
-    b"upstream request timeout",
-    b"stream timeout",
-    b"upstream max stream duration reached",
-    b"downstream duration timeout",
-];
-const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
-    b"local connection failure",
-    b"remote connection failure",
-    b"connection timeout",
-    b"connection failure",
-    b"overflow",
-    b"remote refused stream reset",
-];
-
-/// Whether a body holds an upstream Envoy's error for a request which may have run.
-fn is_intermediary_failure(body: &[u8]) -> bool {
-    let body = body.get(..TELLTALE_BYTES).unwrap_or(body);
-    if body.starts_with(GZIP_MAGIC) {
-        let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
-        // A stream that is cut off or too long still yields its beginning.
-        let text =
-            decompress_to_vec_with_limit(deflated, TELLTALE_BYTES).unwrap_or_else(|error| error.output);
-        return reports_loss(&text);
-    }
-    reports_loss(body)
-}
-
-/// Whether a text reports a timeout, a retried reset, or a reset for a reason that proves nothing
-/// (`source/common/router/router.cc`).
-///
-/// `local_reply_config` can put Envoy's message or its response code details anywhere in a text of any format.
-fn reports_loss(text: &[u8]) -> bool {
-    (0..text.len()).filter_map(|at| text.split_at_checked(at)).any(|(before, rest)| {
-        if let Some(rest) = rest.strip_prefix(ENVOY_RESET_HALVES.0) {
-            let rest = SLASHES
-                .iter()
-                .find_map(|slash| rest.strip_prefix(*slash)?.strip_prefix(ENVOY_RESET_HALVES.1));
-            // "retried and the latest reset reason: …" says nothing about the attempts before.
-            return !rest.is_some_and(proves_no_processing);
-        }
-        if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
-            return !NEVER_PROCESSED.iter().any(|known| starts_with_word(reason, known));
-        }
-        // A service's own "upstream timeout" is not Envoy's "stream timeout".
-        !ends_within_word(before)
-            && (ENVOY_TIMEOUT_TEXTS.iter().any(|known| rest.starts_with(known))
-                || TIMEOUTS.iter().any(|known| starts_with_word(rest, known)))
-    })
-}
-
-const fn is_word_byte(byte: &u8) -> bool {
-    byte.is_ascii_alphanumeric() || *byte == b'_'
-}
-
-fn starts_with_word(text: &[u8], word: &[u8]) -> bool {
-    text.strip_prefix(word).is_some_and(|after| !after.first().is_some_and(is_word_byte))
-}
-
-/// Whether the text ends with a letter or digit that is not part of a JSON escape.
-const fn ends_within_word(text: &[u8]) -> bool {
-    match text {
-        [] | [.., b'\\', _] | [.., b'\\', b'u', _, _, _, _] => false,
-        [.., last] => is_word_byte(last),
-    }
-}
-
-/// Whether a body is an Envoy router error that proves the request was not processed.
-fn is_never_processed(body: &[u8]) -> bool {
-    body == b"no healthy upstream" || body.strip_prefix(ENVOY_RESET_TEXT).is_some_and(proves_no_processing)
-}
-
-fn proves_no_processing(rest: &[u8]) -> bool {
-    let Some(reason) = rest.strip_prefix(ENVOY_RESET_REASON) else { return false };
-    ENVOY_NEVER_PROCESSED.iter().any(|known| {
-        // Another word would make it another reason.
-        reason
-            .strip_prefix(*known)
-            .is_some_and(|after| !after.trim_ascii_start().first().is_some_and(is_word_byte))
-    })
-}
-
-/// Whether the headers could belong to another Envoy's local reply.
-#[must_use]
-pub fn may_be_intermediary(server: Option<&[u8]>, content_type: Option<&[u8]>) -> bool {
-    is_envoy(server) && content_type.is_some_and(|value| value.starts_with(b"text/plain"))
-}
-
-/// Whether a response could be another Envoy's error for a lost request, in any format. Then only the whole body, or its first
-/// [`TELLTALE_BYTES`], shows that it is not.
-#[must_use]
-pub fn may_report_loss(status: u16, server: Option<&[u8]>) -> bool {
-    matches!(status, 408 | 503 | 504) && is_envoy(server)
-}
-
-fn is_envoy(server: Option<&[u8]>) -> bool {
-    // A mesh's proxies call themselves "istio-envoy".
-    server.is_some_and(|value| value.ends_with(b"envoy"))
-}
-
-/// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
-pub const UNREADABLE: &[u8] = b"unreadable";
-
-/// Whether the headers suggest an Envoy error with an encoded body, such as gzip.
-#[must_use]
-pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
-    let first = |name| headers.first(name);
-    may_report_loss(status, first("server"))
-        && first("content-encoding").is_some_and(|encoding| encoding != b"identity")
-        && may_be_intermediary(first("server"), first("content-type"))
-}
-
-/// Whether `body` is a prefix of an Envoy error message.
-#[must_use]
-pub fn may_become_intermediary(body: &[u8]) -> bool {
-    std::iter::once(&ENVOY_RESET_TEXT).chain(&ENVOY_TIMEOUT_TEXTS).any(|text| text.starts_with(body))
-}
-
 /// The word between the prefix's brace and the next `|` or `}`.
 fn braced<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = details.strip_prefix(prefix)?;
@@ -539,68 +355,6 @@ mod tests {
             let reason = if expected { Reason::Intermediary } else { Reason::Status(500) };
             assert_eq!(outcome, Outcome::Failed(reason), "{body}");
         }
-    }
-
-    #[test]
-    fn a_proxys_report_is_found_within_any_other_text() {
-        let reset = "upstream connect error or disconnect/reset before headers. reset reason:";
-        for (report, is_lost) in [
-            (format!("{reset} connection termination").as_str(), true),
-            (&format!("{reset} overflow of another kind"), true),
-            (&format!("{reset} overflow, then {reset} remote reset"), true),
-            (&format!("{reset} overflow"), false),
-            (&format!("{reset} remote connection failure, transport failure reason: TLS error"), false),
-            ("upstream_reset_before_response_started{connection_termination}", true),
-            (
-                "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}",
-                false,
-            ),
-            ("stream timeout", true),
-            ("stream_idle_timeout", true),
-            ("upstream timeout", false),
-            ("response_timeout_ms is too low", false),
-            ("no healthy upstream", false),
-        ] {
-            for wrapper in ["{\"message\":\"@\"}", "<p> @ </p>", "\"Sorry.\\n@\\n\"", "\\u0022@\\u0022"] {
-                for slash in SLASHES.map(|slash| std::str::from_utf8(slash).unwrap()) {
-                    let body = wrapper.replace('@', &report.replace('/', slash));
-                    assert_eq!(is_intermediary_failure(body.as_bytes()), is_lost, "{body}");
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn only_the_beginning_of_a_body_is_searched_or_inflated() {
-        let gzip = |text: &str| {
-            [GZIP_MAGIC, &[0; 6], &miniz_oxide::deflate::compress_to_vec(text.as_bytes(), 6), &[0; 8]]
-                .concat()
-        };
-        let report = "stream timeout";
-        for (before, is_found) in [(0, true), (TELLTALE_BYTES - report.len(), true), (TELLTALE_BYTES, false)]
-        {
-            let body = [&" ".repeat(before), report, &" ".repeat(100_000)].concat();
-            assert_eq!(is_intermediary_failure(body.as_bytes()), is_found, "{before}");
-            assert_eq!(is_intermediary_failure(&gzip(&body)), is_found, "{before}");
-        }
-        assert!(!is_intermediary_failure(GZIP_MAGIC) && !is_intermediary_failure(&gzip("busy")));
-    }
-
-    #[test]
-    fn the_beginning_of_a_proxys_text_leaves_open_what_it_was() {
-        for body in
-            ["", "upstream", "upstream connect error or disconnect/reset before headers", "stream time"]
-        {
-            assert!(may_become_intermediary(body.as_bytes()), "{body}");
-        }
-        for body in ["busy", "upstream is busy", "upstream request timeout!"] {
-            assert!(!may_become_intermediary(body.as_bytes()), "{body}");
-        }
-        let may_be =
-            |server: &str, kind: &str| may_be_intermediary(Some(server.as_bytes()), Some(kind.as_bytes()));
-        assert!(may_be("envoy", "text/plain") && may_be("istio-envoy", "text/plain; charset=utf-8"));
-        assert!(!may_be("nginx", "text/plain") && !may_be("envoy", "application/json"));
-        assert!(!may_be_intermediary(None, None));
     }
 
     #[test]

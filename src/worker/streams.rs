@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
+use super::effects::Effects;
 use super::host::{Action, Direction, HeaderMap, Host, StreamId};
-use super::services::{Effects, WorkerRefs};
+use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
 use crate::clock::Timestamp;
 use crate::config::Mode;

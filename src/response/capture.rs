@@ -1,28 +1,27 @@
 //! Follows the upstream's response as it arrives: what it says about the execution, and what is kept of it.
 
-use super::{Body, ExchangeEnv};
+use super::outcome::{
+    ClosingFacts, Outcome, TELLTALE_BYTES, closed_reason, may_be_intermediary, may_become_intermediary,
+    may_report_loss, upstream_outcome,
+};
+use super::refusal::refusal_mark;
+use super::replay::{
+    FIRST_TIME, FIRST_TRACE, has_cors, is_kept_by_tombstones, kept_headers, tombstone_headers,
+};
+use super::reply::fit_a_reply;
 use crate::config::{Rule, StatusMeaning};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Reservation;
 use crate::record::codec::ResponseEncoder;
 use crate::record::{Provenance, Reason};
 use crate::request::key::IdempotencyKey;
-use crate::response::outcome::{
-    ClosingFacts, Outcome, TELLTALE_BYTES, closed_reason, may_be_intermediary, may_become_intermediary,
-    may_report_loss, upstream_outcome,
-};
-use crate::response::refusal::refusal_mark;
-use crate::response::replay::{
-    FIRST_TIME, FIRST_TRACE, has_cors, is_kept_by_tombstones, kept_headers, tombstone_headers,
-};
-use crate::response::reply::fit_a_reply;
 
 /// A body of unknown length grows by at least its size divided by this, which keeps the copies linear and the unused room small.
 const GROWTH: usize = 10;
 
 /// A response that is arriving.
 #[derive(Debug)]
-pub(super) struct Capture {
+pub(crate) struct Capture {
     status: u16,
     refusal: Option<Vec<u8>>,
     /// No body has arrived yet, and the headers may come from an upstream Envoy.
@@ -47,16 +46,22 @@ enum Kept {
 }
 
 /// What a capture does with a response that can be replayed.
-pub(super) enum Purpose<'a> {
+pub(crate) enum Purpose<'a> {
     /// It encodes it, within `room`. Without `room`, the exchange has reserved the memory elsewhere.
-    Keep { request_origin: Option<&'a [u8]>, provenance: &'a Provenance, room: Option<Reservation> },
+    Keep {
+        request_origin: Option<&'a [u8]>,
+        provenance: &'a Provenance,
+        /// The Unix time that replays report, if they do.
+        logged_time: Option<u64>,
+        room: Option<Reservation>,
+    },
     /// It only finds out whether it could be kept.
     Measure,
 }
 
 /// The head of a response.
 #[derive(Clone, Copy)]
-pub(super) struct ResponseHead<'a> {
+pub(crate) struct ResponseHead<'a> {
     pub status: u16,
     /// `None` if the host could not return them.
     pub headers: Option<&'a HeaderBlock>,
@@ -66,7 +71,7 @@ pub(super) struct ResponseHead<'a> {
 
 /// An encoded response or tombstone, and the reservation for its bytes.
 #[derive(Debug, Default)]
-pub(super) struct Captured {
+pub(crate) struct Captured {
     pub encoded: Vec<u8>,
     pub room: Option<Reservation>,
 }
@@ -77,7 +82,6 @@ impl Capture {
         rule: &Rule,
         client_key: &IdempotencyKey,
         purpose: Purpose<'_>,
-        env: &ExchangeEnv,
     ) -> Self {
         let ResponseHead { status, headers, end } = head;
         let first = |name| headers.and_then(|headers| headers.first(name));
@@ -87,7 +91,7 @@ impl Capture {
         let kept = match headers {
             _ if rule.statuses.meaning(status) != StatusMeaning::Replay => Kept::BodyPrefix(Vec::new()),
             None => Kept::Tombstone(ResponseEncoder::tombstone(status, []).unwrap_or_default()),
-            Some(headers) => Kept::begin(status, headers, announced, rule, purpose, env)
+            Some(headers) => Kept::begin(status, headers, announced, rule, purpose)
                 .unwrap_or_else(|| Kept::tombstone(status, headers, rule)),
         };
         Self {
@@ -109,11 +113,12 @@ impl Capture {
         self.status
     }
 
-    pub const fn needs(&self) -> Body {
+    /// Whether it reads the body's bytes, and not only their number.
+    pub const fn reads_body(&self) -> bool {
         match &self.kept {
-            Kept::Whole { .. } => Body::Bytes,
-            Kept::BodyPrefix(bytes) if bytes.len() < TELLTALE_BYTES => Body::Bytes,
-            Kept::Measured | Kept::BodyPrefix(_) | Kept::Tombstone(_) => Body::Frames,
+            Kept::Whole { .. } => true,
+            Kept::BodyPrefix(bytes) => bytes.len() < TELLTALE_BYTES,
+            Kept::Measured | Kept::Tombstone(_) => false,
         }
     }
 
@@ -238,7 +243,6 @@ impl Kept {
         announced: Option<u64>,
         rule: &Rule,
         purpose: Purpose<'_>,
-        env: &ExchangeEnv,
     ) -> Option<Self> {
         let mut lines = Vec::with_capacity(headers.len());
         lines.extend(kept_headers(headers, rule));
@@ -248,10 +252,10 @@ impl Kept {
         {
             return None;
         }
-        let Purpose::Keep { request_origin, provenance, mut room } = purpose else {
+        let Purpose::Keep { request_origin, provenance, logged_time, mut room } = purpose else {
             return Some(Self::Measured);
         };
-        let time = env.config.log_fields.then(|| env.unix_seconds.to_string());
+        let time = logged_time.map(|time| time.to_string());
         if let Some(time) = &time {
             let trace = provenance.trace.as_bytes();
             lines.extend((!trace.is_empty()).then_some((FIRST_TRACE, trace)));

@@ -1,77 +1,22 @@
 //! Requests the claim of an exchange, waits for it, and handles each reply of the store.
 
-use std::rc::Rc;
 use std::time::Duration;
 
+use super::request::Request;
 use super::{Effect, State, StepContext, StoreOp, Warning, lease};
 use crate::clock::Timestamp;
 use crate::config::{InFlight, OnAbandoned, OnStoreError, Rule};
-use crate::encoding::digits::parse_decimal;
-use crate::http::header_names::{COPIES, REMOVED};
-use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::{QuotaError, Reservation};
-use crate::record::codec::StoredResponse;
-use crate::record::encryption::OpenError;
-use crate::record::{ClaimTerms, Owner, Provenance, in_flight_ttl};
+use crate::record::{ClaimTerms, in_flight_ttl};
 use crate::request::caller::Caller;
 use crate::request::fingerprint::{Fingerprint, RequestDigests};
-use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::request::key::StoreKey;
 use crate::response::refusal::{Problem, retry_after_seconds};
-use crate::response::replay::{FIRST_TIME, FIRST_TRACE, replay};
 use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 const FIRST_POLL: Duration = Duration::from_millis(25);
 const LONGEST_POLL: Duration = Duration::from_secs(1);
-
-/// The request data that the exchange needs after the headers callback.
-#[derive(Debug)]
-pub(super) struct Request {
-    pub rule: Rc<Rule>,
-    pub client_key: IdempotencyKey,
-    pub key: StoreKey,
-    pub owner: Owner,
-    pub provenance: Rc<Provenance>,
-    pub origin: Option<Vec<u8>>,
-    pub marks: HeadersToStrip,
-    /// The reservation for the buffered body.
-    pub held: Reservation,
-    /// Part of the body is buffered, and more is expected.
-    pub is_body_open: bool,
-    /// The request has trailers or headers that a callout can't carry.
-    pub is_inline_only: bool,
-}
-
-/// Request headers to strip before forwarding.
-#[derive(Debug)]
-pub(super) struct HeadersToStrip(Vec<&'static str>);
-
-impl HeadersToStrip {
-    /// Finds the headers that only this filter may set.
-    pub fn own(headers: &HeaderBlock) -> Self {
-        Self(headers.found(&REMOVED))
-    }
-
-    /// Also finds the headers that make Envoy retry or hedge a request.
-    pub fn of_covered(rule: &Rule, headers: &HeaderBlock) -> Self {
-        let mut marks = Self::own(headers);
-        if !rule.trust_route_retries {
-            marks.0.extend(headers.found(&COPIES));
-        }
-        marks
-    }
-
-    /// Keeps only the filter's own headers.
-    pub fn into_own(mut self) -> Self {
-        self.0.retain(|name| REMOVED.contains(name));
-        self
-    }
-
-    /// Removes only headers that are present, because any change makes Envoy recompute the route.
-    pub fn remove(self, cx: &mut StepContext<'_>) {
-        self.0.into_iter().for_each(|name| cx.push(Effect::RemoveRequestHeader(name)));
-    }
-}
 
 /// The claim is pending at the store.
 #[derive(Debug)]
@@ -373,66 +318,5 @@ impl Request {
         cx.count(counter);
         cx.publish(outcome, &self.rule, 0, key);
         cx.refuse_key(problem, &self.client_key, key)
-    }
-
-    fn answer_completed(
-        &self,
-        fingerprint: &Fingerprint,
-        encoded: Vec<u8>,
-        cx: &mut StepContext<'_>,
-    ) -> State {
-        let encoded = match cx.env.protection.open(&self.key, fingerprint, encoded) {
-            Ok(encoded) => encoded,
-            Err(OpenError::Sealed { status }) => {
-                cx.push(Effect::Warn(Warning::SealedRecord));
-                cx.count(Counter::Unreadable);
-                return self.answer_not_kept(status, Vec::new(), cx);
-            }
-            // Decoding fails below, which reports the error.
-            Err(OpenError::Unreadable(_)) => Vec::new(),
-        };
-        let Ok(stored) = StoredResponse::decode(&encoded) else {
-            cx.push(Effect::Warn(Warning::UnreadableRecord));
-            cx.count(Counter::StoreErrors);
-            cx.publish("store_unreadable", &self.rule, 0, &self.key);
-            return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
-        };
-        let Some(body) = stored.body else {
-            let headers =
-                stored.headers.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
-            return self.answer_not_kept(stored.status, headers, cx);
-        };
-        if cx.env.config.log_fields {
-            publish_first_execution(&stored, cx);
-        }
-        let body_at = encoded.len().saturating_sub(body.len());
-        let mut reply = replay(&stored, body_at, &self.rule, self.origin.as_deref());
-        reply.content = encoded;
-        cx.count(Counter::Replayed);
-        cx.publish("replayed", &self.rule, 0, &self.key);
-        cx.send(reply)
-    }
-
-    fn answer_not_kept(
-        &self,
-        status: u16,
-        headers: Vec<(Vec<u8>, Vec<u8>)>,
-        cx: &mut StepContext<'_>,
-    ) -> State {
-        cx.count(Counter::NotKeptReplies);
-        cx.publish("response_not_kept", &self.rule, 0, &self.key);
-        cx.refuse_key(Problem::ResponseNotKept { status, headers }, &self.client_key, &self.key)
-    }
-}
-
-/// Tells loggers and tracers which execution a replay comes from.
-fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut StepContext<'_>) {
-    for (name, value) in &stored.headers {
-        if *name == FIRST_TRACE {
-            cx.push(Effect::Publish("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
-        } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
-            let age = cx.env.unix_seconds.saturating_sub(time);
-            cx.push(Effect::Publish("idempotency.age", age.to_string()));
-        }
     }
 }

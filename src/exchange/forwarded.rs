@@ -1,28 +1,24 @@
-//! Forwards a claimed request, and follows it until its response has ended.
+//! Forwards a claimed request, and follows it until its response begins.
 
-use std::time::Duration;
-
-use super::capture::{Capture, Purpose, ResponseHead};
-use super::claim::Request;
 use super::lease::{Handover, Lease};
-use super::request::hold;
+use super::reading::hold;
+use super::request::Request;
+use super::responding::Responding;
 use super::saving::Delivery;
-use super::{ATTEMPT_HEADER, Body, Effect, State, StepContext};
+use super::{ATTEMPT_HEADER, Effect, State, StepContext};
 use crate::clock::Timestamp;
-use crate::config::{Commit, StatusMeaning};
+use crate::config::StatusMeaning;
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::Reason;
+use crate::response::capture::{Capture, Purpose, ResponseHead};
 use crate::response::outcome::{
     ClosingFacts, Outcome, ResponseFacts, ResponseSource, closed_reason, is_sent_elsewhere, response_source,
 };
 use crate::response::refusal::Problem;
 use crate::response::replay::PROTECTION_HEADER;
 use crate::store::ClaimRef;
-
-/// How long the last frame is held for the end of the stream.
-const LAST_FRAME_HELD: Duration = Duration::from_secs(1);
 
 /// The upstream has the request.
 #[derive(Debug)]
@@ -34,23 +30,6 @@ pub(super) struct Forwarded {
     /// The body's reservation while no part of the request has been forwarded: Envoy below 1.37.6 and 1.38.4 loses a part of a body that was held
     /// and is resumed before its end (envoy#46842).
     pub held_back: Option<Reservation>,
-}
-
-/// The upstream's response arrives.
-#[derive(Debug)]
-pub(super) struct Responding {
-    pub lease: Lease,
-    pub started: Timestamp,
-    capture: Capture,
-    last_frame: LastFrame,
-}
-
-/// The frame that completes the announced length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LastFrame {
-    Expected,
-    Held(Timestamp),
-    LetGo,
 }
 
 impl Request {
@@ -145,11 +124,12 @@ impl Forwarded {
         let purpose = Purpose::Keep {
             request_origin: request_origin.as_deref(),
             provenance: &lease.provenance,
+            logged_time: cx.env.logged_time(),
             room: Some(cx.env.captured.begin(lease.claim.key.caller())),
         };
         let head = ResponseHead { status: facts.status, headers, end };
-        let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose, cx.env);
-        let responding = Responding { lease, started, capture, last_frame: LastFrame::Expected };
+        let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
+        let responding = Responding::new(lease, started, capture);
         if end { responding.finish(cx) } else { State::Responding(Box::new(responding)) }
     }
 
@@ -165,72 +145,5 @@ impl Forwarded {
             return State::Done;
         }
         lease.end_stream(Outcome::Failed(reason), None, false, cx)
-    }
-}
-
-impl Responding {
-    pub const fn is_holding(&self) -> bool {
-        matches!(self.last_frame, LastFrame::Held(_))
-    }
-
-    /// Releases the held last frame.
-    pub const fn let_go(&mut self) {
-        if self.is_holding() {
-            self.last_frame = LastFrame::LetGo;
-        }
-    }
-
-    pub const fn needs(&self) -> Body {
-        self.capture.needs()
-    }
-
-    pub fn on_body(
-        mut self: Box<Self>,
-        chunk: &[u8],
-        skipped: usize,
-        end: bool,
-        cx: &mut StepContext<'_>,
-    ) -> State {
-        self.capture.on_body(chunk, skipped, &self.lease.rule);
-        if end {
-            return self.finish(cx);
-        }
-        // This frame completes the body. Hold it until the end of the stream shows whether trailers follow.
-        if self.capture.has_announced_length()
-            && self.lease.rule.commit == Commit::BeforeResponseEnd
-            && self.last_frame == LastFrame::Expected
-        {
-            self.last_frame = LastFrame::Held(cx.now);
-        }
-        State::Responding(self)
-    }
-
-    pub fn on_trailers(mut self, cx: &mut StepContext<'_>) -> State {
-        self.capture.drop_body();
-        self.finish(cx)
-    }
-
-    pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
-        if let LastFrame::Held(since) = self.last_frame
-            && cx.now.since(since) >= LAST_FRAME_HELD
-        {
-            self.let_go();
-        }
-        self.lease.renew_if_due(cx);
-        State::Responding(self)
-    }
-
-    pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
-        match self.capture.on_closed(facts, &self.lease.rule) {
-            Some(outcome) => self.lease.end_stream(outcome, None, false, cx),
-            None => self.finish(cx),
-        }
-    }
-
-    /// Ends the claim after the upstream response has ended.
-    fn finish(self, cx: &mut StepContext<'_>) -> State {
-        cx.env.learn_time(&self.lease.rule, cx.now.since(self.started));
-        let outcome = self.capture.outcome(&self.lease.rule);
-        self.lease.end_stream(outcome, self.capture.finish(), true, cx)
     }
 }

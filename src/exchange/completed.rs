@@ -1,0 +1,74 @@
+//! Answers a request whose record is completed.
+
+use super::request::Request;
+use super::{Effect, State, StepContext, Warning};
+use crate::encoding::digits::parse_decimal;
+use crate::metrics::Counter;
+use crate::record::codec::StoredResponse;
+use crate::record::encryption::OpenError;
+use crate::request::fingerprint::Fingerprint;
+use crate::response::refusal::Problem;
+use crate::response::replay::{FIRST_TIME, FIRST_TRACE, replay};
+
+impl Request {
+    pub fn answer_completed(
+        &self,
+        fingerprint: &Fingerprint,
+        encoded: Vec<u8>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        let encoded = match cx.env.protection.open(&self.key, fingerprint, encoded) {
+            Ok(encoded) => encoded,
+            Err(OpenError::Sealed { status }) => {
+                cx.push(Effect::Warn(Warning::SealedRecord));
+                cx.count(Counter::Unreadable);
+                return self.answer_not_kept(status, Vec::new(), cx);
+            }
+            // Decoding fails below, which reports the error.
+            Err(OpenError::Unreadable(_)) => Vec::new(),
+        };
+        let Ok(stored) = StoredResponse::decode(&encoded) else {
+            cx.push(Effect::Warn(Warning::UnreadableRecord));
+            cx.count(Counter::StoreErrors);
+            cx.publish("store_unreadable", &self.rule, 0, &self.key);
+            return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
+        };
+        let Some(body) = stored.body else {
+            let headers =
+                stored.headers.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+            return self.answer_not_kept(stored.status, headers, cx);
+        };
+        if cx.env.config.log_fields {
+            publish_first_execution(&stored, cx);
+        }
+        let body_at = encoded.len().saturating_sub(body.len());
+        let mut reply = replay(&stored, body_at, &self.rule, self.origin.as_deref());
+        reply.content = encoded;
+        cx.count(Counter::Replayed);
+        cx.publish("replayed", &self.rule, 0, &self.key);
+        cx.send(reply)
+    }
+
+    fn answer_not_kept(
+        &self,
+        status: u16,
+        headers: Vec<(Vec<u8>, Vec<u8>)>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        cx.count(Counter::NotKeptReplies);
+        cx.publish("response_not_kept", &self.rule, 0, &self.key);
+        cx.refuse_key(Problem::ResponseNotKept { status, headers }, &self.client_key, &self.key)
+    }
+}
+
+/// Tells loggers and tracers which execution a replay comes from.
+fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut StepContext<'_>) {
+    for (name, value) in &stored.headers {
+        if *name == FIRST_TRACE {
+            cx.push(Effect::Publish("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
+        } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
+            let age = cx.env.unix_seconds.saturating_sub(time);
+            cx.push(Effect::Publish("idempotency.age", age.to_string()));
+        }
+    }
+}

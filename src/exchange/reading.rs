@@ -1,0 +1,180 @@
+//! Handles a request's headers and body up to the claim.
+
+use std::rc::Rc;
+
+use super::access_log::{LogEntry, LogOutcome};
+use super::claiming::ask;
+use super::identify::{Identity, Unclaimed, Unread, identify, too_large};
+use super::request::{HeadersToStrip, Request};
+use super::shadow::Shadow;
+use super::{Body, Effect, State, StepContext, Warning};
+use crate::clock::Timestamp;
+use crate::config::{Execution, Mode, Rule};
+use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::metrics::Counter;
+use crate::quota::budget::Reservation;
+use crate::record::Owner;
+use crate::request::fingerprint::FingerprintHasher;
+use crate::request::policy::Bypass;
+use crate::response::refusal::Problem;
+use crate::response::reply::fit_a_reply;
+
+/// The longest `Origin` that is retained. Browsers send shorter ones.
+const LONGEST_ORIGIN: usize = 1024;
+
+/// A request that is hashed as it arrives.
+#[derive(Debug)]
+pub(super) struct Reading {
+    pub body: Body,
+    request: Request,
+    /// Set if the key may be in the body.
+    unread: Option<Unread>,
+    hasher: FingerprintHasher,
+    progress_at: Timestamp,
+    /// When the whole body must have arrived.
+    until: Timestamp,
+}
+
+/// Handles a covered request's headers. `end` means there is no body.
+pub(super) fn on_head(
+    rule: Rc<Rule>,
+    head: &RequestHead<'_>,
+    end: bool,
+    owner: Owner,
+    cx: &mut StepContext<'_>,
+) -> State {
+    if rule.mode == Mode::Shadow {
+        HeadersToStrip::own(head.headers).remove(cx);
+        return Shadow::begin(rule, head, end, owner, cx)
+            .map_or(State::Bypassed, |shadow| State::Shadow(Box::new(shadow)));
+    }
+    let (Identity { client_key, key }, unread) = match identify(&rule, head, cx) {
+        Ok(identity) => identity,
+        Err(why) => {
+            let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
+            if is_passed && head.headers.first(&rule.header).is_some() {
+                cx.count(Counter::BypassedKeyIgnored);
+            }
+            return leave(why, &rule, HeadersToStrip::own(head.headers), cx);
+        }
+    };
+    let hasher = FingerprintHasher::start(&rule, head);
+    let request = Request {
+        key,
+        client_key,
+        owner,
+        provenance: cx.env.provenance(&rule, head.headers),
+        origin: head
+            .headers
+            .first("origin")
+            .filter(|origin| origin.len() <= LONGEST_ORIGIN)
+            .map(<[u8]>::to_vec),
+        marks: HeadersToStrip::of_covered(&rule, head.headers),
+        held: cx.env.held.begin(key.caller()),
+        is_body_open: false,
+        is_inline_only: matches!(rule.execution, Execution::Detached { .. }) && !fits_a_callout(head.headers),
+        rule,
+    };
+    if end || !hasher.takes_body() {
+        return claim(request, unread, hasher, cx);
+    }
+    let body = if hasher.takes_whole_body() { Body::Whole } else { Body::Bytes };
+    let until = cx.now.after(request.rule.body_deadline);
+    State::Reading(Box::new(Reading { body, request, unread, hasher, progress_at: cx.now, until }))
+}
+
+/// Refuses or bypasses an unclaimed request.
+fn leave(why: Unclaimed, rule: &Rule, marks: HeadersToStrip, cx: &mut StepContext<'_>) -> State {
+    match why {
+        Unclaimed::Refused(problem, counter) => cx.refuse(problem, counter, Some(rule)),
+        Unclaimed::Passed(bypass) => {
+            marks.remove(cx);
+            if let Some(counter) = Counter::bypassed(bypass) {
+                cx.count(counter);
+            }
+            cx.log(&LogEntry::without_key(LogOutcome::Bypassed(bypass), Some(&rule.name)));
+            State::Bypassed
+        }
+    }
+}
+
+/// Requests the claim once the needed parts of the request have arrived.
+fn claim(
+    mut request: Request,
+    unread: Option<Unread>,
+    hasher: FingerprintHasher,
+    cx: &mut StepContext<'_>,
+) -> State {
+    let taken = hasher.finish();
+    if taken.unfit.is_some() {
+        cx.count(Counter::FingerprintFallback);
+    }
+    match unread.map(|unread| unread.identify(&request.rule, &taken.found)) {
+        None => {}
+        Some(Ok(Identity { client_key, key })) => (request.client_key, request.key) = (client_key, key),
+        Some(Err(why)) => return leave(why, &request.rule, request.marks.into_own(), cx),
+    }
+    ask(request, taken, None, cx)
+}
+
+/// Reserves memory for a buffered body chunk, or returns the refusal.
+pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Result<(), (Problem, Counter)> {
+    if held.bytes().saturating_add(arrived as u64) > rule.max_request_body_bytes {
+        return Err((too_large(rule), Counter::RejectedTooLarge));
+    }
+    held.grow(arrived as u64).map_err(StepContext::no_room)
+}
+
+impl Request {
+    /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if the request is refused.
+    pub fn on_body(&mut self, arrived: usize, end: bool, cx: &mut StepContext<'_>) -> Option<State> {
+        self.is_body_open = !end;
+        // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been forwarded
+        // unbuffered.
+        let (problem, counter) = StepContext::no_room(self.held.grow(arrived as u64).err()?);
+        Some(cx.refuse(problem, counter, Some(&self.rule)))
+    }
+}
+
+impl Reading {
+    pub fn on_body(
+        mut self: Box<Self>,
+        chunk: &[u8],
+        arrived: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        cx.env.has_seen_body = true;
+        if let Err((problem, counter)) = hold(&mut self.request.held, &self.request.rule, arrived) {
+            return cx.refuse(problem, counter, Some(&self.request.rule));
+        }
+        self.hasher.update_body(chunk);
+        if end {
+            return claim(self.request, self.unread, self.hasher, cx);
+        }
+        self.progress_at = cx.now;
+        State::Reading(self)
+    }
+
+    pub fn on_trailers(mut self: Box<Self>, body: &[u8], cx: &mut StepContext<'_>) -> State {
+        self.hasher.update_body(body);
+        self.request.is_inline_only = true;
+        claim(self.request, self.unread, self.hasher, cx)
+    }
+
+    pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
+        if cx.now.since(self.progress_at) < self.request.rule.body_timeout && cx.now < self.until {
+            return State::Reading(self);
+        }
+        if !cx.env.has_seen_body {
+            cx.count(Counter::StopIterationMissing);
+            cx.push(Effect::Warn(Warning::StopIterationMissing));
+        }
+        cx.refuse(Problem::BodyTimeout, Counter::RejectedBodyTimeout, Some(&self.request.rule))
+    }
+}
+
+/// Whether the headers are UTF-8 and within the host's limits.
+fn fits_a_callout(headers: &HeaderBlock) -> bool {
+    headers.iter().all(|(_, value)| std::str::from_utf8(value).is_ok()) && fit_a_reply(headers.iter())
+}

@@ -1,0 +1,101 @@
+//! Follows the service's response until it has ended.
+
+use std::time::Duration;
+
+use super::lease::Lease;
+use super::{Body, State, StepContext};
+use crate::clock::Timestamp;
+use crate::config::Commit;
+use crate::response::capture::Capture;
+use crate::response::outcome::ClosingFacts;
+
+/// How long the last frame is held for the end of the stream.
+const LAST_FRAME_HELD: Duration = Duration::from_secs(1);
+
+/// The upstream's response arrives.
+#[derive(Debug)]
+pub(super) struct Responding {
+    pub lease: Lease,
+    pub started: Timestamp,
+    capture: Capture,
+    last_frame: LastFrame,
+}
+
+/// The frame that completes the announced length.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LastFrame {
+    Expected,
+    Held(Timestamp),
+    LetGo,
+}
+
+impl Responding {
+    pub const fn new(lease: Lease, started: Timestamp, capture: Capture) -> Self {
+        Self { lease, started, capture, last_frame: LastFrame::Expected }
+    }
+
+    pub const fn is_holding(&self) -> bool {
+        matches!(self.last_frame, LastFrame::Held(_))
+    }
+
+    /// Releases the held last frame.
+    pub const fn let_go(&mut self) {
+        if self.is_holding() {
+            self.last_frame = LastFrame::LetGo;
+        }
+    }
+
+    pub const fn needs(&self) -> Body {
+        Body::for_capture(&self.capture)
+    }
+
+    pub fn on_body(
+        mut self: Box<Self>,
+        chunk: &[u8],
+        skipped: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        self.capture.on_body(chunk, skipped, &self.lease.rule);
+        if end {
+            return self.finish(cx);
+        }
+        // This frame completes the body. Hold it until the end of the stream shows whether trailers follow.
+        if self.capture.has_announced_length()
+            && self.lease.rule.commit == Commit::BeforeResponseEnd
+            && self.last_frame == LastFrame::Expected
+        {
+            self.last_frame = LastFrame::Held(cx.now);
+        }
+        State::Responding(self)
+    }
+
+    pub fn on_trailers(mut self, cx: &mut StepContext<'_>) -> State {
+        self.capture.drop_body();
+        self.finish(cx)
+    }
+
+    pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
+        if let LastFrame::Held(since) = self.last_frame
+            && cx.now.since(since) >= LAST_FRAME_HELD
+        {
+            self.let_go();
+        }
+        self.lease.renew_if_due(cx);
+        State::Responding(self)
+    }
+
+    pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
+        match self.capture.on_closed(facts, &self.lease.rule) {
+            Some(outcome) => self.lease.end_stream(outcome, None, false, cx),
+            None => self.finish(cx),
+        }
+    }
+
+    /// Ends the claim after the upstream response has ended.
+    pub fn finish(self, cx: &mut StepContext<'_>) -> State {
+        cx.env.learn_time(&self.lease.rule, cx.now.since(self.started));
+        let outcome = self.capture.outcome(&self.lease.rule);
+        self.lease.end_stream(outcome, self.capture.finish(), true, cx)
+    }
+}

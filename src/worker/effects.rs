@@ -1,0 +1,125 @@
+//! Applies the effects of an exchange to the host and the store.
+
+use super::ExchangeId;
+use super::executions::HeldRequest;
+use super::host::{HeaderMap, Host, HostError, StreamId};
+use super::services::Services;
+use super::store::Backend;
+use crate::clock::Timestamp;
+use crate::exchange::{Effect, Io, StoreAnswer, StoreOp};
+use crate::metrics::{Counter, Gauge};
+use crate::store::{Store as _, Write};
+
+/// Carries out the effects of one exchange's event.
+pub struct Effects<'a, H: Host> {
+    pub shared: &'a mut Services<H>,
+    pub id: ExchangeId,
+    /// Absent once the stream has closed: nothing can be done to it any more.
+    pub stream: Option<StreamId>,
+    pub now: Timestamp,
+    /// The stream was answered.
+    pub replied: bool,
+    /// Operations that were sent and whose answers come later.
+    pub sent: u32,
+}
+
+impl<H: Host> Effects<'_, H> {
+    fn on_stream(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
+        if let Some(stream) = self.stream {
+            let result = act(&mut self.shared.host, stream);
+            self.shared.note(result);
+        }
+    }
+}
+
+impl<H: Host> Io for Effects<'_, H> {
+    fn apply(&mut self, effect: Effect) {
+        match effect {
+            // `settle` passes these to `ask`.
+            Effect::Store(_) => {}
+            Effect::Execute { timeout, before, attempt, protected, body_bytes } => {
+                let host = &self.shared.host;
+                let read = |stream| HeldRequest::read(host, stream, attempt, protected, body_bytes);
+                let request = self.stream.and_then(read);
+                self.shared.executions.submit(self.id, request, timeout, before);
+                self.sent = self.sent.saturating_add(1);
+                self.shared.host.wake();
+            }
+            Effect::Outbox { claim, write: Write::Release, .. } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
+                {}
+            Effect::Outbox { claim, write, rule } => {
+                let Services { deferred, host, .. } = &mut *self.shared;
+                deferred.add(host, claim, write, &rule, self.now);
+                // The client follows a redirect at once, and may repeat it at once.
+                if claim.is_of_redirect() {
+                    self.shared.flush_owed(false, self.now);
+                }
+                self.shared.speed_up();
+            }
+            Effect::HandOver(handover) => {
+                let owner = handover.claim().owner;
+                self.on_stream(|host, stream| host.offer(stream, &owner));
+                self.shared.deferred.hand_over(handover, self.now);
+                self.shared.speed_up();
+            }
+            Effect::Reply(reply) => {
+                if !self.replied && self.stream.is_some() {
+                    self.replied = true;
+                    self.shared.effort.add_action(reply.body().len());
+                    self.on_stream(|host, stream| host.reply(stream, reply));
+                }
+            }
+            Effect::RemoveRequestHeader(name) => {
+                self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Request, name));
+            }
+            Effect::SetRequestHeader(name, value) => self.on_stream(|host, stream| {
+                host.set_header(stream, HeaderMap::Request, name, value.as_bytes())
+            }),
+            Effect::SetResponseHeader(name, value) => {
+                self.on_stream(|host, stream| host.set_header(stream, HeaderMap::Response, name, &value));
+            }
+            Effect::ReplaceResponseHead(lines) => {
+                self.on_stream(|host, stream| host.replace_response_head(stream, &lines));
+            }
+            Effect::Publish(name, value) => {
+                self.on_stream(|host, stream| host.publish(stream, name, &value));
+            }
+            Effect::Count(counter) => self.shared.host.count(counter, 1),
+            Effect::CountByRule(index) => self.shared.host.count_by_rule(index),
+            Effect::ClaimHeld => self.shared.host.shift(Gauge::InFlight, 1),
+            Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
+            Effect::Warn(warning) => self.shared.warn(warning.as_str(), warning.as_str(), self.now),
+            Effect::WarnOfRule(warning, of) => {
+                self.shared.warn(warning.as_str(), &format!("{}: {of}", warning.as_str()), self.now);
+            }
+        }
+    }
+
+    fn ask(&mut self, op: StoreOp) -> Option<StoreAnswer> {
+        let (id, now) = (self.id, self.now);
+        let Services { host, store, .. } = &mut *self.shared;
+        match store {
+            Backend::Embedded(store) => {
+                let answer = match op {
+                    StoreOp::Claim(claim) => StoreAnswer::Claim(store.claim(&claim, now)),
+                    StoreOp::Renew(claim, write) => StoreAnswer::Renew(store.write(&claim, &write, now)),
+                    StoreOp::End(claim, write) => StoreAnswer::End(store.write(&claim, &write, now)),
+                };
+                let events = store.take_events();
+                for (counter, many) in
+                    [(Counter::Evictions, events.evictions), (Counter::Tombstones, events.evicted_bodies)]
+                {
+                    if many > 0 {
+                        host.count(counter, many);
+                    }
+                }
+                Some(answer)
+            }
+            Backend::Remote(remote) => {
+                remote.ask(op, id, now);
+                self.sent = self.sent.saturating_add(1);
+                None
+            }
+        }
+    }
+}
