@@ -147,9 +147,9 @@ async fn every_released_make_target_and_shipped_path_exists() {
             Build::Released(version) => released(version, "source"),
         };
         let makefile = read(root.join("Makefile"));
-        let targets =
-            makefile.lines().filter(|line| line.contains(" ## ")).filter_map(|line| line.split_once(':'));
-        let mut facts: Facts = targets.map(|(target, _)| format!("make {target}")).collect();
+        let targets = makefile.lines().filter_map(|line| line.strip_prefix(".PHONY: "));
+        let mut facts: Facts =
+            targets.filter(|it| !it.starts_with('$')).map(|target| format!("make {target}")).collect();
         for folder in ["envoy", "deploy", "observability"] {
             let paths = ["yaml", "json", "service", "py"].map(|kind| files(root.join(folder), kind)).concat();
             facts.extend(paths.iter().map(|path| path.strip_prefix(&root).unwrap().display().to_string()));
