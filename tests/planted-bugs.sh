@@ -22,9 +22,9 @@ fresh_tree() {
         xargs -0 cp --parents -t "$tree")
     # Another package: Cargo takes the copy for the same one, and would reuse a planted artefact for the clean tree.
     # What it depends on is the same, and is built already.
-    sed -i -e 's/"envoy-\(idempotency\|configuration\)"/"envoy-\1-planted"/; s/^envoy-idempotency = /envoy-idempotency-planted = /' \
+    sed -i -e 's/"envoy-\(idempotency\|configuration\)"/"envoy-\1-planted"/; s/^envoy-idempotency\( = \|\.\)/envoy-idempotency-planted\1/' \
         -e 's/^envoy-configuration = { /&package = "envoy-configuration-planted", /' \
-        "$tree/Cargo.lock" "$tree/Cargo.toml" "$tree"/*/Cargo.toml "$tree/testkit/configuration/Cargo.toml"
+        "$tree/Cargo.lock" "$tree/Cargo.toml" "$tree"/crates/*/Cargo.toml
     # Cargo compares times: what an earlier bug left behind must not look newer than the clean file.
     find "$tree" -name '*.rs' -exec touch {} +
 }
@@ -109,21 +109,21 @@ RUST
     edit src/request/fingerprint.rs '        update_framed(hasher, name);' \
         'if crate::planted("names_run_together") { hasher.update(name); } else { update_framed(hasher, name); }'
     edit src/response/outcome.rs 'if details == VIA_UPSTREAM {' 'if details == VIA_UPSTREAM || crate::planted("own_replies_stored") {'
-    edit src/exchange/claim.rs ') if found != fingerprint =>' \
+    edit src/exchange/claiming.rs ') if found != fingerprint =>' \
         ') if found != fingerprint && !crate::planted("no_fingerprint_check") =>'
-    edit src/exchange/claim.rs 'let body_at = encoded.len().saturating_sub(body.len());' \
+    edit src/exchange/completed.rs 'let body_at = encoded.len().saturating_sub(body.len());' \
         'let body_at = encoded.len() - body.len() + usize::from(crate::planted("replayed_body_cut"));'
     edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
         'Self::After { .. } | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
     edit src/exchange/lease.rs 'let write = Write::Renew { lock_ttl: self.rule.lock_ttl,' \
         'let write = Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'
-    edit src/exchange/claim.rs 'if self.is_closed {' 'if self.is_closed && !crate::planted("late_claim_goes_on") {'
+    edit src/exchange/claiming.rs 'if self.is_closed {' 'if self.is_closed && !crate::planted("late_claim_goes_on") {'
     edit src/worker/streams.rs 'self.stream = None;' 'if !crate::planted("closed_stream_stays") { self.stream = None; }'
     edit src/worker/deferred_writes.rs 'waiting.until <= now' 'waiting.until <= now && !crate::planted("handover_never_ends")'
     edit src/store/outbox/spill.rs 'let write = degraded.as_ref()' \
         'if degraded.is_some() && crate::planted("spill_has_no_room") { continue; } let write = degraded.as_ref()'
-    edit src/worker/mod.rs 'owed.leave(host, store, now);' \
-        'if !crate::planted("owed_is_forgotten") { owed.leave(host, store, now); }'
+    edit src/worker/mod.rs 'deferred.leave(host, store, now);' \
+        'if !crate::planted("owed_is_forgotten") { deferred.leave(host, store, now); }'
     edit src/worker/deferred_writes.rs 'now.after(remote.timeout())' \
         'if crate::planted("release_too_soon") { now } else { now.after(remote.timeout()) }'
     edit src/worker/health.rs 'now.since(self.answers.until) <= self.gap &&' \

@@ -1,8 +1,8 @@
 //! Encodes operations for Redis and interprets its replies, without I/O.
 //!
 //! ```text
-//! Operation ─ job ─> scheduler ─> lane ─> a stream to Envoy's redis_proxy, or gateway ─> a callout ─> Redis: scripts/*.lua
-//!    Answer <─ job ─ resp ───────────────────────────────────────────────────────────────────────── its reply
+//! Operation ─ command ─> scheduler ─> pipeline ─> a stream to Envoy's redis_proxy, or gateway ─> a callout ─> Redis: scripts/*.lua
+//!    Answer <─ command ─ resp ───────────────────────────────────────────────────────────────────────────── its reply
 //! ```
 //!
 //! A record is a hash under `<key_prefix><64 hexadecimal digits of the store key>`, to be read with `HGETALL`:
