@@ -15,7 +15,8 @@ use crate::abi::{Buffer, CONTINUE, Config, Filter, Line, STOP};
 use crate::host::{Answer, Envoy, Stream};
 use crate::logging;
 use crate::panics::{self, guard};
-use crate::seat::{Plugin, run_errands};
+use crate::plugin::Plugin;
+use crate::tasks::run_errands;
 
 /// The ABI version of the declarations. Envoy logs it.
 const ABI_VERSION: &CStr = c"v0.2.0";

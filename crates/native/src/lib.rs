@@ -6,22 +6,28 @@
 //!               clock, redis                            table, redis: records
 //! ```
 //!
-//! The library makes all decisions, as in the Wasm module: see [`idempotency::worker`].
+//! The library makes all decisions, as in the Wasm module: see [`idempotency::worker`]. The table and the Redis client need
+//! no Envoy, and are in [`idempotency_native_store`].
 
 #![deny(clippy::undocumented_unsafe_blocks)]
 
 mod abi;
 #[cfg(asan)]
-#[path = "../tests/support/asan.rs"]
 mod asan;
+mod clock;
 mod hooks;
 mod host;
 mod logging;
 mod metrics;
 mod panics;
-mod redis;
+mod plugin;
 mod seat;
-mod table;
+mod tasks;
+#[cfg(test)]
+mod tests;
 
-// The tests' mock Envoy provides its own `dlsym`.
+#[cfg(not(test))]
 use libc::dlsym;
+
+#[cfg(test)]
+use self::tests::mock_envoy::dlsym;

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use redis::{ConnectionInfo, Value};
 use tokio::sync::watch;
 
-use super::place::{Connection, moved_to};
+use super::connection::Connection;
+use super::place::moved_to;
 
 const SLOTS: usize = 16_384;
 

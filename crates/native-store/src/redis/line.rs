@@ -8,7 +8,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::cluster::{Cluster, learn};
-use super::place::{Connection, Place};
+use super::connection::Connection;
+use super::place::Place;
 use super::warnings::{Topic, warn};
 use super::{PATIENCE, PAUSE};
 

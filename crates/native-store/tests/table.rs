@@ -9,9 +9,6 @@
     reason = "a test ends by panicking"
 )]
 
-#[path = "../src/table.rs"]
-mod table;
-
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -22,19 +19,19 @@ use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+use idempotency_native_store::table::TableStore;
 use simulation::contract::callers;
 use simulation::contract::operation::{Reply, at, claim, complete, response};
 use simulation::contract::suite::{self, Subject};
 
-use self::table::TableStore;
-
 const LIFE: Duration = Duration::from_secs(3_600);
 
-/// Opens a worker on a new table.
-fn open(max_records: u32, max_bytes: u64, when_full: WhenFull) -> TableStore {
+/// Opens workers on a new table.
+fn open<const N: usize>(max_records: u32, max_bytes: u64, when_full: WhenFull) -> [TableStore; N] {
     static OPENED: AtomicU64 = AtomicU64::new(0);
     let namespace = format!("{}", OPENED.fetch_add(1, Ordering::Relaxed));
-    TableStore::open(&namespace, &SharedDataConfig { namespace: None, max_records, max_bytes, when_full })
+    let settings = SharedDataConfig { namespace: None, max_records, max_bytes, when_full };
+    std::array::from_fn(|_| TableStore::open(&namespace, &settings))
 }
 
 /// Two workers that alternate on a new table.
@@ -46,8 +43,7 @@ struct Workers {
 
 impl Workers {
     fn open(max_records: u32, max_bytes: u64, when_full: WhenFull) -> Self {
-        let worker = open(max_records, max_bytes, when_full);
-        let workers = [worker.another_worker(), worker];
+        let workers = open(max_records, max_bytes, when_full);
         Self { workers, turn: 0, now: Timestamp::from_millis(1_000) }
     }
 
@@ -184,7 +180,7 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
 #[test]
 fn a_flood_of_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
     for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
-        let mut store = open(2_000, 8 << 20, when_full);
+        let [mut store] = open(2_000, 8 << 20, when_full);
         callers::flood_with_keys(&mut store, when_full, 4_000, |operation| operation);
     }
 }
@@ -192,14 +188,15 @@ fn a_flood_of_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
 #[test]
 fn large_answers_of_one_caller_leave_room_for_the_others() {
     for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
-        callers::flood_with_answers(&mut open(2_000, 8 << 20, when_full));
+        let [mut store] = open(2_000, 8 << 20, when_full);
+        callers::flood_with_answers(&mut store);
     }
 }
 
 #[test]
 fn many_callers_together_get_what_the_limits_say() {
     for (max_records, max_bytes, length) in [(10, 1 << 20, 100_000), (4_096, 4 << 20, 2_048)] {
-        let mut store = open(max_records, max_bytes, WhenFull::Reject);
+        let [mut store] = open(max_records, max_bytes, WhenFull::Reject);
         let (mut ran, mut kept) = (0, 0);
         for number in 0..u64::from(max_records) + 10 {
             let mut run = |operation| callers::by(1 + number % 100, operation).run(&mut store, at(0));

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::select_ok;
 use idempotency::config::ServerConfig;
 use redis::ConnectionAddr::{Tcp, TcpTls};
-use redis::aio::ConnectionLike as _;
 use redis::cluster::ClusterClientBuilder;
-use redis::cluster_async::ClusterConnection;
-use redis::{Cmd, ConnectionInfo, IntoConnectionInfo as _, RedisResult, Value};
-use tokio::time::{sleep, timeout};
+use redis::{ConnectionInfo, IntoConnectionInfo as _, RedisResult};
+use tokio::time::sleep;
 
 use super::PATIENCE;
+use super::connection::Connection;
 use super::lookup::{Addresses, Endpoint, addresses_of, endpoint_of};
 use super::node::Node;
 use super::sentinel::{Sentinels, WaitFor};
@@ -73,41 +71,6 @@ impl Place {
                 return;
             }
         }
-    }
-}
-
-/// A connection that many commands share.
-#[derive(Clone)]
-pub enum Connection {
-    Server(Node),
-    Cluster(ClusterConnection<Node>),
-}
-
-impl Connection {
-    pub async fn ask(&mut self, command: &Cmd) -> RedisResult<Value> {
-        let reply = match self {
-            Self::Server(server) => server.req_packed_command(command).await,
-            Self::Cluster(cluster) => cluster.req_packed_command(command).await,
-        };
-        reply.and_then(Value::extract_error)
-    }
-
-    pub fn is_closed(&self) -> bool {
-        matches!(self, Self::Server(server) if server.is_closed())
-    }
-
-    /// Waits until a single server's connection has closed. The cluster client reopens its connections itself.
-    pub async fn closed(&self) {
-        match self {
-            Self::Server(server) => server.closed().await,
-            Self::Cluster(_) => std::future::pending().await,
-        }
-    }
-
-    /// Whether any node runs a script. One without keys goes to a random node.
-    pub async fn is_alive(&self) -> bool {
-        let probe = async || self.clone().ask(redis::cmd("EVAL").arg("return 1").arg(0)).await;
-        matches!(timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await, Ok(Ok(_)))
     }
 }
 

@@ -9,16 +9,12 @@
     reason = "a test ends by panicking"
 )]
 
-#[path = "../src/table.rs"]
-mod table;
-
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::codec::EMPTY;
 use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store as _, Write, WriteReply};
+use idempotency_native_store::table::TableStore;
 use simulation::contract::operation::{self, Operation, Reply, at, claim, complete};
-
-use self::table::TableStore;
 
 const KEYS: u64 = 1_000_000;
 const MAX_RECORDS: u32 = 100_000;
@@ -56,10 +52,10 @@ fn a_million_keys_fill_the_table_and_no_more() {
             let saved = by_caller(key, complete(key, key, &kept)).run(&mut store, at(0));
             assert_eq!(saved, Reply::Write(Ok(WriteReply::Applied)), "{key}");
         }
-        let (records, bytes) = store.taken();
+        let (records, bytes) = store.usage();
         assert!(records <= settings.max_records.into() && bytes + 320 * records <= settings.max_bytes);
     }
-    let (records, bytes) = store.taken();
+    let (records, bytes) = store.usage();
     let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
     println!("{records} records hold {held} bytes and take {resident}; {:?}", store.take_events());
     assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");

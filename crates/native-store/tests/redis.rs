@@ -10,9 +10,6 @@
     reason = "a test ends by panicking"
 )]
 
-#[path = "../src/redis/mod.rs"]
-mod redis;
-
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -22,13 +19,12 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::resp::{Value, decode};
+use idempotency_native_store::redis::{Outcome, Redis};
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::redis_cluster::{SHARDS, SLOTS, slot_of};
 use testkit::{RedisServer, Relay, all_at_once, poll_until};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{Receiver, channel};
-
-use self::redis::{Outcome, Redis};
 
 testkit::redis_contract_tests!(call);
 testkit::redis_fault_tests!(call);

@@ -1,0 +1,45 @@
+//! A connection to a single server or to a whole cluster, behind one interface.
+
+use futures_util::future::select_ok;
+use redis::aio::ConnectionLike as _;
+use redis::cluster_async::ClusterConnection;
+use redis::{Cmd, RedisResult, Value};
+use tokio::time::timeout;
+
+use super::PATIENCE;
+use super::node::Node;
+
+/// A connection that many commands share.
+#[derive(Clone)]
+pub enum Connection {
+    Server(Node),
+    Cluster(ClusterConnection<Node>),
+}
+
+impl Connection {
+    pub async fn ask(&mut self, command: &Cmd) -> RedisResult<Value> {
+        let reply = match self {
+            Self::Server(server) => server.req_packed_command(command).await,
+            Self::Cluster(cluster) => cluster.req_packed_command(command).await,
+        };
+        reply.and_then(Value::extract_error)
+    }
+
+    pub fn is_closed(&self) -> bool {
+        matches!(self, Self::Server(server) if server.is_closed())
+    }
+
+    /// Waits until a single server's connection has closed. The cluster client reopens its connections itself.
+    pub async fn closed(&self) {
+        match self {
+            Self::Server(server) => server.closed().await,
+            Self::Cluster(_) => std::future::pending().await,
+        }
+    }
+
+    /// Whether any node runs a script. One without keys goes to a random node.
+    pub async fn is_alive(&self) -> bool {
+        let probe = async || self.clone().ask(redis::cmd("EVAL").arg("return 1").arg(0)).await;
+        matches!(timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await, Ok(Ok(_)))
+    }
+}

@@ -1,0 +1,97 @@
+//! The Redis client thread, shared by all workers of a configuration.
+//!
+//! The library encodes commands, retries them and interprets replies. This module only transports them. A separate task
+//! connects at startup and then at most every 100 ms, so a waiting command can time out.
+
+mod cluster;
+mod connection;
+mod line;
+mod lookup;
+mod node;
+mod order;
+mod place;
+mod reply;
+mod sentinel;
+mod tls;
+mod warnings;
+
+use std::thread;
+use std::time::Duration;
+
+use idempotency::config::ServerConfig;
+use idempotency::store::redis::slot::slot_of;
+use redis::Cmd;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use self::cluster::{Cluster, Shards};
+use self::line::Line;
+pub use self::order::{OnOutcome, Outcome};
+use self::order::{Order, carry};
+use self::place::Place;
+
+/// The connect timeout, including server discovery.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The minimum interval between connection attempts.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
+const CLUSTER_LINES: usize = 16;
+/// The positions of the key and the nonce in the call of a script.
+const KEY_WORD: usize = 3;
+const NONCE_WORD: usize = 4;
+
+/// A handle to the Redis thread, which exits when the last handle is dropped.
+#[derive(Clone)]
+pub struct Redis {
+    orders: UnboundedSender<Order>,
+    shards: Shards,
+}
+
+impl Redis {
+    /// Starts the thread, which connects. An error is a message for the operator.
+    pub fn open(server: &ServerConfig) -> Result<Self, String> {
+        let (place, hosts) = Place::of(server)?;
+        let (orders, inbox) = unbounded_channel();
+        let shards = Shards::default();
+        let serve = serve(place, hosts, inbox, shards.clone());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let thread = thread::Builder::new().name("idempotency-redis".to_owned());
+        let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
+        thread.map_err(|error| format!("no thread for Redis: {error}"))?;
+        Ok(Self { orders, shards })
+    }
+
+    /// Returns 0 for a single server, and until the cluster's slots are known.
+    pub fn shard_of(&self, slot: u16) -> usize {
+        self.shards.of(slot)
+    }
+
+    pub fn send(&self, words: &[impl AsRef<[u8]>], timeout: Duration, on_outcome: OnOutcome) {
+        let size = words.iter().map(|word| word.as_ref().len()).sum();
+        let mut command = Cmd::with_capacity(words.len(), size);
+        for word in words {
+            command.arg(word.as_ref());
+        }
+        let slot = words.get(KEY_WORD).map_or(0, |key| slot_of(key.as_ref()));
+        let (deadline, outcome, on_outcome) = (Instant::now() + timeout, Outcome::Unsent, Some(on_outcome));
+        // If the thread has exited, dropping the order runs its callback.
+        let _ = self.orders.send(Order { command, size, slot, deadline, outcome, on_outcome });
+    }
+}
+
+async fn serve(place: Place, hosts: Vec<String>, mut orders: UnboundedReceiver<Order>, shards: Shards) {
+    tls::set_configured_hosts(hosts);
+    let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
+    let mut lines = vec![Line::open(place, cluster.clone())];
+    while let Some(order) = orders.recv().await {
+        let Cluster { seeds, primaries, shards } = &*known.borrow();
+        let missing = lines.len()..CLUSTER_LINES.min(primaries.len());
+        lines.extend(missing.map(|_| Line::open(Place::Cluster(seeds.clone()), cluster.clone())));
+        // The first connection stands in for one that is still opening, but not for one that failed: its shard may hang.
+        let own = lines.get(shards.of(order.slot) % CLUSTER_LINES).filter(|line| line.has_opened());
+        if let Some(line) = own.or(lines.first()) {
+            tokio::spawn(carry(order, line.clone()));
+        }
+    }
+}

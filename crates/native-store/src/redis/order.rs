@@ -1,0 +1,75 @@
+//! One command on its way to Redis, from the wait for a connection to its outcome.
+
+use redis::Cmd;
+use tokio::time::{Instant, timeout_at};
+
+use super::connection::Connection;
+use super::line::{Line, Loss};
+use super::reply::encode;
+
+/// The result of a command.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The reply, as RESP.
+    Reply(Vec<u8>),
+    /// No reply arrived in time. The command may have run.
+    Missing,
+    /// There was no connection in time. The command has not run, and never will.
+    Unsent,
+}
+
+pub type OnOutcome = Box<dyn FnOnce(Outcome) + Send>;
+
+/// A pending command. Its callback always runs.
+pub struct Order {
+    pub command: Cmd,
+    pub size: usize,
+    pub slot: u16,
+    pub deadline: Instant,
+    /// What is true if nothing else happens.
+    pub outcome: Outcome,
+    pub on_outcome: Option<OnOutcome>,
+}
+
+impl Drop for Order {
+    fn drop(&mut self) {
+        if let Some(on_outcome) = self.on_outcome.take() {
+            on_outcome(std::mem::replace(&mut self.outcome, Outcome::Missing));
+        }
+    }
+}
+
+pub async fn carry(mut order: Order, mut line: Line) {
+    let (deadline, mut used) = (order.deadline, None);
+    let reply = async {
+        loop {
+            let (number, mut connection) =
+                line.connection(used).await.filter(|_| Instant::now() < deadline)?;
+            used = Some(number);
+            order.outcome = Outcome::Missing;
+            let reply = connection.ask(&order.command).await;
+            let is_elsewhere = reply.as_ref().is_err_and(|error| error.redirect_node().is_some());
+            if !is_elsewhere || matches!(connection, Connection::Cluster(_)) {
+                return Some(reply);
+            }
+            // The server is a cluster node and did not run the command. Reconnect in cluster mode.
+            order.outcome = Outcome::Unsent;
+            line.report(number, Loss::Cluster);
+        }
+    };
+    let reply = timeout_at(deadline, reply).await;
+    let loss = match &reply {
+        Err(_) => Some(Loss::TimedOut(order.size)),
+        Ok(Some(Err(error))) if error.is_timeout() => Some(Loss::TimedOut(order.size)),
+        Ok(Some(Err(error))) if error.code() == Some("READONLY") => Some(Loss::ReadOnly),
+        Ok(Some(Err(error))) if error.is_cluster_error() => Some(Loss::Cluster),
+        Ok(Some(Err(error))) if error.is_unrecoverable_error() => Some(Loss::Dead),
+        Ok(_) => None,
+    };
+    if let (Some(number), Some(loss)) = (used, loss) {
+        line.report(number, loss);
+    }
+    if let Some(reply) = reply.ok().flatten().and_then(encode) {
+        order.outcome = Outcome::Reply(reply);
+    }
+}

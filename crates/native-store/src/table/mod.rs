@@ -1,0 +1,213 @@
+//! The embedded store: one table for each namespace, for all workers of the process.
+//!
+//! The table is sharded, with one lock per shard, and no operation holds two locks. It follows the rules of [`idempotency::record`].
+//! Expired records are removed by later claims on their shard, or when space is needed.
+//!
+//! The table always fits `max_records` records, and their responses share the rest of `max_bytes`. [`idempotency::quota::share`] limits each
+//! caller's use of both.
+
+mod shards;
+mod usage;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use idempotency::clock::Timestamp;
+use idempotency::config::{LEAST_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
+use idempotency::record::{ClaimDecision, WriteDecision, decide_claim, decide_write, in_flight};
+use idempotency::response::replay::{status_of, tombstone_of};
+use idempotency::store::embedded::StoreEvents;
+use idempotency::store::transition::{changed, completed};
+use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+
+use self::shards::{Kept, Table, response_of, size};
+use self::usage::{Lack, Limits, Room};
+use crate::lock;
+
+/// The number of buckets that each granted claim checks for expired records.
+const SWEPT: usize = 8;
+/// The maximum attempts to free space per operation.
+const TRIES: usize = 1_024;
+/// The maximum samples per eviction.
+const SAMPLES: usize = 64;
+
+static TABLES: Mutex<BTreeMap<String, Arc<Table>>> = Mutex::new(BTreeMap::new());
+
+/// One worker's access to a table. The table outlives it.
+pub struct TableStore {
+    table: Arc<Table>,
+    limits: Limits,
+    when_full: WhenFull,
+    /// The shard from which the next eviction takes a record.
+    next: usize,
+    events: StoreEvents,
+}
+
+impl TableStore {
+    /// Opens the namespace's table, and creates it if it is missing.
+    pub fn open(namespace: &str, settings: &SharedDataConfig) -> Self {
+        let table = Arc::clone(lock(&TABLES).entry(namespace.to_owned()).or_insert_with(|| {
+            log::warn!("a table begins empty, as after each restart and each new module file: {namespace}");
+            Arc::new(Table::for_records(settings.max_records))
+        }));
+        let records = u64::from(settings.max_records);
+        let bytes = settings.max_bytes.saturating_sub(records.saturating_mul(LEAST_BYTES_PER_RECORD));
+        let (limits, when_full) = (Limits { records, bytes }, settings.when_full);
+        Self { table, limits, when_full, next: 0, events: StoreEvents::default() }
+    }
+
+    /// Returns the table's record count and its total response bytes.
+    #[must_use]
+    pub fn usage(&self) -> (u64, u64) {
+        self.table.usage()
+    }
+
+    /// Frees space for a record, or returns why it cannot.
+    fn make_room(&mut self, lack: &Lack, now: Timestamp) -> Result<(), StoreError> {
+        if self.table.sweep_all(now) {
+            return Ok(());
+        }
+        if self.when_full == WhenFull::Reject {
+            return Err(lack.error);
+        }
+        for _ in 0..SAMPLES {
+            self.next = self.next.wrapping_add(1);
+            let mut shard = lock(self.table.shard_at(self.next));
+            let Some(place) = shard.oldest(lack) else { continue };
+            let count = match lack.room {
+                Room::Place => {
+                    self.table.remove(&mut shard, place);
+                    &mut self.events.evictions
+                }
+                Room::Bytes => {
+                    self.table.drop_response(&mut shard, place);
+                    &mut self.events.evicted_bodies
+                }
+            };
+            *count = count.saturating_add(1);
+            return Ok(());
+        }
+        Err(lack.error)
+    }
+
+    /// Applies a fenced write. `change` builds the new record.
+    fn change(
+        &mut self,
+        claim_ref: &ClaimRef,
+        write: &Write,
+        now: Timestamp,
+        change: impl Fn(Option<Kept>) -> Option<Kept>,
+    ) -> Result<WriteReply, StoreError> {
+        let (table, key) = (Arc::clone(&self.table), claim_ref.key);
+        let hash = table.hash(&key);
+        for _ in 0..TRIES {
+            let mut shard = table.shard(hash);
+            let found = shard.find(hash, &key);
+            match decide_write(found, &claim_ref.owner, write.kind(), now) {
+                WriteDecision::Apply => {}
+                WriteDecision::AlreadyApplied => return Ok(WriteReply::Applied),
+                WriteDecision::Stale => return Ok(WriteReply::Stale),
+            }
+            let Some(record) = change(found.cloned()) else {
+                if let Some(place) = shard.place_of(hash, &key) {
+                    table.remove(&mut shard, place);
+                }
+                return Ok(WriteReply::Applied);
+            };
+            let Err(lack) = table.put(&mut shard, hash, key, record, self.limits) else {
+                return Ok(WriteReply::Applied);
+            };
+            drop(shard);
+            self.make_room(&lack, now)?;
+        }
+        Err(StoreError::Full)
+    }
+
+    /// Stores a response. Returns `None` if it does not fit.
+    fn complete(
+        &mut self,
+        claim_ref: &ClaimRef,
+        write: &Write,
+        response: Arc<[u8]>,
+        now: Timestamp,
+    ) -> Option<WriteReply> {
+        let Write::Complete { record_ttl, .. } = write else { return None };
+        if size(&response) > self.limits.bytes {
+            return None;
+        }
+        let change = |found| Some(completed(found, claim_ref, Arc::clone(&response), *record_ttl, now));
+        self.change(claim_ref, write, now, change).ok()
+    }
+}
+
+impl Store for TableStore {
+    fn claim(&mut self, claim: &Claim, now: Timestamp) -> Result<ClaimReply, StoreError> {
+        let table = Arc::clone(&self.table);
+        let hash = table.hash(&claim.key);
+        for _ in 0..TRIES {
+            let mut shard = table.shard(hash);
+            let found = shard.find(hash, &claim.key);
+            let fingerprint = found.map_or(claim.terms.fingerprint, |record| record.fingerprint);
+            return Ok(match decide_claim(found, &claim.terms, now) {
+                ClaimDecision::Take { attempt } => {
+                    // Each record that a sweep reads costs a cache miss.
+                    if shard.first_end <= now.as_millis().div_ceil(1_000) {
+                        table.sweep(&mut shard, SWEPT, now);
+                    }
+                    let record = in_flight(&claim.terms, attempt, now);
+                    if let Err(lack) = table.put(&mut shard, hash, claim.key, record, self.limits) {
+                        drop(shard);
+                        self.make_room(&lack, now)?;
+                        continue;
+                    }
+                    ClaimReply::Claimed { attempt }
+                }
+                ClaimDecision::Own { attempt } => ClaimReply::Claimed { attempt },
+                ClaimDecision::InFlight { elapsed, remaining } => {
+                    ClaimReply::InFlight { fingerprint, elapsed, remaining }
+                }
+                ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint },
+                ClaimDecision::Failed { reason } => ClaimReply::Failed { fingerprint, reason },
+                ClaimDecision::Completed => {
+                    let response = found.and_then(response_of).map(Arc::clone);
+                    // Other workers need not wait for the copy.
+                    drop(shard);
+                    let response = response.ok_or(StoreError::Unreadable)?.to_vec();
+                    ClaimReply::Completed { fingerprint, response }
+                }
+            });
+        }
+        Err(StoreError::Full)
+    }
+
+    fn write(
+        &mut self,
+        claim_ref: &ClaimRef,
+        write: &Write,
+        now: Timestamp,
+    ) -> Result<WriteReply, StoreError> {
+        let Write::Complete { response, record_ttl } = write else {
+            return self.change(claim_ref, write, now, |found| changed(found, claim_ref, write, now));
+        };
+        if let Some(reply) = self.complete(claim_ref, write, Arc::from(&**response), now) {
+            return Ok(reply);
+        }
+        let tombstone = tombstone_of(response).ok_or(StoreError::Unreadable)?;
+        let written = match self.complete(claim_ref, write, Arc::from(tombstone), now) {
+            Some(reply) => reply,
+            None => self.change(claim_ref, write, now, |found| {
+                let status = status_of(response).unwrap_or_default().into();
+                Some(completed(found, claim_ref, status, *record_ttl, now))
+            })?,
+        };
+        if written == WriteReply::Stale {
+            return Ok(written);
+        }
+        self.events.tombstones = self.events.tombstones.saturating_add(1);
+        Ok(WriteReply::AppliedAsTombstone)
+    }
+
+    fn take_events(&mut self) -> StoreEvents {
+        std::mem::take(&mut self.events)
+    }
+}

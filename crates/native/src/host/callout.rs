@@ -1,0 +1,44 @@
+//! The HTTP requests that a worker sends through Envoy, and their results.
+
+use std::time::Duration;
+
+use idempotency::http::headers::HeaderBlock;
+use idempotency::worker::host::{CalloutError, CalloutId};
+
+use crate::abi::{self, Buffer, Config, Line};
+
+/// A request queued for the main thread, the only one whose callouts can outlive a stream.
+pub struct Callout {
+    pub id: CalloutId,
+    pub(super) cluster: String,
+    pub(super) lines: HeaderBlock,
+    pub(super) body: Vec<u8>,
+    pub(super) timeout: Duration,
+}
+
+impl Callout {
+    /// Sends the callout and returns its Envoy id. Must run on the main thread.
+    pub fn send(&self, config: Config) -> Result<u64, CalloutError> {
+        let lines: Vec<_> = self.lines.iter().map(Line::of).collect();
+        let millis = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
+        let (cluster, body) = (Buffer::of(&self.cluster), Buffer::of(&self.body));
+        let (mut id, send) = (0, abi::http_filter_config_http_callout);
+        // SAFETY: `id` is writable, and the buffers outlive the call.
+        let status = unsafe { send(config, &mut id, cluster, lines.as_ptr(), lines.len(), body, millis) };
+        match status {
+            abi::CALLOUT_IS_SENT => Ok(id),
+            abi::CLUSTER_IS_UNKNOWN => Err(CalloutError::UnknownCluster),
+            _ => Err(CalloutError::Unreachable),
+        }
+    }
+}
+
+/// The result of a callout.
+pub enum Answer {
+    /// It was never sent.
+    Unsent(CalloutError),
+    /// No response arrived.
+    Missing,
+    /// The headers and body. A Redis reply has only a RESP body.
+    Given(Option<HeaderBlock>, Vec<u8>),
+}

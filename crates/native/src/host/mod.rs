@@ -1,0 +1,367 @@
+//! Envoy as the worker's [`Host`].
+
+mod attributes;
+mod callout;
+mod grpc;
+mod stream;
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use idempotency::cas::MemoryCas;
+use idempotency::clock::Timestamp;
+use idempotency::config::SharedDataConfig;
+use idempotency::http::headers::HeaderBlock;
+use idempotency::metrics::{Counter, Gauge, Histogram};
+use idempotency::record::Owner;
+use idempotency::response::reply::LocalReply;
+use idempotency::sorted::IdMap;
+use idempotency::worker::host::{CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId};
+use idempotency_native_store::redis::{Outcome, Redis};
+use idempotency_native_store::table::TableStore;
+
+pub use self::callout::{Answer, Callout};
+pub use self::stream::{Act, Stream};
+use crate::abi::{self, Buffer, Config, Line, Scheduler, SetState};
+use crate::clock::{Pace, now};
+use crate::metrics::Metrics;
+use crate::seat::Seat;
+use crate::tasks::Errands;
+
+/// A call to Envoy failed. The ABI reports no reason.
+const REFUSED: HostError = HostError(1);
+
+/// One worker's interface to Envoy.
+pub struct Envoy {
+    pub metrics: Metrics,
+    pace: Arc<Pace>,
+    /// The open streams that have or may get an exchange. Ids are never reused.
+    streams: IdMap<u64, Arc<Stream>>,
+    last_stream: u64,
+    /// Wakes this worker's thread. It belongs to one of the streams, and ends with that stream.
+    way: Option<(StreamId, Scheduler)>,
+    /// A wake-up of the thread is pending.
+    pub is_called: bool,
+    pub acts: Vec<(Arc<Stream>, Act)>,
+    pub errands: Errands,
+    /// Whether the worker is running on a non-Envoy thread.
+    pub is_elsewhere: bool,
+    /// The per-configuration name of the filter state that carries a claim across an internal redirect.
+    handover_state: String,
+    set_state: Option<SetState>,
+    redis: Option<Redis>,
+    /// This worker's seat, which receives Redis replies.
+    pub seat: Weak<Seat>,
+    last_callout: u32,
+    /// The callouts for the main thread, and its scheduler with this worker's number.
+    pub callouts: VecDeque<Callout>,
+    main_thread: Scheduler,
+    /// A wake-up of the main thread is pending.
+    pub is_main_called: bool,
+    number: u64,
+    /// The answer that is being delivered.
+    pub answer: (Cell<Option<HeaderBlock>>, Cell<Vec<u8>>),
+}
+
+impl Envoy {
+    pub fn new(config: Config, number: u64, metrics: Metrics, pace: Arc<Pace>, redis: Option<Redis>) -> Self {
+        Self {
+            redis,
+            seat: Weak::new(),
+            last_callout: 0,
+            callouts: VecDeque::new(),
+            is_main_called: false,
+            main_thread: Scheduler::of_main(config),
+            number,
+            answer: Default::default(),
+            handover_state: format!("idempotency_handover_{config:?}"),
+            // SAFETY: it has this signature in every release that has it, from 1.40 on.
+            set_state: unsafe { abi::look_up("http_set_filter_state_value") },
+            metrics,
+            pace,
+            streams: IdMap::default(),
+            last_stream: 0,
+            way: None,
+            is_called: false,
+            acts: Vec::new(),
+            errands: Errands::default(),
+            is_elsewhere: false,
+        }
+    }
+
+    fn open(&mut self, opened: &Arc<Stream>) {
+        self.last_stream = self.last_stream.wrapping_add(1);
+        opened.id.set(StreamId(self.last_stream));
+        self.streams.insert(self.last_stream, Arc::clone(opened));
+    }
+
+    /// Removes a stream that has closed or lost its exchange.
+    pub fn close(&mut self, closed: &Stream) {
+        closed.exchange.set(None);
+        self.streams.remove(closed.id.get().0);
+        self.way.take_if(|(through, _)| *through == closed.id.get());
+    }
+
+    /// Looks up an open stream. After a panic, the worker may pass stale ids.
+    fn stream(&self, id: StreamId) -> Result<&Arc<Stream>, HostError> {
+        self.streams.get(id.0).ok_or(REFUSED)
+    }
+
+    /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
+    pub fn keep_way(&mut self) {
+        if self.way.is_none()
+            && let Some(stream) = self.streams.get(self.last_stream).or_else(|| self.streams.any())
+        {
+            self.way = Some((stream.id.get(), Scheduler::of(stream.filter)));
+            self.is_called = false;
+        }
+    }
+
+    /// Schedules the errands on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
+    pub fn call(&mut self) -> bool {
+        let Some((_, scheduler)) = &self.way else { return false };
+        if !std::mem::replace(&mut self.is_called, true) {
+            scheduler.call(0);
+        }
+        true
+    }
+
+    /// Schedules [`crate::plugin::Plugin::on_main_thread`].
+    pub fn call_main(&mut self) {
+        if !std::mem::replace(&mut self.is_main_called, true) {
+            self.main_thread.call(self.number);
+        }
+    }
+
+    const fn next_callout(&mut self) -> CalloutId {
+        self.last_callout = self.last_callout.wrapping_add(1);
+        CalloutId(self.last_callout)
+    }
+}
+
+impl Host for Envoy {
+    type SharedData = MemoryCas;
+    type Table = TableStore;
+
+    fn shared_data(&self) -> MemoryCas {
+        static VALUES: LazyLock<MemoryCas> = LazyLock::new(MemoryCas::default);
+        VALUES.clone()
+    }
+
+    fn open_table(&self, namespace: &str, settings: &SharedDataConfig) -> Result<TableStore, String> {
+        Ok(TableStore::open(namespace, settings))
+    }
+
+    fn now(&self) -> Timestamp {
+        now()
+    }
+
+    fn random(&self, bytes: &mut [u8]) -> bool {
+        getrandom::fill(bytes).is_ok()
+    }
+
+    fn set_tick(&mut self, period: Duration) -> bool {
+        self.pace.set(period);
+        true
+    }
+
+    fn wake(&mut self) {
+        self.errands.is_woken = true;
+    }
+
+    fn callout(
+        &mut self,
+        cluster: &str,
+        lines: &[(&str, &str)],
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<CalloutId, CalloutError> {
+        let (id, cluster, lines) =
+            (self.next_callout(), cluster.to_owned(), HeaderBlock::from_pairs(lines.iter().copied()));
+        self.callouts.push_back(Callout { id, cluster, lines, body: body.to_vec(), timeout });
+        self.call_main();
+        Ok(id)
+    }
+
+    fn answer_head(&self) -> Option<HeaderBlock> {
+        self.answer.0.take()
+    }
+
+    fn answer_body(&self, _size: usize) -> Option<Vec<u8>> {
+        Some(self.answer.1.take())
+    }
+
+    const HAS_REDIS_CLIENT: bool = true;
+
+    fn command(&mut self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Result<CalloutId, CalloutError> {
+        let id = self.next_callout();
+        let (redis, seat) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, Weak::clone(&self.seat));
+        let answer = move |outcome| {
+            let answer = match outcome {
+                Outcome::Reply(reply) => Answer::Given(None, reply),
+                Outcome::Missing => Answer::Missing,
+                Outcome::Unsent => Answer::Unsent(CalloutError::Unreachable),
+            };
+            if let Some(seat) = seat.upgrade() {
+                seat.deliver(id, answer);
+            }
+        };
+        redis.send(words, timeout, Box::new(answer));
+        Ok(id)
+    }
+
+    fn shard_of(&self, slot: u16) -> usize {
+        self.redis.as_ref().map_or(0, |redis| redis.shard_of(slot))
+    }
+
+    fn header(&self, id: StreamId, map: HeaderMap, name: &str) -> Option<Vec<u8>> {
+        self.stream(id).ok()?.header(kind_of(map), name)
+    }
+
+    fn headers(&self, id: StreamId, map: HeaderMap) -> Result<HeaderBlock, HostError> {
+        let (filter, kind) = (self.stream(id)?.filter, kind_of(map));
+        // SAFETY: the stream is open.
+        let count = unsafe { abi::http_get_headers_size(filter, kind) };
+        let mut lines = vec![Line { name: Buffer::NONE, value: Buffer::NONE }; count];
+        // SAFETY: `lines` has one slot per header.
+        taken(unsafe { abi::http_get_headers(filter, kind, lines.as_mut_ptr()) })?;
+        // SAFETY: Envoy filled them in just now.
+        let pairs = lines.into_iter().map(|line| unsafe { (line.name.bytes(), line.value.bytes()) });
+        Ok(HeaderBlock::from_pairs(pairs))
+    }
+
+    fn body(&self, id: StreamId, of: Direction, start: usize, size: usize) -> Result<Vec<u8>, HostError> {
+        let stream = self.stream(id)?;
+        let (mut skipped, mut body) = (start, Vec::with_capacity(size));
+        for kind in stream.body_parts(of) {
+            let filter = stream.filter;
+            // SAFETY: the stream is open.
+            let count = unsafe { abi::http_get_body_chunks_size(filter, kind) };
+            let mut chunks = vec![Buffer::NONE; count];
+            // SAFETY: `chunks` has one slot per chunk.
+            let is_there = unsafe { abi::http_get_body_chunks(filter, kind, chunks.as_mut_ptr()) };
+            for chunk in chunks.into_iter().filter(|_| is_there) {
+                // SAFETY: Envoy filled it in just now.
+                let chunk = unsafe { chunk.bytes() };
+                let fresh = chunk.get(skipped..).unwrap_or_default();
+                skipped = skipped.saturating_sub(chunk.len());
+                let wanted = size.saturating_sub(body.len()).min(fresh.len());
+                body.extend_from_slice(fresh.get(..wanted).unwrap_or_default());
+            }
+        }
+        if body.len() == size { Ok(body) } else { Err(REFUSED) }
+    }
+
+    fn attribute(&self, id: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
+        self.read_attribute(id, path)
+    }
+
+    fn offered(&self, id: StreamId) -> Option<Vec<u8>> {
+        self.attribute(id, &["filter_state", &self.handover_state]).ok()?
+    }
+
+    fn set_header(
+        &mut self,
+        id: StreamId,
+        map: HeaderMap,
+        name: &str,
+        value: &[u8],
+    ) -> Result<(), HostError> {
+        let (name, value) = (Buffer::of(name), Buffer::of(value));
+        // SAFETY: the stream is open, and Envoy copies the header.
+        taken(unsafe { abi::http_set_header(self.stream(id)?.filter, kind_of(map), name, value) })
+    }
+
+    fn remove_header(&mut self, id: StreamId, map: HeaderMap, name: &str) -> Result<(), HostError> {
+        // Envoy fails if it has no header of that name, which is no error here.
+        // SAFETY: the stream is open, and a null value means removal.
+        unsafe {
+            abi::http_set_header(self.stream(id)?.filter, kind_of(map), Buffer::of(name), Buffer::NONE)
+        };
+        Ok(())
+    }
+
+    fn replace_response_head(&mut self, id: StreamId, lines: &[u8]) -> Result<(), HostError> {
+        let made = self.headers(id, HeaderMap::Response)?;
+        let lines = HeaderBlock::parse(lines.to_vec()).map_err(|_| REFUSED)?;
+        let (filter, kind) = (self.stream(id)?.filter, abi::RESPONSE_HEADERS);
+        for (name, _) in made.iter() {
+            // SAFETY: the stream is open, and the name is a copy of Envoy's.
+            unsafe { abi::http_set_header(filter, kind, Buffer::of(name), Buffer::NONE) };
+        }
+        // SAFETY: the stream is open, and Envoy copies the header.
+        let add = |line: Line| unsafe { abi::http_add_header(filter, kind, line.name, line.value) };
+        taken(lines.iter().map(Line::of).all(add))
+    }
+
+    fn publish(&mut self, id: StreamId, name: &str, value: &str) -> Result<(), HostError> {
+        // Envoy adds the same prefix to the Wasm module's filter state.
+        let name = ["wasm.", name].concat();
+        let (key, value) = (Buffer::of(&name), Buffer::of(value));
+        // SAFETY: the stream is open, and Envoy copies both.
+        taken(unsafe { abi::http_set_filter_state_bytes(self.stream(id)?.filter, key, value) })
+    }
+
+    fn offer(&mut self, id: StreamId, owner: &Owner) -> Result<(), HostError> {
+        let Some(set_state) = self.set_state else { return Ok(()) };
+        let (key, value) = (Buffer::of(&self.handover_state), Buffer::of(owner.bytes()));
+        // SAFETY: the stream is open, and Envoy copies both.
+        unsafe { set_state(self.stream(id)?.filter, key, value, abi::WHOLE_REQUEST, abi::NOT_SHARED) };
+        Ok(())
+    }
+
+    fn reply(&mut self, stream: StreamId, reply: LocalReply) -> Result<(), HostError> {
+        self.acts.push((Arc::clone(self.stream(stream)?), Act::Reply(reply)));
+        Ok(())
+    }
+
+    fn resume(&mut self, stream: StreamId, held: Direction) -> Result<(), HostError> {
+        self.acts.push((Arc::clone(self.stream(stream)?), Act::Resume(held)));
+        Ok(())
+    }
+
+    fn count(&mut self, counter: Counter, many: u64) {
+        self.metrics.change(self.metrics.ids.counter(counter), many);
+    }
+
+    fn count_by_rule(&mut self, index: usize) {
+        self.metrics.change(self.metrics.ids.by_rule(index), 1);
+    }
+
+    fn shift(&mut self, gauge: Gauge, by: i64) {
+        self.metrics.shift(gauge, by);
+    }
+
+    fn record(&mut self, histogram: Histogram, value: u64) {
+        // Envoy stores samples per Envoy thread.
+        if !self.is_elsewhere {
+            self.metrics.change(self.metrics.ids.histogram(histogram), value);
+        }
+    }
+
+    fn warn(&mut self, text: &str) {
+        log::warn!("{text}");
+    }
+}
+
+const fn kind_of(map: HeaderMap) -> u32 {
+    match map {
+        HeaderMap::Request => abi::REQUEST_HEADERS,
+        HeaderMap::RequestTrailers => abi::REQUEST_TRAILERS,
+        HeaderMap::Response => abi::RESPONSE_HEADERS,
+        HeaderMap::ResponseTrailers => abi::RESPONSE_TRAILERS,
+    }
+}
+
+/// Copies an optional value from an Envoy getter.
+fn value_of(get: impl FnOnce(&mut Buffer) -> bool) -> Option<Vec<u8>> {
+    let mut value = Buffer::NONE;
+    // SAFETY: Envoy filled it in just now.
+    (get(&mut value) && value.is_some()).then(|| unsafe { value.bytes() }.to_vec())
+}
+
+const fn taken(is_taken: bool) -> Result<(), HostError> {
+    if is_taken { Ok(()) } else { Err(REFUSED) }
+}

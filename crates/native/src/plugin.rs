@@ -1,0 +1,94 @@
+//! One configuration of the filter: opens its workers, and sends their callouts on Envoy's main thread.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use idempotency::config::{self, StoreConfig};
+use idempotency::request::native_attributes::check_attributes;
+use idempotency::worker::host::CalloutId;
+use idempotency_native_store::lock;
+use idempotency_native_store::redis::Redis;
+
+use crate::abi;
+use crate::clock::{Pace, start_clock};
+use crate::host::{Answer, Envoy};
+use crate::metrics::Metrics;
+use crate::panics::guard;
+use crate::seat::Seat;
+use crate::tasks::MAX_PER_CALLBACK;
+
+/// One configuration of the filter.
+pub struct Plugin {
+    seats: Vec<Arc<Seat>>,
+    /// The workers of the pending callouts, by Envoy's ids.
+    sent: Mutex<BTreeMap<u64, (Arc<Seat>, CalloutId)>>,
+}
+
+impl Plugin {
+    /// Creates a worker per Envoy thread. Runs on the main thread. An error is a message for the operator.
+    pub fn open(envoy: abi::Config, name: &str, json: &[u8]) -> Result<Self, String> {
+        // Each worker loads its own configuration, because sharing would need locks.
+        let load = || config::load(json).map_err(|errors| format!("configuration refused:\n{errors}"));
+        let config = load()?;
+        let metrics = Metrics::define(envoy, &config).ok_or("the native module needs Envoy 1.39 or newer")?;
+        check_attributes(&config)?;
+        config.log_remarks();
+        let redis = match &config.store {
+            StoreConfig::SharedData(_) => None,
+            StoreConfig::Redis(store) => store.server.as_ref().map(Redis::open).transpose()?,
+        };
+        let seats = (0..abi::get_concurrency())
+            .map(|number| {
+                let pace = Arc::new(Pace::default());
+                let host =
+                    Envoy::new(envoy, u64::from(number), metrics.clone(), Arc::clone(&pace), redis.clone());
+                Seat::open(host, pace, load()?, name)
+            })
+            .collect::<Result<Vec<_>, _>>()?;
+        start_clock(&seats)?;
+        Ok(Self { seats, sent: Mutex::default() })
+    }
+
+    /// Returns the seat for a new filter, or `None` outside Envoy's worker threads.
+    pub fn seat_of(&self, filter: abi::Filter) -> Option<Arc<Seat>> {
+        // SAFETY: Envoy has just passed the filter.
+        self.seats.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
+    }
+
+    /// Sends callouts of the worker with this number, and continues its errands. Only the main thread may call it.
+    pub fn on_main_thread(&self, envoy: abi::Config, number: u64) {
+        let Some(seat) = usize::try_from(number).ok().and_then(|number| self.seats.get(number)) else {
+            return;
+        };
+        let callouts = seat.with(|worker| {
+            let host = worker.host();
+            let due: Vec<_> = host.callouts.drain(..host.callouts.len().min(MAX_PER_CALLBACK)).collect();
+            host.is_main_called = false;
+            if !host.callouts.is_empty() {
+                host.call_main();
+            }
+            due
+        });
+        seat.send(|_| {});
+        for callout in callouts.unwrap_or_default() {
+            match guard("config_scheduled", || callout.send(envoy)) {
+                Some(Ok(id)) => drop(lock(&self.sent).insert(id, (Arc::clone(seat), callout.id))),
+                Some(Err(why)) => seat.deliver(callout.id, Answer::Unsent(why)),
+                // The request may have been sent.
+                None => seat.deliver(callout.id, Answer::Missing),
+            }
+        }
+    }
+
+    /// Delivers a callout's result on the main thread.
+    pub fn deliver(&self, id: u64, answer: impl FnOnce() -> Answer) {
+        let Some((seat, id)) = lock(&self.sent).remove(&id) else { return };
+        seat.deliver(id, guard("callout_done", answer).unwrap_or(Answer::Missing));
+    }
+}
+
+impl Drop for Plugin {
+    fn drop(&mut self) {
+        self.seats.iter().for_each(|seat| seat.end());
+    }
+}

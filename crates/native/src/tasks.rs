@@ -1,0 +1,73 @@
+//! What a worker has to do outside stream hooks, and how much of it one callback does.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use idempotency::http::headers::HeaderBlock;
+use idempotency::worker::Worker;
+use idempotency::worker::host::{AnswerSize, CalloutId};
+
+use crate::host::{Answer, Envoy};
+use crate::panics::{UNCOUNTED, guard};
+
+/// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
+pub const MAX_PER_CALLBACK: usize = 64;
+
+/// A worker's pending tasks outside stream hooks.
+#[derive(Default)]
+pub struct Errands {
+    pub is_woken: bool,
+    pub is_tick_due: bool,
+    pub answers: VecDeque<(CalloutId, Answer)>,
+}
+
+impl Errands {
+    pub fn are_pending(&self) -> bool {
+        self.is_woken || self.is_tick_due || !self.answers.is_empty()
+    }
+}
+
+/// Without a stream, only the main thread can be woken for the errands that remain.
+pub fn run_without_stream(worker: &mut Worker<Envoy>) {
+    run_errands(worker);
+    if worker.host().errands.are_pending() {
+        worker.host().call_main();
+    }
+}
+
+/// Runs a bounded part of the pending errands. A panic loses one errand, not the others.
+pub fn run_errands(worker: &mut Worker<Envoy>) {
+    let Errands { is_woken, is_tick_due, .. } = &mut worker.host().errands;
+    let (is_woken, is_tick_due) = (std::mem::take(is_woken), std::mem::take(is_tick_due));
+    for _ in 0..MAX_PER_CALLBACK {
+        // One answer can release many waiting requests.
+        if worker.host().acts.len() >= MAX_PER_CALLBACK {
+            break;
+        }
+        let Some((id, answer)) = worker.host().errands.answers.pop_front() else { break };
+        if guard("answer", || tell(worker, id, answer)).is_none() {
+            // If the worker still waits for this answer, no other will come.
+            guard("answer", || tell(worker, id, Answer::Missing));
+        }
+    }
+    if is_woken {
+        guard("wake", || worker.on_wake());
+    }
+    if is_tick_due {
+        guard("tick", || worker.on_tick());
+        let metrics = &worker.host().metrics;
+        metrics.change(metrics.panics, UNCOUNTED.swap(0, Ordering::Relaxed));
+    }
+}
+
+fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
+    let (lines, head, body) = match answer {
+        Answer::Unsent(why) => return worker.on_unsent(id, why),
+        Answer::Missing => (0, None, Vec::new()),
+        // A Redis reply has no headers, but a count of zero means a failed callout.
+        Answer::Given(head, body) => (head.as_ref().map_or(1, HeaderBlock::len), head, body),
+    };
+    let size = AnswerSize { lines, body: body.len(), trailers: 0 };
+    worker.host().answer = (head.into(), body.into());
+    worker.on_callout(id, size);
+}

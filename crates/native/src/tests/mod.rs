@@ -1,0 +1,164 @@
+//! Runs the hooks against a mock Envoy so that Miri can check their `unsafe` code: `make native-miri`.
+
+#![allow(
+    clippy::undocumented_unsafe_blocks,
+    reason = "each block is Envoy's side of the ABI, and Miri checks it"
+)]
+
+pub mod mock_envoy;
+
+use std::time::Duration;
+
+use self::mock_envoy::{Call, Envoy, has_panicked, plant};
+use crate::abi;
+use crate::hooks::envoy_dynamic_module_on_http_filter_scheduled;
+
+#[test]
+fn a_request_in_pieces_runs_once_and_its_retry_is_replayed() {
+    let envoy = Envoy::start("pieces", "");
+    let first = envoy.post("a", "");
+    assert!(first.send(&["amount", "=", "1"]));
+    assert!(envoy.ask("a", &["amount=1"]).starts_with("409 "));
+    first.respond();
+    assert_eq!(envoy.ask("a", &["amount=", "1"]), "201 paid");
+    assert!(envoy.ask("a", &["amount=2"]).starts_with("422 "));
+    assert_eq!(envoy.runs.get(), 1);
+}
+
+#[test]
+fn a_request_whose_client_leaves_runs_once_at_most() {
+    let envoy = Envoy::start("aborts", "");
+    for (key, pieces, is_told, retried) in
+        [("a", 0, true, "ran"), ("b", 1, true, "424 "), ("c", 0, false, "ran"), ("d", 1, false, "409 ")]
+    {
+        let http = envoy.post(key, "");
+        http.send(&["1"][..pieces]);
+        // Envoy may destroy a stream without completing it.
+        if is_told {
+            http.end("");
+        }
+        drop(http);
+        assert!(envoy.ask(key, &["1"]).starts_with(retried), "{key}");
+    }
+    assert_eq!(envoy.runs.get(), 4);
+}
+
+#[test]
+fn a_duplicate_that_waits_is_woken_by_the_clock() {
+    let envoy = Envoy::start("waits", r#", "in_flight": "wait""#);
+    let [first, second] = [(); 2].map(|()| envoy.post("a", ""));
+    assert_eq!([first.send(&["1"]), second.send(&["1"])], [true, false]);
+    first.respond();
+    assert_eq!((second.answer().as_str(), envoy.runs.get()), ("201 paid", 1));
+}
+
+#[test]
+fn a_detached_request_is_sent_by_the_main_thread() {
+    let envoy = Envoy::start("detached", r#", "execution": "detached""#);
+    assert_eq!([(); 2].map(|()| envoy.ask("a", &["1"])), ["201 paid"; 2]);
+    assert_eq!(envoy.runs.get(), 1);
+}
+
+#[test]
+fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
+    for (table, do_clients_leave) in [("bounded", false), ("bounded_without_clients", true)] {
+        let envoy = Envoy::start(table, r#", "execution": "detached", "max_response_body_bytes": 1024"#);
+        let keys: Vec<&str> = (0..140).map(|number| &*number.to_string().leak()).collect();
+        let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
+        assert!(streams.iter().all(|http| !http.send(&["1"])));
+        let open = || streams.iter().filter(|http| !http.is_over.get());
+        while open().count() > 0 {
+            let (runs, waiting) = (envoy.runs.get(), open().count());
+            match envoy.calls.1.recv_timeout(Duration::from_secs(20)).unwrap() {
+                Call::Stream(event) => {
+                    let (filter, module) = open().next_back().unwrap().sides();
+                    unsafe { envoy_dynamic_module_on_http_filter_scheduled(filter, module, event) };
+                }
+                Call::Config(event) => envoy.execute(event),
+            }
+            assert!(envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64, "{table}");
+            if do_clients_leave && envoy.runs.get() == 140 {
+                open().for_each(|http| http.end("left"));
+            }
+        }
+        while let Ok(call) = envoy.calls.1.try_recv() {
+            if let Call::Config(event) = call {
+                envoy.execute(event);
+            }
+        }
+        assert!(do_clients_leave || streams.iter().all(|http| *http.reply.borrow() == "201 paid"));
+        // The last answers were the last to be delivered.
+        assert!(keys.iter().rev().all(|key| envoy.ask(key, &["1"]) == "201 paid"), "{table}");
+        assert_eq!(envoy.runs.get(), 140, "{table}");
+    }
+}
+
+#[test]
+fn streams_may_outlive_their_configuration() {
+    let [old, new] = [(); 2].map(|()| Envoy::start("ends", ""));
+    let [sent, unsent] = ["a", "b"].map(|key| old.post(key, ""));
+    assert!(sent.send(&["1"]));
+    old.end();
+    sent.respond();
+    assert!(!unsent.send(&["1"]) && unsent.answer().starts_with("503 "));
+    assert!(new.ask("a", &["1"]).starts_with("409 "));
+    assert_eq!((&*new.ask("b", &["1"]), old.runs.get(), new.runs.get()), ("ran", 1, 1));
+}
+
+#[test]
+fn a_panic_in_a_hook_costs_one_request() {
+    let envoy = Envoy::start("panics", "");
+    for (hook, reply, retried, runs) in [
+        ("request_headers", "503 ", "ran", 1),
+        ("request_body", "503 ", "ran", 2),
+        ("response_headers", "ran", "409 ", 3),
+        ("response_body", "ran", "409 ", 4),
+        ("stream_complete", "ran", "201 paid", 5),
+        ("filter_new", "503 ", "ran", 6),
+    ] {
+        let http = envoy.post(hook, hook);
+        if http.send(&["1"]) {
+            http.respond();
+        }
+        let is_as_expected =
+            http.answer() == reply && has_panicked() && envoy.ask(hook, &["1"]).starts_with(retried);
+        assert_eq!((is_as_expected, envoy.runs.get()), (true, runs), "{hook}");
+    }
+}
+
+#[test]
+fn a_stream_may_be_destroyed_by_the_head_of_its_replay() {
+    let envoy = Envoy::start("resets", "");
+    assert_eq!(envoy.ask("a", &["1"]), "ran");
+    let retry = envoy.post("a", "");
+    retry.lines[abi::REQUEST_HEADERS as usize].borrow_mut().push(["x-reset", "at the head"]);
+    retry.send(&["1"]);
+    assert_eq!((&*retry.answer(), &*envoy.ask("a", &["1"]), envoy.runs.get()), ("reset", "201 paid", 1));
+}
+
+#[test]
+fn a_panic_about_one_callout_leaves_the_others_their_answers() {
+    for (place, runs) in [("config_scheduled", 1), ("callout_done", 2), ("answer", 2)] {
+        let envoy = Envoy::start(place, r#", "execution": "detached""#);
+        let [hit, other] = ["a", "b"].map(|key| envoy.post(key, ""));
+        assert!(!hit.send(&["1"]) && !other.send(&["1"]));
+        plant(place);
+        assert_eq!(other.answer(), "201 paid", "{place}");
+        assert!(hit.answer().starts_with('5') && has_panicked(), "{place}: {}", hit.answer());
+        assert!(envoy.ask("a", &["1"]).starts_with("424 "), "{place}");
+        assert_eq!((&*envoy.ask("b", &["1"]), envoy.runs.get()), ("201 paid", runs), "{place}");
+    }
+}
+
+#[test]
+fn a_panic_while_a_configuration_begins_or_ends_costs_no_record() {
+    let old = Envoy::start("configurations", "");
+    assert_eq!(old.ask("a", &["1"]), "ran");
+    plant("config_new");
+    assert!(Envoy::start("configurations", "").plugin.get().is_null() && has_panicked());
+    plant("config_destroy");
+    old.end();
+    assert!(has_panicked());
+    let new = Envoy::start("configurations", "");
+    assert_eq!((&*new.ask("a", &["1"]), old.runs.get(), new.runs.get()), ("201 paid", 1, 0));
+}
