@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use idempotency::clock::Timestamp;
 use idempotency_native_store::lock;
 
-use crate::seat::Seat;
+use crate::worker_cell::WorkerCell;
 
 /// The process's monotonic clock, for all workers.
 #[allow(clippy::disallowed_methods, reason = "this is where the core's time comes from")]
@@ -36,11 +36,11 @@ impl Pace {
 }
 
 static CLOCK: Mutex<Option<Thread>> = Mutex::new(None);
-static SEATS: Mutex<Vec<Weak<Seat>>> = Mutex::new(Vec::new());
+static CELLS: Mutex<Vec<Weak<WorkerCell>>> = Mutex::new(Vec::new());
 
 /// Registers the workers with the clock thread.
-pub fn start_clock(seats: &[Arc<Seat>]) -> Result<(), String> {
-    lock(&SEATS).extend(seats.iter().map(Arc::downgrade));
+pub fn start_clock(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
+    lock(&CELLS).extend(cells.iter().map(Arc::downgrade));
     let mut clock = lock(&CLOCK);
     if clock.is_none() {
         let thread = thread::Builder::new().name("idempotency".to_owned()).spawn(run_clock);
@@ -52,19 +52,19 @@ pub fn start_clock(seats: &[Arc<Seat>]) -> Result<(), String> {
 
 fn run_clock() {
     loop {
-        let mut seats = Vec::new();
-        lock(&SEATS).retain(|seat| seat.upgrade().map(|seat| seats.push(seat)).is_some());
+        let mut cells = Vec::new();
+        lock(&CELLS).retain(|cell| cell.upgrade().map(|cell| cells.push(cell)).is_some());
         let now = now().as_millis();
         let mut first = u64::MAX;
-        for seat in &seats {
-            let Pace { period, next } = &*seat.pace;
+        for cell in &cells {
+            let Pace { period, next } = &*cell.pace;
             if next.load(Ordering::Relaxed) <= now {
                 next.store(now.saturating_add(period.load(Ordering::Relaxed)), Ordering::Relaxed);
-                seat.send(|errands| errands.is_tick_due = true);
+                cell.send(|tasks| tasks.is_tick_due = true);
             }
             first = first.min(next.load(Ordering::Relaxed));
         }
-        drop(seats);
+        drop(cells);
         // A changed pace or a new worker ends the wait.
         thread::park_timeout(Duration::from_millis(first.saturating_sub(now)));
     }

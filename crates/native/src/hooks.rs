@@ -16,7 +16,7 @@ use crate::host::{Answer, Envoy, Stream};
 use crate::logging;
 use crate::panics::{self, guard};
 use crate::plugin::Plugin;
-use crate::tasks::run_errands;
+use crate::tasks::run_tasks;
 
 /// The ABI version of the declarations. Envoy logs it.
 const ABI_VERSION: &CStr = c"v0.2.0";
@@ -54,9 +54,9 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_new(
     plugin: &Plugin,
     filter: Filter,
 ) -> *const Stream {
-    // Never null: Envoy would pass that to the other hooks. A seat without a worker refuses the request.
-    let seat = guard("filter_new", || plugin.seat_of(filter)).flatten();
-    Arc::into_raw(Stream::new(filter, seat.unwrap_or_default()))
+    // Never null: Envoy would pass that to the other hooks. A cell without a worker refuses the request.
+    let cell = guard("filter_new", || plugin.cell_of(filter)).flatten();
+    Arc::into_raw(Stream::new(filter, cell.unwrap_or_default()))
 }
 
 #[unsafe(no_mangle)]
@@ -131,16 +131,16 @@ stream_hooks! {
         });
     }
 
-    // A thread of this module has woken this one (see `seat`). The stream only carries the wake-up.
+    // A thread of this module has woken this one (see `worker_cell`). The stream only carries the wake-up.
     fn envoy_dynamic_module_on_http_filter_scheduled(stream, _event: u64) {
-        stream.seat.enter(|worker| {
+        stream.cell.enter(|worker| {
             worker.host().is_called = false;
-            guard("scheduled", || run_errands(worker))
+            guard("scheduled", || run_tasks(worker))
         });
     }
 }
 
-/// Runs on the main thread when a worker has queued callouts, or has errands left and no stream.
+/// Runs on the main thread when a worker has queued callouts, or has tasks left and no stream.
 #[unsafe(no_mangle)]
 pub extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     config: Config,

@@ -1,7 +1,7 @@
 //! The filter as a native Envoy module: a shared library behind Envoy's C ABI, in Envoy's own process.
 //!
 //! ```text
-//!  Envoy ──hooks──> seat: one worker for each thread ──> the library's Worker ──host──> Envoy
+//!  Envoy ──hooks──> a WorkerCell for each thread ─────> the library's Worker ──host──> Envoy
 //!                     ▲                                       │
 //!               clock, redis                            table, redis: records
 //! ```
@@ -21,10 +21,10 @@ mod logging;
 mod metrics;
 mod panics;
 mod plugin;
-mod seat;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod worker_cell;
 
 #[cfg(not(test))]
 use libc::dlsym;

@@ -14,14 +14,14 @@ use crate::clock::{Pace, start_clock};
 use crate::host::{Answer, Envoy};
 use crate::metrics::Metrics;
 use crate::panics::guard;
-use crate::seat::Seat;
 use crate::tasks::MAX_PER_CALLBACK;
+use crate::worker_cell::WorkerCell;
 
 /// One configuration of the filter.
 pub struct Plugin {
-    seats: Vec<Arc<Seat>>,
+    cells: Vec<Arc<WorkerCell>>,
     /// The workers of the pending callouts, by Envoy's ids.
-    sent: Mutex<BTreeMap<u64, (Arc<Seat>, CalloutId)>>,
+    sent: Mutex<BTreeMap<u64, (Arc<WorkerCell>, CalloutId)>>,
 }
 
 impl Plugin {
@@ -37,30 +37,30 @@ impl Plugin {
             StoreConfig::SharedData(_) => None,
             StoreConfig::Redis(store) => store.server.as_ref().map(Redis::open).transpose()?,
         };
-        let seats = (0..abi::get_concurrency())
+        let cells = (0..abi::get_concurrency())
             .map(|number| {
                 let pace = Arc::new(Pace::default());
                 let host =
                     Envoy::new(envoy, u64::from(number), metrics.clone(), Arc::clone(&pace), redis.clone());
-                Seat::open(host, pace, load()?, name)
+                WorkerCell::open(host, pace, load()?, name)
             })
             .collect::<Result<Vec<_>, _>>()?;
-        start_clock(&seats)?;
-        Ok(Self { seats, sent: Mutex::default() })
+        start_clock(&cells)?;
+        Ok(Self { cells, sent: Mutex::default() })
     }
 
-    /// Returns the seat for a new filter, or `None` outside Envoy's worker threads.
-    pub fn seat_of(&self, filter: abi::Filter) -> Option<Arc<Seat>> {
+    /// Returns the cell for a new filter, or `None` outside Envoy's worker threads.
+    pub fn cell_of(&self, filter: abi::Filter) -> Option<Arc<WorkerCell>> {
         // SAFETY: Envoy has just passed the filter.
-        self.seats.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
+        self.cells.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
     }
 
-    /// Sends callouts of the worker with this number, and continues its errands. Only the main thread may call it.
+    /// Sends callouts of the worker with this number, and continues its tasks. Only the main thread may call it.
     pub fn on_main_thread(&self, envoy: abi::Config, number: u64) {
-        let Some(seat) = usize::try_from(number).ok().and_then(|number| self.seats.get(number)) else {
+        let Some(cell) = usize::try_from(number).ok().and_then(|number| self.cells.get(number)) else {
             return;
         };
-        let callouts = seat.with(|worker| {
+        let callouts = cell.with(|worker| {
             let host = worker.host();
             let due: Vec<_> = host.callouts.drain(..host.callouts.len().min(MAX_PER_CALLBACK)).collect();
             host.is_main_called = false;
@@ -69,26 +69,26 @@ impl Plugin {
             }
             due
         });
-        seat.send(|_| {});
+        cell.send(|_| {});
         for callout in callouts.unwrap_or_default() {
             match guard("config_scheduled", || callout.send(envoy)) {
-                Some(Ok(id)) => drop(lock(&self.sent).insert(id, (Arc::clone(seat), callout.id))),
-                Some(Err(why)) => seat.deliver(callout.id, Answer::Unsent(why)),
+                Some(Ok(id)) => drop(lock(&self.sent).insert(id, (Arc::clone(cell), callout.id))),
+                Some(Err(why)) => cell.deliver(callout.id, Answer::Unsent(why)),
                 // The request may have been sent.
-                None => seat.deliver(callout.id, Answer::Missing),
+                None => cell.deliver(callout.id, Answer::Missing),
             }
         }
     }
 
     /// Delivers a callout's result on the main thread.
     pub fn deliver(&self, id: u64, answer: impl FnOnce() -> Answer) {
-        let Some((seat, id)) = lock(&self.sent).remove(&id) else { return };
-        seat.deliver(id, guard("callout_done", answer).unwrap_or(Answer::Missing));
+        let Some((cell, id)) = lock(&self.sent).remove(&id) else { return };
+        cell.deliver(id, guard("callout_done", answer).unwrap_or(Answer::Missing));
     }
 }
 
 impl Drop for Plugin {
     fn drop(&mut self) {
-        self.seats.iter().for_each(|seat| seat.end());
+        self.cells.iter().for_each(|cell| cell.end());
     }
 }

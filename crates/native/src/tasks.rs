@@ -15,36 +15,36 @@ pub const MAX_PER_CALLBACK: usize = 64;
 
 /// A worker's pending tasks outside stream hooks.
 #[derive(Default)]
-pub struct Errands {
+pub struct PendingTasks {
     pub is_woken: bool,
     pub is_tick_due: bool,
     pub answers: VecDeque<(CalloutId, Answer)>,
 }
 
-impl Errands {
+impl PendingTasks {
     pub fn are_pending(&self) -> bool {
         self.is_woken || self.is_tick_due || !self.answers.is_empty()
     }
 }
 
-/// Without a stream, only the main thread can be woken for the errands that remain.
+/// Without a stream, only the main thread can be woken for the tasks that remain.
 pub fn run_without_stream(worker: &mut Worker<Envoy>) {
-    run_errands(worker);
-    if worker.host().errands.are_pending() {
+    run_tasks(worker);
+    if worker.host().tasks.are_pending() {
         worker.host().call_main();
     }
 }
 
-/// Runs a bounded part of the pending errands. A panic loses one errand, not the others.
-pub fn run_errands(worker: &mut Worker<Envoy>) {
-    let Errands { is_woken, is_tick_due, .. } = &mut worker.host().errands;
+/// Runs a bounded part of the pending tasks. A panic loses one task, not the others.
+pub fn run_tasks(worker: &mut Worker<Envoy>) {
+    let PendingTasks { is_woken, is_tick_due, .. } = &mut worker.host().tasks;
     let (is_woken, is_tick_due) = (std::mem::take(is_woken), std::mem::take(is_tick_due));
     for _ in 0..MAX_PER_CALLBACK {
         // One answer can release many waiting requests.
-        if worker.host().acts.len() >= MAX_PER_CALLBACK {
+        if worker.host().actions.len() >= MAX_PER_CALLBACK {
             break;
         }
-        let Some((id, answer)) = worker.host().errands.answers.pop_front() else { break };
+        let Some((id, answer)) = worker.host().tasks.answers.pop_front() else { break };
         if guard("answer", || tell(worker, id, answer)).is_none() {
             // If the worker still waits for this answer, no other will come.
             guard("answer", || tell(worker, id, Answer::Missing));

@@ -8,7 +8,7 @@ use redis::{ConnectionInfo, Value};
 use tokio::sync::watch;
 
 use super::connection::Connection;
-use super::place::moved_to;
+use super::topology::moved_to;
 
 const SLOTS: usize = 16_384;
 

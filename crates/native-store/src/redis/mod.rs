@@ -5,14 +5,14 @@
 
 mod cluster;
 mod connection;
-mod line;
+mod connection_slot;
 mod lookup;
 mod node;
-mod order;
-mod place;
 mod reply;
+mod request;
 mod sentinel;
 mod tls;
+mod topology;
 mod warnings;
 
 use std::thread;
@@ -26,17 +26,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::cluster::{Cluster, Shards};
-use self::line::Line;
-pub use self::order::{OnOutcome, Outcome};
-use self::order::{Order, carry};
-use self::place::Place;
+use self::connection_slot::ConnectionSlot;
+pub use self::request::{OnOutcome, Outcome};
+use self::request::{Request, carry};
+use self::topology::Topology;
 
 /// The connect timeout, including server discovery.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The minimum interval between connection attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
-const CLUSTER_LINES: usize = 16;
+const MAX_CLUSTER_CONNECTIONS: usize = 16;
 /// The positions of the key and the nonce in the call of a script.
 const KEY_WORD: usize = 3;
 const NONCE_WORD: usize = 4;
@@ -44,22 +44,22 @@ const NONCE_WORD: usize = 4;
 /// A handle to the Redis thread, which exits when the last handle is dropped.
 #[derive(Clone)]
 pub struct Redis {
-    orders: UnboundedSender<Order>,
+    requests: UnboundedSender<Request>,
     shards: Shards,
 }
 
 impl Redis {
     /// Starts the thread, which connects. An error is a message for the operator.
     pub fn open(server: &ServerConfig) -> Result<Self, String> {
-        let (place, hosts) = Place::of(server)?;
-        let (orders, inbox) = unbounded_channel();
+        let (topology, hosts) = Topology::of(server)?;
+        let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
-        let serve = serve(place, hosts, inbox, shards.clone());
+        let serve = serve(topology, hosts, inbox, shards.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let thread = thread::Builder::new().name("idempotency-redis".to_owned());
         let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
         thread.map_err(|error| format!("no thread for Redis: {error}"))?;
-        Ok(Self { orders, shards })
+        Ok(Self { requests, shards })
     }
 
     /// Returns 0 for a single server, and until the cluster's slots are known.
@@ -75,23 +75,31 @@ impl Redis {
         }
         let slot = words.get(KEY_WORD).map_or(0, |key| slot_of(key.as_ref()));
         let (deadline, outcome, on_outcome) = (Instant::now() + timeout, Outcome::Unsent, Some(on_outcome));
-        // If the thread has exited, dropping the order runs its callback.
-        let _ = self.orders.send(Order { command, size, slot, deadline, outcome, on_outcome });
+        // If the thread has exited, dropping the request runs its callback.
+        let _ = self.requests.send(Request { command, size, slot, deadline, outcome, on_outcome });
     }
 }
 
-async fn serve(place: Place, hosts: Vec<String>, mut orders: UnboundedReceiver<Order>, shards: Shards) {
+async fn serve(
+    topology: Topology,
+    hosts: Vec<String>,
+    mut requests: UnboundedReceiver<Request>,
+    shards: Shards,
+) {
     tls::set_configured_hosts(hosts);
     let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
-    let mut lines = vec![Line::open(place, cluster.clone())];
-    while let Some(order) = orders.recv().await {
+    let mut connection_slots = vec![ConnectionSlot::open(topology, cluster.clone())];
+    while let Some(request) = requests.recv().await {
         let Cluster { seeds, primaries, shards } = &*known.borrow();
-        let missing = lines.len()..CLUSTER_LINES.min(primaries.len());
-        lines.extend(missing.map(|_| Line::open(Place::Cluster(seeds.clone()), cluster.clone())));
+        let missing = connection_slots.len()..MAX_CLUSTER_CONNECTIONS.min(primaries.len());
+        connection_slots
+            .extend(missing.map(|_| ConnectionSlot::open(Topology::Cluster(seeds.clone()), cluster.clone())));
         // The first connection stands in for one that is still opening, but not for one that failed: its shard may hang.
-        let own = lines.get(shards.of(order.slot) % CLUSTER_LINES).filter(|line| line.has_opened());
-        if let Some(line) = own.or(lines.first()) {
-            tokio::spawn(carry(order, line.clone()));
+        let own = connection_slots
+            .get(shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS)
+            .filter(|own| own.has_opened());
+        if let Some(connection_slot) = own.or(connection_slots.first()) {
+            tokio::spawn(carry(request, connection_slot.clone()));
         }
     }
 }

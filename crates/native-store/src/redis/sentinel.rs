@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::PATIENCE;
 use super::lookup::Endpoint;
 use super::node::Node;
-use super::place::moved_to;
+use super::topology::moved_to;
 
 /// The number of a failover.
 type Epoch = Option<u64>;

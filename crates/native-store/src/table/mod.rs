@@ -21,7 +21,7 @@ use idempotency::store::transition::{changed, completed};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
 use self::shards::{Kept, Table, response_of, size};
-use self::usage::{Lack, Limits, Room};
+use self::usage::{Limits, Room, Shortfall};
 use crate::lock;
 
 /// The number of buckets that each granted claim checks for expired records.
@@ -63,18 +63,18 @@ impl TableStore {
     }
 
     /// Frees space for a record, or returns why it cannot.
-    fn make_room(&mut self, lack: &Lack, now: Timestamp) -> Result<(), StoreError> {
+    fn make_room(&mut self, shortfall: &Shortfall, now: Timestamp) -> Result<(), StoreError> {
         if self.table.sweep_all(now) {
             return Ok(());
         }
         if self.when_full == WhenFull::Reject {
-            return Err(lack.error);
+            return Err(shortfall.error);
         }
         for _ in 0..SAMPLES {
             self.next = self.next.wrapping_add(1);
             let mut shard = lock(self.table.shard_at(self.next));
-            let Some(place) = shard.oldest(lack) else { continue };
-            let count = match lack.room {
+            let Some(place) = shard.oldest(shortfall) else { continue };
+            let count = match shortfall.room {
                 Room::Place => {
                     self.table.remove(&mut shard, place);
                     &mut self.events.evictions
@@ -87,7 +87,7 @@ impl TableStore {
             *count = count.saturating_add(1);
             return Ok(());
         }
-        Err(lack.error)
+        Err(shortfall.error)
     }
 
     /// Applies a fenced write. `change` builds the new record.
@@ -114,11 +114,11 @@ impl TableStore {
                 }
                 return Ok(WriteReply::Applied);
             };
-            let Err(lack) = table.put(&mut shard, hash, key, record, self.limits) else {
+            let Err(shortfall) = table.put(&mut shard, hash, key, record, self.limits) else {
                 return Ok(WriteReply::Applied);
             };
             drop(shard);
-            self.make_room(&lack, now)?;
+            self.make_room(&shortfall, now)?;
         }
         Err(StoreError::Full)
     }
@@ -155,9 +155,9 @@ impl Store for TableStore {
                         table.sweep(&mut shard, SWEPT, now);
                     }
                     let record = in_flight(&claim.terms, attempt, now);
-                    if let Err(lack) = table.put(&mut shard, hash, claim.key, record, self.limits) {
+                    if let Err(shortfall) = table.put(&mut shard, hash, claim.key, record, self.limits) {
                         drop(shard);
-                        self.make_room(&lack, now)?;
+                        self.make_room(&shortfall, now)?;
                         continue;
                     }
                     ClaimReply::Claimed { attempt }

@@ -13,7 +13,7 @@ use idempotency::record::{Record, RecordState};
 use idempotency::request::key::StoreKey;
 use idempotency::response::replay::status_of;
 
-use super::usage::{Lack, Limits, Room, Sum};
+use super::usage::{Limits, Room, Shortfall, Sum};
 use crate::lock;
 
 /// Chosen so that a full shard's hash table is not half empty.
@@ -126,16 +126,16 @@ impl Table {
         key: StoreKey,
         record: Kept,
         limits: Limits,
-    ) -> Result<(), Lack> {
+    ) -> Result<(), Shortfall> {
         let found = shard.entries.find_mut(hash, |entry| entry.key == *key.bytes());
         let before = found.as_ref().map_or(0, |entry| size_of(&entry.record));
         // Only the caller of an operation knows its share. That of an adopted write may be unknown.
         let stored = found.as_ref().map(|entry| entry.caller());
         let caller = stored.filter(|stored| *stored != key.caller()).unwrap_or(key.caller());
         let after = size_of(&record);
-        let lack = |room| move |(of, error)| Lack { room, of, error };
+        let shortfall = |room| move |(of, error)| Shortfall { room, of, error };
         if found.is_none() {
-            self.records.take(caller, 1, limits.records).map_err(lack(Room::Place))?;
+            self.records.take(caller, 1, limits.records).map_err(shortfall(Room::Place))?;
         }
         if after > before
             && let Err(why) = self.bytes.take(caller, after - before, limits.bytes)
@@ -143,7 +143,7 @@ impl Table {
             if found.is_none() {
                 self.records.give_back(caller, 1);
             }
-            return Err(lack(Room::Bytes)(why));
+            return Err(shortfall(Room::Bytes)(why));
         }
         self.bytes.give_back(caller, before.saturating_sub(after));
         let end = end_of(&record);
@@ -194,18 +194,18 @@ impl Shard {
         (0..most.min(places)).filter_map(move |step| first.wrapping_add(step).checked_rem(places))
     }
 
-    /// Samples the oldest completed record of the caller in `lack`, or else of the largest caller.
-    pub fn oldest(&mut self, lack: &Lack) -> Option<usize> {
+    /// Samples the oldest completed record of the caller in `shortfall`, or else of the largest caller.
+    pub fn oldest(&mut self, shortfall: &Shortfall) -> Option<usize> {
         let places = self.next_places(SAMPLE);
         let looked_at = places.filter_map(|place| Some((place, self.entries.get_bucket(place)?)));
-        let takes = |entry: &Entry| match (lack.room, response_of(&entry.record)) {
+        let takes = |entry: &Entry| match (shortfall.room, response_of(&entry.record)) {
             (_, None) => 0,
             (Room::Place, Some(_)) => 1,
             (Room::Bytes, Some(response)) => size(response),
         };
         let mut found: Vec<_> = looked_at
             .map(|(place, entry)| (entry.caller(), takes(entry), entry.record.created, place))
-            .filter(|(caller, takes, ..)| *takes > 0 && lack.of.is_none_or(|of| *caller == of))
+            .filter(|(caller, takes, ..)| *takes > 0 && shortfall.of.is_none_or(|of| *caller == of))
             .collect();
         found.sort_unstable_by_key(|(caller, _, created, _)| (caller.number(), *created));
         let oldest_of_each = found.chunk_by(|(one, ..), (other, ..)| one == other).filter_map(|own| {

@@ -25,7 +25,7 @@ pub enum Room {
 }
 
 /// Why a record is not written.
-pub struct Lack {
+pub struct Shortfall {
     pub room: Room,
     /// The caller whose own records must be evicted.
     pub of: Option<Caller>,

@@ -23,12 +23,12 @@ use idempotency_native_store::redis::{Outcome, Redis};
 use idempotency_native_store::table::TableStore;
 
 pub use self::callout::{Answer, Callout};
-pub use self::stream::{Act, Stream};
+pub use self::stream::{Stream, StreamAction};
 use crate::abi::{self, Buffer, Config, Line, Scheduler, SetState};
 use crate::clock::{Pace, now};
 use crate::metrics::Metrics;
-use crate::seat::Seat;
-use crate::tasks::Errands;
+use crate::tasks::PendingTasks;
+use crate::worker_cell::WorkerCell;
 
 /// A call to Envoy failed. The ABI reports no reason.
 const REFUSED: HostError = HostError(1);
@@ -44,16 +44,16 @@ pub struct Envoy {
     way: Option<(StreamId, Scheduler)>,
     /// A wake-up of the thread is pending.
     pub is_called: bool,
-    pub acts: Vec<(Arc<Stream>, Act)>,
-    pub errands: Errands,
+    pub actions: Vec<(Arc<Stream>, StreamAction)>,
+    pub tasks: PendingTasks,
     /// Whether the worker is running on a non-Envoy thread.
     pub is_elsewhere: bool,
     /// The per-configuration name of the filter state that carries a claim across an internal redirect.
     handover_state: String,
     set_state: Option<SetState>,
     redis: Option<Redis>,
-    /// This worker's seat, which receives Redis replies.
-    pub seat: Weak<Seat>,
+    /// This worker's cell, which receives Redis replies.
+    pub cell: Weak<WorkerCell>,
     last_callout: u32,
     /// The callouts for the main thread, and its scheduler with this worker's number.
     pub callouts: VecDeque<Callout>,
@@ -69,7 +69,7 @@ impl Envoy {
     pub fn new(config: Config, number: u64, metrics: Metrics, pace: Arc<Pace>, redis: Option<Redis>) -> Self {
         Self {
             redis,
-            seat: Weak::new(),
+            cell: Weak::new(),
             last_callout: 0,
             callouts: VecDeque::new(),
             is_main_called: false,
@@ -85,8 +85,8 @@ impl Envoy {
             last_stream: 0,
             way: None,
             is_called: false,
-            acts: Vec::new(),
-            errands: Errands::default(),
+            actions: Vec::new(),
+            tasks: PendingTasks::default(),
             is_elsewhere: false,
         }
     }
@@ -119,7 +119,7 @@ impl Envoy {
         }
     }
 
-    /// Schedules the errands on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
+    /// Schedules the tasks on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
     pub fn call(&mut self) -> bool {
         let Some((_, scheduler)) = &self.way else { return false };
         if !std::mem::replace(&mut self.is_called, true) {
@@ -168,7 +168,7 @@ impl Host for Envoy {
     }
 
     fn wake(&mut self) {
-        self.errands.is_woken = true;
+        self.tasks.is_woken = true;
     }
 
     fn callout(
@@ -197,15 +197,15 @@ impl Host for Envoy {
 
     fn command(&mut self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Result<CalloutId, CalloutError> {
         let id = self.next_callout();
-        let (redis, seat) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, Weak::clone(&self.seat));
+        let (redis, cell) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, Weak::clone(&self.cell));
         let answer = move |outcome| {
             let answer = match outcome {
                 Outcome::Reply(reply) => Answer::Given(None, reply),
                 Outcome::Missing => Answer::Missing,
                 Outcome::Unsent => Answer::Unsent(CalloutError::Unreachable),
             };
-            if let Some(seat) = seat.upgrade() {
-                seat.deliver(id, answer);
+            if let Some(cell) = cell.upgrade() {
+                cell.deliver(id, answer);
             }
         };
         redis.send(words, timeout, Box::new(answer));
@@ -313,12 +313,12 @@ impl Host for Envoy {
     }
 
     fn reply(&mut self, stream: StreamId, reply: LocalReply) -> Result<(), HostError> {
-        self.acts.push((Arc::clone(self.stream(stream)?), Act::Reply(reply)));
+        self.actions.push((Arc::clone(self.stream(stream)?), StreamAction::Reply(reply)));
         Ok(())
     }
 
     fn resume(&mut self, stream: StreamId, held: Direction) -> Result<(), HostError> {
-        self.acts.push((Arc::clone(self.stream(stream)?), Act::Resume(held)));
+        self.actions.push((Arc::clone(self.stream(stream)?), StreamAction::Resume(held)));
         Ok(())
     }
 

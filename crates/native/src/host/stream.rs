@@ -14,12 +14,12 @@ use super::grpc::{grpc_status, is_grpc};
 use super::{Envoy, value_of};
 use crate::abi::{self, Buffer, Filter, Line};
 use crate::panics::guard;
-use crate::seat::Seat;
+use crate::worker_cell::WorkerCell;
 
 /// Per-stream state, used only on the stream's thread.
 pub struct Stream {
     pub(super) filter: Filter,
-    pub seat: Arc<Seat>,
+    pub cell: Arc<WorkerCell>,
     pub(super) id: Cell<StreamId>,
     /// Absent unless a rule covers the request, and once the stream has closed.
     pub exchange: Cell<Option<ExchangeId>>,
@@ -30,14 +30,14 @@ pub struct Stream {
 
 impl Stream {
     #[allow(clippy::arc_with_non_send_sync, reason = "another thread may drop the worker's share")]
-    pub fn new(filter: Filter, seat: Arc<Seat>) -> Arc<Self> {
+    pub fn new(filter: Filter, cell: Arc<WorkerCell>) -> Arc<Self> {
         let (id, exchange, is_destroyed, holds) = Default::default();
-        Arc::new(Self { filter, seat, id, exchange, is_destroyed, holds })
+        Arc::new(Self { filter, cell, id, exchange, is_destroyed, holds })
     }
 
     /// Runs a stream hook. Returns `None` if the configuration was destroyed or the hook panicked.
     pub fn enter<T>(&self, hook: &str, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
-        self.seat.enter(|worker| {
+        self.cell.enter(|worker| {
             let result = guard(hook, || act(worker));
             if result.is_none() {
                 self.forget(worker);
@@ -119,15 +119,19 @@ impl Stream {
     }
 
     /// The caller must not hold the worker's lock.
-    pub fn carry_out(&self, act: Act) {
-        match act {
+    pub fn carry_out(&self, action: StreamAction) {
+        match action {
             // A panic or the previous action has ended the exchange.
             _ if self.exchange.get().is_none() => {}
-            Act::Reply(reply) => self.send(reply),
+            StreamAction::Reply(reply) => self.send(reply),
             // SAFETY: a stream with an exchange is open.
-            Act::Resume(Direction::Request) => unsafe { abi::http_filter_continue_decoding(self.filter) },
+            StreamAction::Resume(Direction::Request) => unsafe {
+                abi::http_filter_continue_decoding(self.filter)
+            },
             // SAFETY: a stream with an exchange is open.
-            Act::Resume(Direction::Response) => unsafe { abi::http_filter_continue_encoding(self.filter) },
+            StreamAction::Resume(Direction::Response) => unsafe {
+                abi::http_filter_continue_encoding(self.filter)
+            },
         }
     }
 
@@ -152,7 +156,7 @@ impl Stream {
 }
 
 /// An action on a stream. Envoy re-enters the module during it, so it runs after the worker's lock is released.
-pub enum Act {
+pub enum StreamAction {
     Reply(LocalReply),
     Resume(Direction),
 }

@@ -9,7 +9,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::cluster::{Cluster, learn};
 use super::connection::Connection;
-use super::place::Place;
+use super::topology::Topology;
 use super::warnings::{Topic, warn};
 use super::{PATIENCE, PAUSE};
 
@@ -22,14 +22,14 @@ type State = Option<(u64, Connection)>;
 
 /// A handle to the task that maintains the connection. The task ends with the last handle.
 #[derive(Clone)]
-pub struct Line {
+pub struct ConnectionSlot {
     state: watch::Receiver<State>,
-    losses: UnboundedSender<(u64, Loss)>,
+    disconnects: UnboundedSender<(u64, DisconnectReason)>,
 }
 
 /// Why a connection must be replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum DisconnectReason {
     /// The connection closed, or its server was replaced.
     Dead,
     /// A command of this size got no reply in time.
@@ -40,12 +40,12 @@ pub enum Loss {
     Cluster,
 }
 
-impl Line {
-    pub fn open(place: Place, cluster: watch::Sender<Cluster>) -> Self {
+impl ConnectionSlot {
+    pub fn open(topology: Topology, cluster: watch::Sender<Cluster>) -> Self {
         let (publisher, state) = watch::channel(None);
-        let (losses, reports) = unbounded_channel();
-        tokio::spawn(maintain(place, cluster, publisher, reports));
-        Self { state, losses }
+        let (disconnects, reports) = unbounded_channel();
+        tokio::spawn(maintain(topology, cluster, publisher, reports));
+        Self { state, disconnects }
     }
 
     /// Whether it has ever had a connection. Only for a handle that never calls [`Self::connection`].
@@ -63,17 +63,17 @@ impl Line {
         self.state.wait_for(is_another).await.ok()?.clone()
     }
 
-    pub fn report(&self, number: u64, loss: Loss) {
-        let _ = self.losses.send((number, loss));
+    pub fn report(&self, number: u64, reason: DisconnectReason) {
+        let _ = self.disconnects.send((number, reason));
     }
 }
 
 /// Maintains a connection, and reports whether the server is part of a cluster.
 async fn maintain(
-    mut place: Place,
+    mut topology: Topology,
     cluster: watch::Sender<Cluster>,
     state: watch::Sender<State>,
-    mut losses: UnboundedReceiver<(u64, Loss)>,
+    mut disconnects: UnboundedReceiver<(u64, DisconnectReason)>,
 ) {
     let mut pace = interval(PAUSE);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -81,11 +81,11 @@ async fn maintain(
     for number in 0.. {
         pace.tick().await;
         // The cluster client waits for a hung node at each of its steps.
-        let patience = if matches!(place, Place::Cluster(_)) { 4 * PATIENCE } else { PATIENCE };
+        let patience = if matches!(topology, Topology::Cluster(_)) { 4 * PATIENCE } else { PATIENCE };
         let primaries = cluster.borrow().primaries.clone();
         let made = tokio::select! {
-            made = timeout(patience, place.connect(primaries)) => made,
-            () = limit_timed_out(&state, &mut losses, &mut timed_out) => return,
+            made = timeout(patience, topology.connect(primaries)) => made,
+            () = limit_timed_out(&state, &mut disconnects, &mut timed_out) => return,
         };
         let (connection, addresses) = match made.unwrap_or_else(|late| Err(io::Error::from(late).into())) {
             Ok(made) => made,
@@ -97,40 +97,45 @@ async fn maintain(
                 continue;
             }
         };
-        if let Place::Cluster(seeds) = &place {
+        if let Topology::Cluster(seeds) = &topology {
             tokio::spawn(learn(seeds.clone(), connection.clone(), cluster.clone()));
         }
         state.send_replace(Some((number, connection.clone())));
         timed_out = 0;
-        let loss = loop {
+        let reason = loop {
             let report = tokio::select! {
-                report = losses.recv() => report,
-                () = connection.closed() => break Loss::Dead,
-                () = place.moved_from(&addresses) => break Loss::Dead,
+                report = disconnects.recv() => report,
+                () = connection.closed() => break DisconnectReason::Dead,
+                () = topology.moved_from(&addresses) => break DisconnectReason::Dead,
             };
             match report {
-                Some((lost, loss)) if lost == number => break loss,
+                Some((lost, reason)) if lost == number => break reason,
                 Some(_) => {}
                 None => return,
             }
         };
-        match (&place, loss) {
-            (Place::Server(info), Loss::Cluster) => place = Place::Cluster(vec![info.clone()]),
-            (Place::Server(_) | Place::Primary(_), Loss::Dead | Loss::TimedOut(_)) => close(&state, number),
+        match (&topology, reason) {
+            (Topology::Server(info), DisconnectReason::Cluster) => {
+                topology = Topology::Cluster(vec![info.clone()])
+            }
+            (
+                Topology::Server(_) | Topology::Primary(_),
+                DisconnectReason::Dead | DisconnectReason::TimedOut(_),
+            ) => close(&state, number),
             // The connections to the other nodes of a cluster remain usable.
             _ => {}
         }
     }
 }
 
-/// Enforces [`MAX_TIMED_OUT_BYTES`]. Returns when the line has no handle left.
+/// Enforces [`MAX_TIMED_OUT_BYTES`]. Returns when the slot has no handle left.
 async fn limit_timed_out(
     state: &watch::Sender<State>,
-    losses: &mut UnboundedReceiver<(u64, Loss)>,
+    disconnects: &mut UnboundedReceiver<(u64, DisconnectReason)>,
     total: &mut usize,
 ) {
-    while let Some((number, loss)) = losses.recv().await {
-        if let Loss::TimedOut(size) = loss {
+    while let Some((number, reason)) = disconnects.recv().await {
+        if let DisconnectReason::TimedOut(size) = reason {
             *total = total.saturating_add(size);
             if *total > MAX_TIMED_OUT_BYTES {
                 close(state, number);

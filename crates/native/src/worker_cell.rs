@@ -1,8 +1,8 @@
 //! Keeps a worker for each of Envoy's threads, and decides which thread runs it.
 //!
 //! Stream hooks run on the stream's thread. Ticks and Redis replies arrive on this module's threads, because Envoy has no timer for HTTP
-//! filters. An Envoy worker thread is reachable only through a stream, so such a task (an errand) is scheduled through an open one. If
-//! none is open, the errand cannot affect a stream and runs immediately.
+//! filters. An Envoy worker thread is reachable only through a stream, so such a task is scheduled through an open one. If
+//! none is open, the task cannot affect a stream and runs immediately.
 
 use std::sync::{Arc, Mutex};
 
@@ -14,51 +14,51 @@ use idempotency_native_store::lock;
 use crate::clock::Pace;
 use crate::host::{Answer, Envoy};
 use crate::panics::guard;
-use crate::tasks::{Errands, run_without_stream};
+use crate::tasks::{PendingTasks, run_without_stream};
 
-/// The slot that holds one worker.
+/// Holds one worker, and the lock of the thread that runs it.
 #[derive(Default)]
-pub struct Seat {
+pub struct WorkerCell {
     /// Absent once the configuration has ended.
     worker: Mutex<Option<Confined>>,
     pub pace: Arc<Pace>,
 }
 
-impl Seat {
+impl WorkerCell {
     pub fn open(envoy: Envoy, pace: Arc<Pace>, config: Config, own_name: &str) -> Result<Arc<Self>, String> {
         let worker = Worker::open(envoy, config, own_name)?;
-        let seat = Arc::new(Self { worker: Mutex::new(Some(Confined(worker))), pace });
-        seat.with(|worker| worker.host().seat = Arc::downgrade(&seat));
-        Ok(seat)
+        let cell = Arc::new(Self { worker: Mutex::new(Some(Confined(worker))), pace });
+        cell.with(|worker| worker.host().cell = Arc::downgrade(&cell));
+        Ok(cell)
     }
 
     /// Returns `None` if the configuration was destroyed or `act` panics.
     pub fn with<T>(&self, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
-        lock(&self.worker).as_mut().and_then(|Confined(worker)| guard("seat", || act(worker)))
+        lock(&self.worker).as_mut().and_then(|Confined(worker)| guard("worker_cell", || act(worker)))
     }
 
     /// Runs a hook, which must catch its own panics, then applies the queued stream actions.
     pub fn enter<T>(&self, hook: impl FnOnce(&mut Worker<Envoy>) -> Option<T>) -> Option<T> {
-        let (result, acts) = self.with(|worker| {
+        let (result, actions) = self.with(|worker| {
             worker.host().is_elsewhere = false;
             let result = hook(worker);
             worker.host().keep_way();
-            if worker.host().errands.are_pending() && !worker.host().call() {
+            if worker.host().tasks.are_pending() && !worker.host().call() {
                 run_without_stream(worker);
             }
-            (result, std::mem::take(&mut worker.host().acts))
+            (result, std::mem::take(&mut worker.host().actions))
         })?;
-        for (stream, act) in acts {
-            guard("act", || stream.carry_out(act));
+        for (stream, action) in actions {
+            guard("stream_action", || stream.carry_out(action));
         }
         result
     }
 
-    /// Submits errands to the worker from another thread.
-    pub fn send(&self, note: impl FnOnce(&mut Errands)) {
+    /// Submits tasks to the worker from another thread.
+    pub fn send(&self, note: impl FnOnce(&mut PendingTasks)) {
         self.with(|worker| {
-            note(&mut worker.host().errands);
-            if worker.host().errands.are_pending() && !worker.host().call() {
+            note(&mut worker.host().tasks);
+            if worker.host().tasks.are_pending() && !worker.host().call() {
                 worker.host().is_elsewhere = true;
                 run_without_stream(worker);
             }
@@ -67,7 +67,7 @@ impl Seat {
 
     /// Delivers the result of a callout or command.
     pub fn deliver(&self, id: CalloutId, answer: Answer) {
-        self.send(|errands| errands.answers.push_back((id, answer)));
+        self.send(|tasks| tasks.answers.push_back((id, answer)));
     }
 
     /// Shuts the worker down after the configuration's last stream.
@@ -80,6 +80,6 @@ impl Seat {
 
 /// A worker that threads take turns to run.
 struct Confined(Worker<Envoy>);
-// SAFETY: the worker's `Rc`s and `Cell`s never escape it, and the thread that runs it holds the seat's lock. While it has streams, only
+// SAFETY: the worker's `Rc`s and `Cell`s never escape it, and the thread that runs it holds the cell's lock. While it has streams, only
 // their thread runs it.
 unsafe impl Send for Confined {}

@@ -18,26 +18,26 @@ use super::sentinel::{Sentinels, WaitFor};
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The Redis topology.
-pub enum Place {
+pub enum Topology {
     Server(ConnectionInfo),
     /// The seed nodes of a cluster.
     Cluster(Vec<ConnectionInfo>),
     Primary(Sentinels),
 }
 
-impl Place {
+impl Topology {
     /// Also returns the hosts of the URLs. An error is a message for the operator.
     pub fn of(server: &ServerConfig) -> Result<(Self, Vec<String>), String> {
         let password = server.password_env.as_deref().map(password).transpose()?;
         let infos = server.urls.iter().map(|url| connection_info(url, password.as_deref()));
         let mut infos = infos.collect::<Result<Vec<_>, _>>()?;
         let hosts = infos.iter().filter_map(endpoint_of).map(|(host, _)| host).collect();
-        let place = match &server.sentinel {
+        let topology = match &server.sentinel {
             Some(name) => Self::Primary(Sentinels::new(name.clone(), infos)),
             None if infos.len() > 1 => Self::Cluster(infos),
             None => Self::Server(infos.pop().ok_or("store.redis.url is missing")?),
         };
-        Ok((place, hosts))
+        Ok((topology, hosts))
     }
 
     /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
@@ -75,10 +75,10 @@ impl Place {
 }
 
 /// Returns the same settings for another host and port.
-pub fn moved_to(info: &ConnectionInfo, place: Endpoint) -> ConnectionInfo {
+pub fn moved_to(info: &ConnectionInfo, endpoint: Endpoint) -> ConnectionInfo {
     let mut address = info.addr().clone();
     if let Tcp(host, port) | TcpTls { host, port, .. } = &mut address {
-        (*host, *port) = place;
+        (*host, *port) = endpoint;
     }
     info.clone().set_addr(address)
 }

@@ -4,7 +4,7 @@ use redis::Cmd;
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
-use super::line::{Line, Loss};
+use super::connection_slot::{ConnectionSlot, DisconnectReason};
 use super::reply::encode;
 
 /// The result of a command.
@@ -21,7 +21,7 @@ pub enum Outcome {
 pub type OnOutcome = Box<dyn FnOnce(Outcome) + Send>;
 
 /// A pending command. Its callback always runs.
-pub struct Order {
+pub struct Request {
     pub command: Cmd,
     pub size: usize,
     pub slot: u16,
@@ -31,7 +31,7 @@ pub struct Order {
     pub on_outcome: Option<OnOutcome>,
 }
 
-impl Drop for Order {
+impl Drop for Request {
     fn drop(&mut self) {
         if let Some(on_outcome) = self.on_outcome.take() {
             on_outcome(std::mem::replace(&mut self.outcome, Outcome::Missing));
@@ -39,37 +39,37 @@ impl Drop for Order {
     }
 }
 
-pub async fn carry(mut order: Order, mut line: Line) {
-    let (deadline, mut used) = (order.deadline, None);
+pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
+    let (deadline, mut used) = (request.deadline, None);
     let reply = async {
         loop {
             let (number, mut connection) =
-                line.connection(used).await.filter(|_| Instant::now() < deadline)?;
+                connection_slot.connection(used).await.filter(|_| Instant::now() < deadline)?;
             used = Some(number);
-            order.outcome = Outcome::Missing;
-            let reply = connection.ask(&order.command).await;
+            request.outcome = Outcome::Missing;
+            let reply = connection.ask(&request.command).await;
             let is_elsewhere = reply.as_ref().is_err_and(|error| error.redirect_node().is_some());
             if !is_elsewhere || matches!(connection, Connection::Cluster(_)) {
                 return Some(reply);
             }
             // The server is a cluster node and did not run the command. Reconnect in cluster mode.
-            order.outcome = Outcome::Unsent;
-            line.report(number, Loss::Cluster);
+            request.outcome = Outcome::Unsent;
+            connection_slot.report(number, DisconnectReason::Cluster);
         }
     };
     let reply = timeout_at(deadline, reply).await;
-    let loss = match &reply {
-        Err(_) => Some(Loss::TimedOut(order.size)),
-        Ok(Some(Err(error))) if error.is_timeout() => Some(Loss::TimedOut(order.size)),
-        Ok(Some(Err(error))) if error.code() == Some("READONLY") => Some(Loss::ReadOnly),
-        Ok(Some(Err(error))) if error.is_cluster_error() => Some(Loss::Cluster),
-        Ok(Some(Err(error))) if error.is_unrecoverable_error() => Some(Loss::Dead),
+    let reason = match &reply {
+        Err(_) => Some(DisconnectReason::TimedOut(request.size)),
+        Ok(Some(Err(error))) if error.is_timeout() => Some(DisconnectReason::TimedOut(request.size)),
+        Ok(Some(Err(error))) if error.code() == Some("READONLY") => Some(DisconnectReason::ReadOnly),
+        Ok(Some(Err(error))) if error.is_cluster_error() => Some(DisconnectReason::Cluster),
+        Ok(Some(Err(error))) if error.is_unrecoverable_error() => Some(DisconnectReason::Dead),
         Ok(_) => None,
     };
-    if let (Some(number), Some(loss)) = (used, loss) {
-        line.report(number, loss);
+    if let (Some(number), Some(reason)) = (used, reason) {
+        connection_slot.report(number, reason);
     }
     if let Some(reply) = reply.ok().flatten().and_then(encode) {
-        order.outcome = Outcome::Reply(reply);
+        request.outcome = Outcome::Reply(reply);
     }
 }
