@@ -17,10 +17,10 @@ use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency::record::Owner;
 use idempotency::response::reply::LocalReply;
-use idempotency::sorted::IdMap;
 use idempotency::worker::host::{CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId};
 use idempotency_native_store::redis::{Outcome, Redis};
 use idempotency_native_store::table::TableStore;
+use rustc_hash::FxHashMap;
 
 pub use self::callout::{Answer, Callout};
 pub use self::stream::{Stream, StreamAction};
@@ -38,7 +38,7 @@ pub struct Envoy {
     pub metrics: Metrics,
     pace: Arc<Pace>,
     /// The open streams that have or may get an exchange. Ids are never reused.
-    streams: IdMap<u64, Arc<Stream>>,
+    streams: FxHashMap<u64, Arc<Stream>>,
     last_stream: u64,
     /// Wakes this worker's thread. It belongs to one of the streams, and ends with that stream.
     way: Option<(StreamId, Scheduler)>,
@@ -81,7 +81,7 @@ impl Envoy {
             set_state: unsafe { abi::look_up("http_set_filter_state_value") },
             metrics,
             pace,
-            streams: IdMap::default(),
+            streams: FxHashMap::default(),
             last_stream: 0,
             way: None,
             is_called: false,
@@ -100,19 +100,20 @@ impl Envoy {
     /// Removes a stream that has closed or lost its exchange.
     pub fn close(&mut self, closed: &Stream) {
         closed.exchange.set(None);
-        self.streams.remove(closed.id.get().0);
+        self.streams.remove(&closed.id.get().0);
         self.way.take_if(|(through, _)| *through == closed.id.get());
     }
 
     /// Looks up an open stream. After a panic, the worker may pass stale ids.
     fn stream(&self, id: StreamId) -> Result<&Arc<Stream>, HostError> {
-        self.streams.get(id.0).ok_or(REFUSED)
+        self.streams.get(&id.0).ok_or(REFUSED)
     }
 
     /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
     pub fn keep_way(&mut self) {
+        // `values().next()` takes time in proportion to the capacity of the map, so it is the last resort.
         if self.way.is_none()
-            && let Some(stream) = self.streams.get(self.last_stream).or_else(|| self.streams.any())
+            && let Some(stream) = self.streams.get(&self.last_stream).or_else(|| self.streams.values().next())
         {
             self.way = Some((stream.id.get(), Scheduler::of(stream.filter)));
             self.is_called = false;
