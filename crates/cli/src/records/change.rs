@@ -7,6 +7,7 @@ use idempotency::clock::Timestamp;
 use idempotency::record::Owner;
 use idempotency::record::encryption::Protection;
 use idempotency::store::ClaimRef;
+use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
 use redis::Value;
 use serde_json::json;
 
@@ -19,19 +20,9 @@ use super::{seal, show, target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-macro_rules! script {
-    ($file:literal) => {
-        concat!(
-            include_str!("../../../../src/store/redis/scripts/now.lua"),
-            include_str!("../../../../src/store/redis/scripts/record.lua"),
-            include_str!("scripts/fence.lua"),
-            include_str!(concat!("scripts/", $file))
-        )
-    };
-}
-
-const FORGET: &str = script!("forget.lua");
-const RESOLVE: &str = script!("resolve.lua");
+const FENCE: &str = include_str!("scripts/fence.lua");
+const FORGET: &str = include_str!("scripts/forget.lua");
+const RESOLVE: &str = include_str!("scripts/resolve.lua");
 
 /// Options that all changes share.
 #[derive(Debug, clap::Args)]
@@ -187,7 +178,7 @@ fn apply(node: &mut Node, found: &Found, change: &Change<'_>, args: &Args) -> Re
         Change::Complete { .. } => (RESOLVE, "lease_over"),
     };
     let mut command = redis::cmd("EVAL");
-    command.arg(script).arg(1).arg(&found.redis_key);
+    command.arg([NOW_LUA, RECORD_LUA, FENCE, script].concat()).arg(1).arg(&found.redis_key);
     command.arg(found.state.stored()).arg(&found.owner).arg(found.attempt).arg(lease);
     if let Change::Complete { record_ttl, response, protection } = change {
         let owner = new_owner()?;
