@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use idempotency::config::parse_duration;
+use idempotency_redis_topology::{Endpoint, SLOTS, SlotRange, endpoint_of, moved_to, parse_slot_ranges};
 use redis::{
     Client, ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue,
     IntoConnectionInfo as _, Pipeline, RedisError, RedisResult, ServerErrorKind, TlsCertificates, Value,
@@ -17,9 +18,6 @@ use crate::exit::Failure;
 const PASSWORD: &str = "REDIS_PASSWORD";
 /// The environment variable that replaces --redis.
 const URL: &str = "IDEMPOTENCY_REDIS_URL";
-
-/// The number of hash slots in a cluster.
-const SLOTS: usize = 16_384;
 
 /// The address of Redis and the credentials.
 #[derive(Debug, clap::Args)]
@@ -102,15 +100,9 @@ impl<'a> Session<'a> {
         let slots: Value = seed
             .query(redis::cmd("CLUSTER").arg("SLOTS"))
             .map_err(|failure| Failure { message: format!("--cluster: {failure}"), ..failure })?;
-        let primaries = primaries(&slots, &host_of(info.addr())).ok_or_else(|| {
+        let primaries = primaries(&slots, &info).ok_or_else(|| {
             Failure::store(format!("{}: CLUSTER SLOTS: {}", seed.peer.name, describe(&slots)))
         })?;
-        let primary = |((host, port), slots)| Primary {
-            info: info.clone().set_addr(at(info.addr(), host, port)),
-            slots,
-            node: None,
-        };
-        let primaries = primaries.into_iter().map(primary).collect();
         Ok(Self { args, seed, primaries: Some(primaries) })
     }
 
@@ -301,42 +293,22 @@ fn name_of(addr: &ConnectionAddr) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn host_of(addr: &ConnectionAddr) -> String {
-    if let ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } = addr {
-        return host.clone();
+/// Groups the reply to CLUSTER SLOTS by primary. A missing host means that of the seed.
+fn primaries(reply: &Value, seed: &ConnectionInfo) -> Option<Vec<Primary>> {
+    let seed_host = endpoint_of(seed).map(|(host, _)| host).unwrap_or_default();
+    let mut owned = BTreeMap::<Endpoint, Vec<_>>::new();
+    for SlotRange { slots, primary: (host, port) } in parse_slot_ranges(reply)? {
+        let host = if host.is_empty() { seed_host.clone() } else { host };
+        owned.entry((host, port)).or_default().push(slots);
     }
-    String::new()
+    let primary = |(endpoint, slots)| Primary { info: info_of(seed, endpoint), slots, node: None };
+    Some(owned.into_iter().map(primary).collect())
 }
 
-/// The same connection settings with another address.
-fn at(seed: &ConnectionAddr, host: String, port: u16) -> ConnectionAddr {
-    if let ConnectionAddr::TcpTls { insecure, tls_params, .. } = seed {
-        return ConnectionAddr::TcpTls { host, port, insecure: *insecure, tls_params: tls_params.clone() };
+/// The seed's settings for a primary. If the seed is a Unix socket, the primaries are reached by TCP.
+fn info_of(seed: &ConnectionInfo, (host, port): Endpoint) -> ConnectionInfo {
+    if matches!(seed.addr(), ConnectionAddr::Unix(_)) {
+        return seed.clone().set_addr(ConnectionAddr::Tcp(host, port));
     }
-    ConnectionAddr::Tcp(host, port)
-}
-
-type Primaries = BTreeMap<(String, u16), Vec<RangeInclusive<u16>>>;
-
-/// Parses CLUSTER SLOTS. Each range lists its primary first, and a missing host means the queried node.
-fn primaries(slots: &Value, seed_host: &str) -> Option<Primaries> {
-    let Value::Array(ranges) = slots else { return None };
-    let mut primaries = Primaries::new();
-    for range in ranges {
-        let Value::Array(range) = range else { return None };
-        let [Value::Int(first), Value::Int(last), Value::Array(primary), ..] = range.as_slice() else {
-            return None;
-        };
-        let [host, Value::Int(port), ..] = primary.as_slice() else { return None };
-        let host = if let Value::BulkString(host) = host
-            && !host.is_empty()
-        {
-            String::from_utf8(host.clone()).ok()?
-        } else {
-            seed_host.to_owned()
-        };
-        let range = u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?;
-        primaries.entry((host, u16::try_from(*port).ok()?)).or_default().push(range);
-    }
-    Some(primaries)
+    moved_to(seed, (host, port))
 }

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use redis::{ConnectionInfo, Value};
+use idempotency_redis_topology::{SLOTS, SlotRange, moved_to, parse_slot_ranges};
+use redis::ConnectionInfo;
 use tokio::sync::watch;
 
 use super::connection::Connection;
-use super::topology::moved_to;
-
-const SLOTS: usize = 16_384;
 
 /// What the connections have learnt about a cluster.
 pub struct Cluster {
@@ -52,11 +50,8 @@ pub async fn learn(
 ) -> Option<()> {
     let reply = from.ask(redis::cmd("CLUSTER").arg("SLOTS")).await.ok()?;
     let (mut ranges, mut primaries, mut shards) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-    for range in reply.as_sequence()? {
-        let [Value::Int(first), _, primary, ..] = range.as_sequence()? else { return None };
-        let [host, Value::Int(port), ..] = primary.as_sequence()? else { return None };
-        let place = (redis::from_redis_value_ref(host).unwrap_or_default(), u16::try_from(*port).ok()?);
-        ranges.insert(u16::try_from(*first).ok()?, moved_to(seeds.first()?, place));
+    for SlotRange { slots, primary } in parse_slot_ranges(&reply)? {
+        ranges.insert(*slots.start(), moved_to(seeds.first()?, primary));
     }
     for (first, primary) in ranges {
         let known = primaries.iter().position(|known: &ConnectionInfo| known.addr() == primary.addr());

@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use redis::ConnectionAddr::{Tcp, TcpTls};
+use idempotency_redis_topology::{Endpoint, endpoint_of};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -14,14 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::PATIENCE;
 
 pub type Addresses = BTreeSet<SocketAddr>;
-pub type Endpoint = (String, u16);
 type Lookup = watch::Receiver<Option<Result<Addresses, String>>>;
-
-/// A Unix socket has none.
-pub fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
-    let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else { return None };
-    Some((host.clone(), *port))
-}
 
 pub async fn addresses_of(info: &ConnectionInfo) -> io::Result<Addresses> {
     match endpoint_of(info) {

@@ -4,13 +4,12 @@ use std::collections::HashMap;
 use std::io;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use idempotency_redis_topology::{Endpoint, moved_to};
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::timeout;
 
 use super::PATIENCE;
-use super::lookup::Endpoint;
 use super::node::Node;
-use super::topology::moved_to;
 
 /// The number of a failover.
 type Epoch = Option<u64>;

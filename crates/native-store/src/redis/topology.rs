@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use idempotency::config::ServerConfig;
-use redis::ConnectionAddr::{Tcp, TcpTls};
+use idempotency_redis_topology::endpoint_of;
 use redis::cluster::ClusterClientBuilder;
 use redis::{ConnectionInfo, IntoConnectionInfo as _, RedisResult};
 use tokio::time::sleep;
 
 use super::PATIENCE;
 use super::connection::Connection;
-use super::lookup::{Addresses, Endpoint, addresses_of, endpoint_of};
+use super::lookup::{Addresses, addresses_of};
 use super::node::Node;
 use super::sentinel::{Sentinels, WaitFor};
 
@@ -72,15 +72,6 @@ impl Topology {
             }
         }
     }
-}
-
-/// Returns the same settings for another host and port.
-pub fn moved_to(info: &ConnectionInfo, endpoint: Endpoint) -> ConnectionInfo {
-    let mut address = info.addr().clone();
-    if let Tcp(host, port) | TcpTls { host, port, .. } = &mut address {
-        (*host, *port) = endpoint;
-    }
-    info.clone().set_addr(address)
 }
 
 fn password(variable: &str) -> Result<String, String> {
