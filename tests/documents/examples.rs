@@ -1,0 +1,131 @@
+//! The commands, configurations and code that the pages show are valid.
+
+use std::collections::BTreeSet;
+
+use idempotency::config;
+use saphyr::{LoadableYamlNode, Yaml};
+use serde_json::Value;
+use testkit::files::{project, read};
+
+use crate::names::is_path;
+use crate::page::pages;
+
+/// Everything that the `sh` blocks refer to must exist.
+#[test]
+fn every_command_that_is_shown_exists() {
+    let makefile = read("Makefile");
+    let command = subcommands();
+    let mut count = 0;
+    for (page, text) in blocks("sh") {
+        for line in text.replace("\\\n", " ").lines() {
+            let here = format!("{page}: {line}");
+            let line = line.split(" #").next().unwrap();
+            let words: Vec<&str> = line.split_whitespace().collect();
+            for pair in words.windows(2) {
+                if pair[0] == "make" && !pair[1].contains('=') {
+                    let target = format!("{}:", pair[1]);
+                    assert!(makefile.lines().any(|line| line.starts_with(&target)), "{here}: no target");
+                    count += 1;
+                }
+                let program = pair[0].rsplit('/').next().unwrap();
+                if program == "idempotency" && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
+                    assert!(command.contains(pair[1]), "{here}: the command has {command:?}");
+                }
+            }
+            for word in words.iter().flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':'])) {
+                if is_path(word) && !word.contains('*') {
+                    assert!(project(word).exists(), "{here}: no {word}");
+                    count += 1;
+                }
+            }
+        }
+    }
+    assert!(count > 5, "only {count} targets and files are named");
+}
+
+/// The subcommands of the `idempotency` command.
+fn subcommands() -> BTreeSet<String> {
+    let text = read("crates/cli/src/main.rs");
+    let body = text.split("(Subcommand").nth(1).or_else(|| text.split("Subcommand)]").nth(1)).unwrap();
+    let body = body.split("\n}").next().unwrap();
+    let variants =
+        body.lines().map(str::trim).filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
+    let word = regex::Regex::new("[A-Z][a-z0-9]*").unwrap();
+    let kebab = |variant: &str| {
+        let words = word.find_iter(variant.split('(').next().unwrap());
+        words.map(|word| word.as_str().to_lowercase()).collect::<Vec<_>>().join("-")
+    };
+    variants.map(kebab).chain(["help".to_owned()]).collect()
+}
+
+/// Loads a documented plugin configuration, which may omit its rules or store.
+fn accepted(page: &str, json: &str) -> bool {
+    let mut value: Value =
+        serde_json::from_str(json).unwrap_or_else(|error| panic!("{page}: {error}\n{json}"));
+    let Some(members) = value.as_object_mut() else { return false };
+    let known = ["store", "rules", "defaults"];
+    if !known.iter().any(|name| members.contains_key(*name)) {
+        return false;
+    }
+    members.entry("store").or_insert_with(|| serde_json::json!({"shared_data": {}}));
+    members
+        .entry("rules")
+        .or_insert_with(|| serde_json::json!([{"name": "a", "scope": [{"header": "x-account-id"}]}]));
+    config::load(value.to_string().as_bytes()).unwrap_or_else(|errors| panic!("{page}: {errors}\n{json}"));
+    true
+}
+
+#[test]
+fn every_configuration_that_is_shown_is_accepted() {
+    let count = blocks("json").iter().filter(|(page, json)| accepted(page, json)).count();
+    assert!(count > 8, "only {count} configurations are shown");
+}
+
+#[test]
+fn every_yaml_that_is_shown_is_yaml_and_its_plugins_are_accepted() {
+    let mut count = 0;
+    for (page, text) in ["yaml", "yml"].map(blocks).concat() {
+        let documents = Yaml::load_from_str(&text).unwrap_or_else(|error| panic!("{page}: {error}\n{text}"));
+        count += documents.iter().flat_map(plugins).filter(|json| accepted(&page, json)).count();
+    }
+    assert!(count > 0, "no plugin is shown in YAML");
+}
+
+/// The strings that are the `value` of a plugin's `configuration`.
+fn plugins<'a>(node: &'a Yaml<'_>) -> Vec<&'a str> {
+    let configuration = node.as_mapping_get("configuration");
+    let own = configuration.and_then(|node| node.as_mapping_get("value")?.as_str());
+    let members = node.as_mapping().into_iter().flat_map(|mapping| mapping.values());
+    members.chain(node.as_sequence().into_iter().flatten()).flat_map(plugins).chain(own).collect()
+}
+
+/// Mermaid ends a statement at a semicolon, also within a text: such a diagram is shown as an error.
+#[test]
+fn no_diagram_has_a_semicolon() {
+    let diagrams = blocks("mermaid");
+    assert!(diagrams.len() > 10, "only {} diagrams", diagrams.len());
+    for (page, text) in diagrams {
+        assert!(!text.contains(';'), "{page}:\n{text}");
+    }
+}
+
+/// All Python blocks must parse. `tests/e2e/client_guide/mod.rs` also runs those of the client guide.
+#[test]
+fn every_python_that_is_shown_parses() {
+    let blocks = blocks("python");
+    assert!(blocks.len() > 3, "only {} blocks", blocks.len());
+    let program = "import ast, json, sys\nfor name, text in json.loads(sys.argv[1]): ast.parse(text, name)";
+    let blocks = serde_json::to_string(&blocks).unwrap();
+    let output = std::process::Command::new("python3").args(["-c", program, &blocks]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// The blocks of code in a language, each with the name of its page.
+fn blocks(language: &str) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for page in pages() {
+        let blocks = page.code.iter().filter(|(fence, _)| fence == language);
+        found.extend(blocks.map(|(_, text)| (page.name().to_string(), text.clone())));
+    }
+    found
+}

@@ -1,0 +1,73 @@
+//! The files, make targets and tests that the pages name exist.
+
+use std::path::PathBuf;
+
+use testkit::files::{files, project, read};
+
+const FOLDERS: [&str; 9] =
+    ["crates/", "deploy/", "docs/", "envoy/", "examples/", "observability/", "scripts/", "src/", "tests/"];
+
+/// Whether a word is meant as a path in the repository.
+pub fn is_path(word: &str) -> bool {
+    FOLDERS.iter().any(|folder| word.starts_with(folder))
+}
+
+#[test]
+fn every_file_that_is_named_exists() {
+    for (path, text) in documents() {
+        for word in text.split('`').skip(1).step_by(2) {
+            if is_path(word) && !word.contains([' ', '*', '<', '$']) {
+                let file = word.split("::").next().unwrap();
+                assert!(project(file).exists(), "{}: {word}", path.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn every_make_target_that_is_named_exists() {
+    let makefile = read("Makefile");
+    for (path, text) in documents() {
+        for command in text.split("`make ").skip(1).filter_map(|rest| rest.split('`').next()) {
+            let target = command.split_whitespace().next().unwrap();
+            let defined = makefile.lines().any(|line| line.starts_with(&format!("{target}:")));
+            assert!(defined, "{}: make {command}", path.display());
+        }
+    }
+}
+
+#[test]
+fn every_test_that_is_named_exists() {
+    let mut count = 0;
+    for (path, text) in documents() {
+        for (file, name) in named_tests(&text) {
+            let source = read(file);
+            let here = format!("{}: {file}::{name}", path.display());
+            let at =
+                source.find(&format!("fn {name}(")).unwrap_or_else(|| panic!("{here}: no such function"));
+            // A test, or a case of the list that the store contract runs.
+            let attributes = source[..at].rsplit("\n\n").next().unwrap();
+            let is_case = source.contains("cases![") && source.contains(&format!("    {name},\n"));
+            let is_test = ["#[test]", "#[tokio::test("].iter().any(|mark| attributes.contains(mark));
+            assert!(is_test || is_case, "{here}: no test");
+            assert!(!attributes.contains("#[ignore"), "{here}: ignored");
+            count += 1;
+        }
+    }
+    assert!(count > 200, "only {count} tests are named");
+}
+
+/// The tests that a text names, as `file::function`.
+fn named_tests(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split('`').skip(1).step_by(2).filter_map(|word| {
+        let (file, name) = word.split_once("::")?;
+        file.ends_with(".rs").then_some((file, name))
+    })
+}
+
+fn documents() -> Vec<(PathBuf, String)> {
+    let files =
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs"].map(|path| files(path, "md")).concat();
+    assert!(files.len() > 6, "{files:?}");
+    files.into_iter().map(|path| (path.clone(), read(path))).collect()
+}

@@ -1,0 +1,154 @@
+//! The modules of `src/` form layers, and no modules import each other in a circle.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use regex::Regex;
+use testkit::files::{files, read};
+
+/// From the bottom up. A layer may import only those before it.
+const LAYERS: &[&str] = &[
+    "sorted", "encoding", "clock", "cas", "http", "config", "request", "record", "quota", "response",
+    "metrics", "store", "exchange", "worker", "host",
+];
+
+/// A path from the crate's root, such as `["store", "redis"]`.
+type ModulePath = Vec<String>;
+
+/// A file of the library.
+struct Module {
+    file: PathBuf,
+    path: ModulePath,
+    imports: Vec<ModulePath>,
+}
+
+#[test]
+fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
+    let modules = modules();
+    let found: BTreeSet<&str> = modules.iter().map(|module| module.path[0].as_str()).collect();
+    assert_eq!(found, LAYERS.iter().copied().collect());
+
+    let height = |path: &ModulePath| LAYERS.iter().position(|layer| *layer == path[0]);
+    let mut downward = 0;
+    let mut violations = Vec::new();
+    for module in &modules {
+        for import in &module.imports {
+            // A re-export of `lib.rs` has no height, and would hide the layer that it comes from.
+            if height(import).is_none() || height(import) > height(&module.path) {
+                violations.push(format!("{} imports {}", module.file.display(), import.join("::")));
+            }
+            downward += usize::from(height(import) < height(&module.path));
+        }
+    }
+    assert!(violations.is_empty(), "not from a lower layer:\n{}", violations.join("\n"));
+    assert!(downward > 100, "only {downward} imports were found");
+}
+
+/// A subfolder counts as one module, with the imports of all its files. A folder's `mod.rs` is exempt, because it both declares
+/// the other files and holds what they share.
+#[test]
+fn no_modules_of_a_folder_import_each_other_in_a_circle() {
+    let modules = modules();
+    assert!(modules.len() > 80, "only {} files were found", modules.len());
+    let mut edges = BTreeMap::new();
+    for module in &modules {
+        for import in &module.imports {
+            let shared = module.path.iter().zip(import).take_while(|(own, other)| own == other).count();
+            if let (Some(from), Some(to)) = (module.path.get(..=shared), import.get(..=shared)) {
+                edges.insert((from, to), format!("{} imports {}", module.file.display(), import.join("::")));
+            }
+        }
+    }
+    // An edge of a circle continues another edge, and is continued by one.
+    loop {
+        let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = edges.keys().copied().unzip();
+        let before = edges.len();
+        edges.retain(|(from, to), _| targets.contains(from) && sources.contains(to));
+        if edges.len() == before {
+            break;
+        }
+    }
+    assert!(edges.is_empty(), "circles:\n{}", Vec::from_iter(edges.into_values()).join("\n"));
+}
+
+#[test]
+fn imports_are_found_in_groups_and_expressions_but_not_in_comments_or_tests() {
+    let code = "
+pub mod inline {
+    pub use super::i::*;
+}
+use super::{a::{self, B}, c as d};
+use super::super::e;
+// crate::comment
+pub(crate) fn f() { crate::g::h(); }
+#[cfg(test)]
+mod tests { use crate::test; }";
+    let found = imports(code, &["x", "y", "z"].map(str::to_owned));
+    let found: Vec<String> = found.iter().map(|path| path.join("::")).collect();
+    assert_eq!(found, ["x::y::z::i::*", "x::y::a", "x::y::a::B", "x::y::c", "x::e", "g::h"]);
+}
+
+/// All files of `src/`, except for the facade and the unit tests.
+fn modules() -> Vec<Module> {
+    let mut files = files("src", "rs");
+    files.retain(|file| file != Path::new("src/lib.rs") && !file.ends_with("tests.rs"));
+    let module = |file: PathBuf| {
+        let stem = file.with_extension("");
+        let names = stem.iter().skip(1).map(|name| name.to_str().unwrap().to_owned());
+        let path: ModulePath = names.filter(|name| name != "mod").collect();
+        Module { imports: imports(&read(&file), &path), file, path }
+    };
+    files.into_iter().map(module).collect()
+}
+
+/// The paths in the code of `module` that begin with `crate` or `super`.
+fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
+    static TESTS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"#\[cfg\(test\)\]\s*(#\[.*\]\s*)*(pub\S* )?mod \w+ \{").unwrap());
+    static INLINE_MODULE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"(?m)^(?:pub\S* )?mod (\w+) \{\n((?s:.*?))^\}").unwrap());
+    static TOKEN: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"//.*|as \w+|\w+|::|\S").unwrap());
+
+    let code = TESTS.split(code).next().unwrap();
+    let mut found = Vec::new();
+    for (_, [name, body]) in INLINE_MODULE.captures_iter(code).map(|found| found.extract()) {
+        found.extend(imports(body, &[module, &[name.to_owned()]].concat()));
+    }
+    let code = INLINE_MODULE.replace_all(code, "");
+    let mut tokens: Vec<&str> = TOKEN.find_iter(&code).map(|token| token.as_str()).collect();
+    tokens.retain(|token| !token.starts_with("//") && !token.starts_with("as "));
+    let mut rest = tokens.as_slice();
+    while let [_, after @ ..] = rest {
+        rest = match rest {
+            ["crate" | "super", "::", ..] => read_tree(rest, module.to_vec(), &mut found),
+            _ => after,
+        };
+    }
+    found
+}
+
+/// Reads a path, or a group of paths in braces, relative to `path`. Returns the tokens after it.
+fn read_tree<'a>(tokens: &'a [&'a str], mut path: ModulePath, found: &mut Vec<ModulePath>) -> &'a [&'a str] {
+    let (first, mut rest) = tokens.split_first().unwrap();
+    match *first {
+        "{" => {
+            while rest[0] != "}" {
+                rest = read_tree(rest, path.clone(), found);
+                rest = rest.strip_prefix(&[","]).unwrap_or(rest);
+            }
+            return &rest[1..];
+        }
+        "crate" => path.clear(),
+        "super" => path.truncate(path.len() - 1),
+        "self" => {}
+        name => path.push(name.to_owned()),
+    }
+    if let Some(rest) = rest.strip_prefix(&["::"]) {
+        return read_tree(rest, path, found);
+    }
+    found.push(path);
+    rest
+}
