@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use crate::encoding::json_pointer::Pointer;
 
+pub use crate::http::protocol::SAFE_METHODS;
 pub use check::{LEAST_BYTES_PER_RECORD, LEAST_EXECUTION_BYTES};
 pub use field::{OBSOLETE_REDIS_SETTINGS, camel_case};
 pub use fingerprint::{AuthorityPart, BodyPart, FingerprintSpec};
@@ -41,8 +42,6 @@ pub use settings::{
     OnFailure, OnStoreError, SealKey, Statuses, Unprotectable, WhenFull, settings,
 };
 pub use statuses::{StatusMeaning, StatusRules};
-pub use text::SAFE_METHODS;
-pub(crate) use text::unescape;
 pub use value::{Kind, Members, Setting, parse_duration, shown};
 
 /// The filter's whole configuration, which passed every check.

@@ -3,10 +3,8 @@
 use super::json::{Json, got, quoted};
 use super::problem::Problems;
 use super::value::{Items, Kind, Value, list};
-use crate::encoding::digits::hex_digits;
-
-/// Methods that change nothing (RFC 9110 section 9.2.1).
-pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
+use crate::http::path::unescape;
+use crate::http::protocol::{SAFE_METHODS, is_token};
 
 /// The format of a string setting.
 #[derive(Debug, Clone, Copy)]
@@ -199,12 +197,6 @@ impl Text {
     }
 }
 
-/// RFC 9110 section 5.6.2.
-fn is_token(text: &str) -> bool {
-    !text.is_empty()
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
-}
-
 fn is_problem_type_base(text: &str) -> bool {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let is_address = rest.is_some_and(|rest| rest.len() > 1 && !rest.starts_with(['/', '?', '#']));
@@ -214,31 +206,6 @@ fn is_problem_type_base(text: &str) -> bool {
         && text.len() <= 512
         && !text.strip_suffix('#').unwrap_or(text).contains('#')
         && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte))
-}
-
-/// Decodes escaped visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Escapes non-ASCII bytes.
-pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
-    let mut text = Vec::with_capacity(path.len());
-    for byte in path {
-        if byte.is_ascii() {
-            text.push(*byte);
-        } else {
-            text.push(b'%');
-            text.extend_from_slice(&hex_digits(*byte));
-        }
-        // The escape may be escaped itself.
-        while let Some([b'%', high, low]) = text.last_chunk() {
-            let [high, low] = [high, low].map(|digit| char::from(*digit).to_digit(16));
-            let (Some(high), Some(low)) = (high, low) else { break };
-            let byte = (high << 4 | low) as u8;
-            if !byte.is_ascii_graphic() || b"?#".contains(&byte) || keeps_slashes && b"/\\".contains(&byte) {
-                break;
-            }
-            text.truncate(text.len() - 3);
-            text.push(byte);
-        }
-    }
-    text
 }
 
 #[cfg(test)]

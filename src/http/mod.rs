@@ -4,3 +4,5 @@ pub mod authority;
 pub mod header_names;
 pub mod headers;
 pub mod name_set;
+pub(crate) mod path;
+pub mod protocol;

@@ -1,0 +1,42 @@
+//! What HTTP says about a request's method, and the protocols that run on top of a request.
+
+use crate::http::headers::{HeaderBlock, trim_ows};
+use crate::sorted::is_same_name;
+
+/// Methods that change nothing (RFC 9110 section 9.2.1).
+pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
+
+/// Whether a method is safe by definition (RFC 9110 section 9.2.1); methods compare with case (section 9.1).
+#[must_use]
+#[inline]
+pub fn is_safe(method: &[u8]) -> bool {
+    SAFE_METHODS.iter().any(|safe| safe.as_bytes() == method)
+}
+
+/// Whether the text can be a method or a header name (RFC 9110 section 5.6.2).
+pub(crate) fn is_token(text: &str) -> bool {
+    !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+}
+
+/// Whether a request asks for a tunnel or another protocol: CONNECT, extended CONNECT (RFC 8441 section 4), or
+/// Upgrade (RFC 9110 section 7.8), which counts only if Connection names it.
+pub(crate) fn is_upgrade(headers: &HeaderBlock) -> bool {
+    let names_upgrade = |line: &[u8]| {
+        line.split(|byte| *byte == b',').any(|token| trim_ows(token).1.eq_ignore_ascii_case(b"upgrade"))
+    };
+    headers.first(":method") == Some(b"CONNECT")
+        || headers.first(":protocol").is_some()
+        || (headers.first("upgrade").is_some() && headers.lines("connection").any(names_upgrade))
+}
+
+/// Whether a request is gRPC or gRPC-Web: `application/grpc`, `application/grpc+…` or `application/grpc-web…`.
+pub(crate) fn is_grpc(headers: &HeaderBlock) -> bool {
+    const GRPC: &[u8] = b"application/grpc";
+    let (_, line) = trim_ows(headers.first("content-type").unwrap_or_default());
+    let Some((begin, rest)) = line.split_at_checked(GRPC.len()) else { return false };
+    is_same_name(begin, GRPC)
+        && (matches!(trim_ows(rest).1, [] | [b';', ..])
+            || rest.starts_with(b"+")
+            || rest.get(..4).is_some_and(|web| is_same_name(web, b"-web")))
+}

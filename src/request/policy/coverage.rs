@@ -1,0 +1,179 @@
+//! Chooses a request's rule, or says why it has none.
+
+use std::rc::Rc;
+
+use super::matching::{covers, covers_place};
+use crate::config::{MissingKey, Mode, Rule, Unprotectable};
+use crate::http::authority::Authority;
+use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::http::path::{path_of, plain_path, readings, unescape};
+use crate::http::protocol::{is_grpc, is_safe, is_upgrade};
+use crate::sorted::is_same_name;
+
+/// Whether a request is covered.
+#[derive(Debug, Clone)]
+pub enum Coverage<'c> {
+    Covered(&'c Rc<Rule>),
+    /// The request passes unchanged.
+    Bypass(Bypass),
+    /// The route names a rule that doesn't exist. The request is refused: passing it would drop the protection
+    /// that the operator configured.
+    Misconfigured,
+}
+
+/// Why a request passes untouched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bypass {
+    /// A safe method (RFC 9110 section 9.2.1).
+    SafeMethod,
+    /// A tunnel or upgrade, which has no single response to store.
+    Upgrade,
+    /// No rule matches.
+    NotCovered,
+    /// Rules match its host and path, but not its method.
+    Method,
+    /// The rule that matches is off.
+    RuleOff,
+    /// Route metadata disables the filter.
+    RouteOff,
+    /// gRPC carries its outcome in trailers.
+    Grpc,
+    /// The rule lets requests without a key pass.
+    NoKey,
+}
+
+impl Bypass {
+    /// A name for metrics and logs.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Bypass::SafeMethod => "safe_method",
+            Bypass::Upgrade => "upgrade",
+            Bypass::NotCovered => "not_covered",
+            Bypass::Method => "method",
+            Bypass::RuleOff => "rule_off",
+            Bypass::RouteOff => "route_off",
+            Bypass::Grpc => "grpc",
+            Bypass::NoKey => "no_key",
+        }
+    }
+
+    /// The access log's line for a request that passes; `rule` is `-` where none covers it.
+    #[must_use]
+    pub fn log_line(self, rule: &str) -> String {
+        format!("bypassed.{} rule={rule} attempt=0 key=-", self.as_str())
+    }
+}
+
+/// An override from route metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RouteOverride {
+    /// The rules' matchers decide.
+    None,
+    /// No rule applies.
+    Off,
+    /// The named rule applies, regardless of its matcher.
+    Rule(Vec<u8>),
+}
+
+/// Finds the rule for a request. Safe methods and CONNECT pass even where the route names a rule. Another spelling of a
+/// covered method is covered, since services may take it for the same: see [`misspelt_method`].
+#[must_use]
+pub fn decide_coverage<'c>(
+    rules: &'c [Rc<Rule>],
+    method: &[u8],
+    authority: &Authority<'_>,
+    path_and_query: &[u8],
+    route_override: &RouteOverride,
+) -> Coverage<'c> {
+    if is_safe(method) {
+        return Coverage::Bypass(Bypass::SafeMethod);
+    }
+    if method == b"CONNECT" {
+        return Coverage::Bypass(Bypass::Upgrade);
+    }
+    let rule = match route_override {
+        RouteOverride::Off => return Coverage::Bypass(Bypass::RouteOff),
+        RouteOverride::Rule(name) => {
+            match rules.iter().find(|rule| rule.name.as_bytes() == name.as_slice()) {
+                Some(rule) => rule,
+                None => return Coverage::Misconfigured,
+            }
+        }
+        RouteOverride::None => {
+            let mut found = None;
+            // A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
+            // one applies.
+            for path in readings(path_and_query) {
+                for (at, rule) in
+                    rules.iter().enumerate().filter(|(_, rule)| covers(rule, method, authority, &path))
+                {
+                    let rank = (leniency(rule), at);
+                    if found.is_none_or(|(best, _)| rank < best) {
+                        found = Some((rank, rule));
+                    }
+                    // An ambiguous host may be that of any rule.
+                    if !authority.is_ambiguous {
+                        break;
+                    }
+                }
+            }
+            match found {
+                Some((_, rule)) => rule,
+                None => return Coverage::Bypass(Bypass::NotCovered),
+            }
+        }
+    };
+    match rule.mode {
+        Mode::Enforce | Mode::Shadow => Coverage::Covered(rule),
+        Mode::Off => Coverage::Bypass(Bypass::RuleOff),
+    }
+}
+
+/// Orders rules by how many requests they let pass without a claim.
+fn leniency(rule: &Rule) -> (Mode, bool, bool, bool) {
+    let [grpc, upgrade] = [rule.grpc, rule.upgrade].map(|policy| policy == Unprotectable::Pass);
+    (rule.mode, rule.missing_key == MissingKey::Pass, grpc, upgrade)
+}
+
+/// Whether `..` in the path leads from one enforced rule to another. Either rule is then the wrong one for some services.
+#[must_use]
+pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
+    let path = head.path_and_query();
+    let is_separator = |byte: &u8| matches!(byte, b'/' | b'\\' | b';');
+    if plain_path(path).is_some()
+        || !unescape(path_of(path), false).split(is_separator).any(|segment| segment == b"..")
+    {
+        return false;
+    }
+    let (method, authority) = (head.method(), head.authority());
+    let mut enforced = readings(path)
+        .filter_map(|path| rules.iter().find(|rule| covers(rule, method, &authority, &path)))
+        .filter(|rule| rule.mode == Mode::Enforce);
+    enforced.next().is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
+}
+
+/// Why no rule matches a request: [`Bypass::Method`] or [`Bypass::NotCovered`].
+#[must_use]
+pub fn why_not_covered(rules: &[Rc<Rule>], authority: &Authority<'_>, path_and_query: &[u8]) -> Bypass {
+    let path = path_of(path_and_query);
+    let is_place = |rule: &Rc<Rule>| covers_place(rule, authority, path);
+    if rules.iter().any(is_place) { Bypass::Method } else { Bypass::NotCovered }
+}
+
+/// Returns the covered method that differs from `method` only in case. Methods are case-sensitive (RFC 9110 section
+/// 9.1), but not every service compares them so.
+#[must_use]
+pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
+    let meant = rule.matcher.methods.iter().find(|one| is_same_name(one.as_bytes(), method))?;
+    (meant.as_bytes() != method).then_some(meant)
+}
+
+/// Detects upgrades and gRPC, which have no single response to store.
+#[must_use]
+pub fn protocol_bypass(headers: &HeaderBlock) -> Option<Bypass> {
+    if is_upgrade(headers) {
+        return Some(Bypass::Upgrade);
+    }
+    is_grpc(headers).then_some(Bypass::Grpc)
+}

@@ -1,0 +1,60 @@
+//! Compares one rule's `match` with a method, a host and one reading of a path.
+
+use crate::config::{HostPattern, Mode, PathMatcher, Rule};
+use crate::http::authority::{Authority, split_port};
+use crate::sorted::is_same_name;
+
+pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path: &[u8]) -> bool {
+    covers_place(rule, authority, path)
+        && rule.matcher.methods.iter().any(|one| is_same_name(one.as_bytes(), method))
+}
+
+pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
+    let hosts = &rule.matcher.hosts;
+    // Check the path first: it rules out most rules quickly.
+    path_matches(&rule.matcher.path, path, rule.mode != Mode::Off)
+        && (hosts.is_empty() || hosts.iter().any(|pattern| host_matches(pattern, authority)))
+}
+
+fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
+    let (HostPattern::Exact(text) | HostPattern::Suffix(text)) = pattern else { return true };
+    // Match, so that the request is refused later.
+    if authority.is_ambiguous {
+        return true;
+    }
+    let (expected, port) = split_port(text.as_bytes());
+    let host = authority.host;
+    let matches = match host.len().checked_sub(expected.len()).and_then(|begin| host.split_at_checked(begin))
+    {
+        Some((label, end)) => {
+            label.is_empty() != matches!(pattern, HostPattern::Suffix(_))
+                && end.eq_ignore_ascii_case(expected)
+        }
+        None => false,
+    };
+    // A pattern without a port covers every port.
+    matches && port.is_none_or(|port| port == authority.port)
+}
+
+/// `is_wide` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
+#[inline]
+fn path_matches(matcher: &PathMatcher, path: &[u8], is_wide: bool) -> bool {
+    let beginning = matcher.beginning().as_bytes();
+    let Some((begin, rest)) = path.split_at_checked(beginning.len()) else { return false };
+    // The paths of one API begin alike, so the comparison starts at the end.
+    let is_same = |(one, other): (&u8, &u8)| one == other || is_wide && one.eq_ignore_ascii_case(other);
+    begin.iter().zip(beginning).rev().all(is_same)
+        && match matcher {
+            PathMatcher::Any => true,
+            PathMatcher::Exact(exact) => {
+                let end: &[u8] = if exact.ends_with('/') { b"/" } else { b"" };
+                rest == end || is_wide && matches!(rest, b"" | b"/")
+            }
+            PathMatcher::Prefix(prefix) => {
+                !prefix.ends_with('/') || rest.starts_with(b"/") || is_wide && rest.is_empty()
+            }
+            // The expression is anchored when it is loaded. Bytes that aren't UTF-8 are replaced rather than left
+            // uncovered: `/pay/.*` has to see `/pay/\xff`.
+            PathMatcher::Regex(regex) => regex.is_match(&String::from_utf8_lossy(path)),
+        }
+}
