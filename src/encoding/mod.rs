@@ -2,5 +2,6 @@
 
 pub mod digits;
 pub mod framing;
+pub mod hex_text;
 pub mod json_pointer;
 pub mod json_text;
