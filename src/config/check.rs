@@ -3,33 +3,34 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::field::{Field, member_path};
-use super::json::quoted;
-use super::problem::Problems;
-use super::settings::{
-    ExecutionKind, GatewaySettings, MatchSettings, PathSettings, PluginSettings, ProtectSettings,
-    RedisSettings, RuleSettings, SharedSettings, StoreSettings, in_rule,
+use super::capacity::LEAST_BYTES_PER_RECORD;
+use super::checked::{
+    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig, SharedDataConfig,
+    StoreConfig,
 };
-use super::statuses::ListedStatus;
-use super::table::Group;
-use super::text::Text;
-use super::value::{Value, shown};
+use super::fingerprint::BodyPart;
+use super::key_source::KeyPart;
+use super::matcher::{Matcher, PathMatcher};
+use super::reader::field::{Field, member_path};
+use super::reader::json::quoted;
+use super::reader::problem::Problems;
+use super::reader::table::Group;
+use super::reader::text::Text;
+use super::reader::value::{Value, shown};
+use super::scope::{Scope, ScopePart};
+use super::settings::{
+    Dialect, ExecutionKind, GatewaySettings, InFlight, KeyPolicy, MatchSettings, Mode, OnAbandoned,
+    PathSettings, PluginSettings, ProtectSettings, RedisSettings, RuleSettings, SharedSettings,
+    StoreSettings, in_rule,
+};
+use super::statuses::{ListedStatus, StatusRules};
 use super::warnings::{
     warn_about_keys, warn_about_limits, warn_about_redis, warn_about_rule, warn_about_waiting,
-};
-use super::{
-    BodyPart, Config, Dialect, Execution, GatewayConfig, InFlight, KeyPart, KeyPolicy, Matcher, Mode,
-    OnAbandoned, PathMatcher, ProtectConfig, RedisConfig, Rule, Scope, ScopePart, ServerConfig,
-    SharedDataConfig, StatusRules, StoreConfig,
 };
 use crate::sorted::{NameSet, repeats};
 
 /// Minimum bytes reserved for a detached execution's headers and state.
 pub const LEAST_EXECUTION_BYTES: u64 = 1024;
-
-/// Minimum bytes per record: an index entry, equal headroom so that buckets don't fill early, and some space for
-/// the response.
-pub const LEAST_BYTES_PER_RECORD: u64 = 320;
 
 /// Envoy never frees the counters of a rule.
 const MOST_COUNTED_RULES: usize = 64;

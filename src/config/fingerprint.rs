@@ -1,11 +1,11 @@
 //! The `fingerprint` setting.
 
-use super::field::{Field, Object};
-use super::json::{Json, got};
-use super::problem::Problems;
-use super::table::{Group, read_group, refuse_absent};
-use super::text::{Text, headers};
-use super::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
+use super::reader::field::{Field, Object};
+use super::reader::json::{Json, got};
+use super::reader::problem::Problems;
+use super::reader::table::{Group, read_group, refuse_absent};
+use super::reader::text::{Text, headers};
+use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
 use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 use crate::sorted::sorted_positions;

@@ -1,12 +1,12 @@
 //! The `key.from` setting and its sources.
 
-use super::field::{Field, Object};
-use super::json::Json;
-use super::problem::Problems;
+use super::reader::field::{Field, Object};
+use super::reader::json::Json;
+use super::reader::problem::Problems;
+use super::reader::table::{Group, read_group, refuse_absent};
+use super::reader::text::Text;
+use super::reader::value::{Items, Kind, Members, Setting, Value, description};
 use super::scope::ATTRIBUTE_PATH;
-use super::table::{Group, read_group, refuse_absent};
-use super::text::Text;
-use super::value::{Items, Kind, Members, Setting, Value, description};
 use crate::encoding::json_pointer::Pointer;
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 

@@ -1,13 +1,13 @@
 //! Turns the bytes from Envoy into a checked configuration.
 
-use super::Config;
 use super::check::check;
-use super::field::Object;
-use super::json::Json;
-use super::problem::{ConfigError, ConfigErrors, Problems};
-use super::protobuf::parse_struct;
+use super::checked::Config;
+use super::reader::field::Object;
+use super::reader::json::Json;
+use super::reader::problem::{ConfigError, ConfigErrors, Problems};
+use super::reader::protobuf::parse_struct;
+use super::reader::table::Group;
 use super::settings::PluginSettings;
-use super::table::Group;
 
 /// Reads a plugin configuration: JSON, or a serialized `google.protobuf.Struct`.
 ///

@@ -2,9 +2,9 @@
 
 use regex_lite::Regex;
 
-use super::json::{Json, got};
-use super::problem::Problems;
-use super::value::{Kind, Value};
+use super::reader::json::{Json, got};
+use super::reader::problem::Problems;
+use super::reader::value::{Kind, Value};
 
 /// Which requests a rule covers: every part must match.
 #[derive(Debug, Clone)]
@@ -174,7 +174,7 @@ impl Value for Regex {
 
 #[cfg(test)]
 mod tests {
-    use super::super::value::tests::read;
+    use super::super::reader::value::tests::read;
     use super::*;
 
     fn host(text: &str) -> Option<HostPattern> {

@@ -1,11 +1,11 @@
 //! The `scope` setting, which identifies the caller.
 
-use super::field::{Field, Object};
-use super::json::{Json, got};
-use super::problem::Problems;
-use super::table::{Group, refuse_absent};
-use super::text::Text;
-use super::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
+use super::reader::field::{Field, Object};
+use super::reader::json::{Json, got};
+use super::reader::problem::Problems;
+use super::reader::table::{Group, refuse_absent};
+use super::reader::text::Text;
+use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
 use crate::http::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! The loader reads and checks by this table, and the command makes the JSON Schema and the reference in
 //! `docs/configuration.md` of it. A comment on a setting or a word is its description there, as Markdown. The module
 //! that Envoy loads has no descriptions: only [`settings()`] returns them. The sources of `scope` have their part in
-//! `scope.rs`, and `fingerprint` has its own in `recipe.rs`.
+//! `scope.rs`, and `fingerprint` has its own in `fingerprint.rs`.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use regex_lite::Regex;
 
-use super::field::{Field, Object};
 use super::fingerprint::FingerprintSettings;
-use super::json::{Json, got};
 use super::key_source::{KEY_HEADER, KeySource};
 use super::matcher::HostPattern;
-use super::problem::Problems;
-use super::scope::Scope;
-use super::statuses::{Listed, ListedStatus};
-use super::table::{Group, read_group, refuse_absent};
-use super::text::{Text, headers};
-use super::value::{
+use super::reader::field::{Field, Object};
+use super::reader::json::{Json, got};
+use super::reader::problem::Problems;
+use super::reader::table::{Group, read_group, refuse_absent};
+use super::reader::text::{Text, headers};
+use super::reader::value::{
     Items, Kind, LONGEST, Members, Setting, Span, Value, description, list, one_of, read_word,
 };
+use super::scope::Scope;
+use super::statuses::{Listed, ListedStatus};
 use crate::http::header_names::HOP_BY_HOP;
 
 words! {

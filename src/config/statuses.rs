@@ -2,9 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use super::json::{Json, got};
-use super::problem::Problems;
-use super::value::{Kind, Value, one_of};
+use super::reader::json::{Json, got};
+use super::reader::problem::Problems;
+use super::reader::value::{Kind, Value, one_of};
 use crate::sorted::sorted_positions;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,16 +1,18 @@
-//! Warnings and notes about a valid configuration.
+//! Warnings about a valid configuration.
 
 use std::time::Duration;
 
-use super::field::Field;
-use super::problem::Problems;
-use super::settings::{LimitSettings, ProtectSettings, RuleSettings, SharedSettings, StoreSettings, in_rule};
-use super::statuses::ListedStatus;
-use super::value::shown;
-use super::{
-    BodyPart, CertificateField, Config, Dialect, InFlight, KeyPart, LEAST_BYTES_PER_RECORD, MissingKey,
-    OnFailure, OnStoreError, Scope, ScopePart, StoreConfig,
+use super::fingerprint::BodyPart;
+use super::key_source::KeyPart;
+use super::reader::field::Field;
+use super::reader::problem::Problems;
+use super::reader::value::shown;
+use super::scope::{CertificateField, Scope, ScopePart};
+use super::settings::{
+    Dialect, InFlight, LimitSettings, MissingKey, OnFailure, OnStoreError, ProtectSettings, RuleSettings,
+    SharedSettings, StoreSettings, in_rule,
 };
+use super::statuses::ListedStatus;
 use crate::encoding::json_pointer::Selection;
 use crate::http::header_names::NEW_EACH_ATTEMPT;
 
@@ -22,36 +24,6 @@ const MATTERS: [&[u8]; 6] = [b"amount", b"currency", b"total", b"quantity", b"to
 
 /// Many clients time out if a request waits longer than this for the store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What the embedded table adds to each response that it stores.
-const BYTES_PER_RESPONSE: u64 = 56;
-/// The size of a response for which the capacity note gives a second rate.
-const EXAMPLE_RESPONSE_BYTES: u64 = 2048;
-
-impl Config {
-    /// Returns the average size of a response, with its headers, up to which the embedded store keeps one for each of its `max_records`.
-    /// `None` for Redis.
-    #[must_use]
-    pub fn sustained_response_bytes(&self) -> Option<u64> {
-        let StoreConfig::SharedData(store) = &self.store else { return None };
-        let per_record = store.max_bytes.checked_div(store.max_records.into())?;
-        // A tenth is left for the uneven load of the table's parts.
-        Some((per_record.saturating_sub(LEAST_BYTES_PER_RECORD) / 10 * 9).saturating_sub(BYTES_PER_RESPONSE))
-    }
-
-    /// Says under which conditions [`Self::sustained_keys_per_100_seconds`] holds. `None` if there is no such rate.
-    #[must_use]
-    pub fn capacity_note(&self) -> Option<String> {
-        let (rate, bytes) = (self.sustained_keys_per_100_seconds()?, self.sustained_response_bytes()?);
-        let mut note = format!("while responses average at most {bytes} bytes with their headers");
-        if bytes < EXAMPLE_RESPONSE_BYTES {
-            let stored = |bytes| u128::from(bytes + BYTES_PER_RESPONSE);
-            let rate = if bytes == 0 { 0 } else { rate * stored(bytes) / stored(EXAMPLE_RESPONSE_BYTES) };
-            note += &format!(", and {}.{:02} at {EXAMPLE_RESPONSE_BYTES} bytes", rate / 100, rate % 100);
-        }
-        Some(note + " (max_bytes); one of several callers gets three quarters of that")
-    }
-}
 
 pub(super) fn warn_about_redis(
     store: &StoreSettings,

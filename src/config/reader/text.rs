@@ -8,7 +8,7 @@ use crate::http::protocol::{SAFE_METHODS, is_token};
 
 /// The format of a string setting.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Text {
+pub(crate) enum Text {
     /// A name that may appear in filter state, metadata and table names.
     Name,
     /// The name of an Envoy cluster.
@@ -33,9 +33,9 @@ pub(super) enum Text {
 }
 
 /// Forbidden headers, each list with its error hint. A trailing `*` matches any suffix.
-pub(super) type Refused = &'static [(&'static [&'static [&'static str]], &'static str)];
+pub(crate) type Refused = &'static [(&'static [&'static [&'static str]], &'static str)];
 
-pub(super) const fn headers(of: Text) -> Items<String> {
+pub(crate) const fn headers(of: Text) -> Items<String> {
     list(of, 0, "a list of header names")
 }
 

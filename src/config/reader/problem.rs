@@ -41,7 +41,7 @@ impl std::error::Error for ConfigErrors {}
 /// Collects errors and warnings. It drops duplicates, because an error in `defaults` recurs in every rule
 /// that inherits it.
 #[derive(Debug, Default)]
-pub(super) struct Problems {
+pub(crate) struct Problems {
     errors: Vec<ConfigError>,
     warnings: Vec<String>,
 }
@@ -49,19 +49,19 @@ pub(super) struct Problems {
 impl Problems {
     #[cold]
     #[inline(never)]
-    pub(super) fn refuse(&mut self, path: &str, message: impl Into<String>) {
+    pub(crate) fn refuse(&mut self, path: &str, message: impl Into<String>) {
         let path = if path.is_empty() { "configuration" } else { path };
         self.errors.push(ConfigError { path: path.to_owned(), message: message.into() });
     }
 
     #[cold]
     #[inline(never)]
-    pub(super) fn warn(&mut self, path: &str, message: impl fmt::Display) {
+    pub(crate) fn warn(&mut self, path: &str, message: impl fmt::Display) {
         self.warnings.push(format!("{path}: {message}"));
     }
 
     /// The warnings, or the errors if there is any.
-    pub(super) fn into_warnings(self) -> Result<Vec<String>, ConfigErrors> {
+    pub(crate) fn into_warnings(self) -> Result<Vec<String>, ConfigErrors> {
         if self.errors.is_empty() { Ok(once(self.warnings)) } else { Err(ConfigErrors(once(self.errors))) }
     }
 }

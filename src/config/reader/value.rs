@@ -9,7 +9,7 @@ use super::problem::Problems;
 use crate::sorted::repeats;
 
 /// A type of setting.
-pub(super) trait Value: Clone {
+pub(crate) trait Value: Clone {
     /// Per-setting constraints, such as a range.
     type Allowed;
 
@@ -45,7 +45,7 @@ pub struct Setting {
 }
 
 /// A setting's own description, or that of its type.
-pub(super) const fn description(own: &'static str, about: &'static str) -> &'static str {
+pub(crate) const fn description(own: &'static str, about: &'static str) -> &'static str {
     if own.is_empty() { about } else { own }
 }
 
@@ -181,10 +181,10 @@ fn whole_number(json: &Json) -> Option<u64> {
 }
 
 /// A duration setting's minimum, maximum and example.
-pub(super) struct Span(pub &'static str, pub &'static str, pub &'static str);
+pub(crate) struct Span(pub &'static str, pub &'static str, pub &'static str);
 
 /// The maximum of any duration, which keeps sums from overflowing.
-pub(super) const LONGEST: &str = "8760h";
+pub(crate) const LONGEST: &str = "8760h";
 
 impl Value for Duration {
     type Allowed = Span;
@@ -250,7 +250,7 @@ pub fn shown(duration: Duration) -> String {
 
 /// The position of a word among `words`.
 #[inline(never)]
-pub(super) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut Problems) -> Option<usize> {
+pub(crate) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut Problems) -> Option<usize> {
     let at = words.iter().position(|word| json.text() == Some(word));
     if at.is_none() {
         problems.refuse(path, got(json, &one_of(words)));
@@ -259,7 +259,7 @@ pub(super) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut 
 }
 
 /// Formats alternatives for an error.
-pub(super) fn one_of(words: &[&str]) -> String {
+pub(crate) fn one_of(words: &[&str]) -> String {
     match words {
         [first @ .., last] if !first.is_empty() => format!("\"{}\" or \"{last}\"", first.join("\", \"")),
         all => format!("\"{}\"", all.join("\", \"")),
@@ -267,18 +267,18 @@ pub(super) fn one_of(words: &[&str]) -> String {
 }
 
 /// Constraints on a list.
-pub(super) struct Items<T: Value> {
-    pub(super) of: T::Allowed,
-    pub(super) least: usize,
-    pub(super) most: usize,
+pub(crate) struct Items<T: Value> {
+    pub(crate) of: T::Allowed,
+    pub(crate) least: usize,
+    pub(crate) most: usize,
     /// Whether the items must be unique.
-    pub(super) distinct: bool,
+    pub(crate) distinct: bool,
     /// Describes valid values in errors.
-    pub(super) expected: &'static str,
+    pub(crate) expected: &'static str,
 }
 
 /// A list without duplicates.
-pub(super) const fn list<T: Value>(of: T::Allowed, least: usize, expected: &'static str) -> Items<T> {
+pub(crate) const fn list<T: Value>(of: T::Allowed, least: usize, expected: &'static str) -> Items<T> {
     Items { of, least, most: usize::MAX, distinct: true, expected }
 }
 
@@ -359,11 +359,11 @@ fn refuse_repeats(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// The value, or why it was refused.
-    pub(in crate::config) fn read<T: Value>(json: Json, allowed: &T::Allowed) -> Result<T, String> {
+    pub(crate) fn read<T: Value>(json: Json, allowed: &T::Allowed) -> Result<T, String> {
         let mut problems = Problems::default();
         let value = T::read(&json, allowed, "it", &mut problems);
         value.ok_or_else(|| problems.into_warnings().unwrap_err().to_string())

@@ -32,16 +32,16 @@ impl Json {
         serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))
     }
 
-    pub(super) fn items(&self) -> Option<&[Self]> {
+    pub(crate) fn items(&self) -> Option<&[Self]> {
         if let Self::List(items) = self { Some(items) } else { None }
     }
 
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { Some(text) } else { None }
     }
 
     /// The value as JSON on one line, cut off after [`EXCERPT`] characters.
-    pub(super) fn excerpt(&self) -> String {
+    pub(crate) fn excerpt(&self) -> String {
         let mut excerpt = Excerpt::default();
         // Rendering fails only when the excerpt is full.
         let _ = self.render(&mut excerpt);
@@ -83,7 +83,7 @@ impl Json {
 
 /// Formats a "got …, expected …" error.
 #[inline(never)]
-pub(super) fn got(json: &Json, expected: &str) -> String {
+pub(crate) fn got(json: &Json, expected: &str) -> String {
     format!("got {}, expected {expected}", json.excerpt())
 }
 
@@ -113,7 +113,7 @@ fn render_float(value: f64, out: &mut Excerpt) -> fmt::Result {
 }
 
 /// `text` as a JSON string on one line, cut off after [`EXCERPT`] characters.
-pub(super) fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let mut excerpt = Excerpt::default();
     let _ = render_text(text, &mut excerpt);
     excerpt.text

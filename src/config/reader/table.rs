@@ -6,7 +6,7 @@ use super::problem::Problems;
 use super::value::{Members, Setting};
 
 /// Settings that belong to one object.
-pub(super) trait Group: Default {
+pub(crate) trait Group: Default {
     /// The group's description.
     const ABOUT: &'static str;
 
@@ -26,7 +26,7 @@ pub(super) trait Group: Default {
 }
 
 /// Reads an object that has these settings and no others.
-pub(super) fn read_group<G: Group>(
+pub(crate) fn read_group<G: Group>(
     json: &Json,
     members: Members,
     expected: &str,
@@ -45,7 +45,7 @@ pub(super) fn read_group<G: Group>(
 }
 
 /// Refuses an object that lacks a required setting.
-pub(super) fn refuse_absent(path: &str, name: &str, expected: &str, problems: &mut Problems) {
+pub(crate) fn refuse_absent(path: &str, name: &str, expected: &str, problems: &mut Problems) {
     problems.refuse(&member_path(path, name), format!("missing, expected {expected}"));
 }
 

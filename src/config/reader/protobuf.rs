@@ -6,7 +6,7 @@ use super::json::Json;
 const MAX_DEPTH: u32 = 128;
 
 /// Reads a serialized `google.protobuf.Struct` (`google/protobuf/struct.proto`). `None` for anything else.
-pub(super) fn parse_struct(bytes: &[u8]) -> Option<Json> {
+pub(crate) fn parse_struct(bytes: &[u8]) -> Option<Json> {
     read_struct(bytes, MAX_DEPTH)
 }
 

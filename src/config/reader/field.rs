@@ -9,7 +9,7 @@ pub const OBSOLETE_REDIS_SETTINGS: [&str; 2] = ["max_in_flight_batches", "near_c
 
 /// The parse state of a setting. Its methods work in place and are not inlined, to keep the Wasm module small.
 #[derive(Debug, Clone)]
-pub(super) struct Field<T> {
+pub(crate) struct Field<T> {
     /// `None` if the setting is absent or invalid, so checks that need it are skipped.
     value: Option<T>,
     /// Where the setting is given. A built-in default has no path.
@@ -25,7 +25,7 @@ impl<T> Default for Field<T> {
 impl<T: Value> Field<T> {
     /// Reads the member `name` of `object`.
     #[inline(never)]
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         object: &mut Object<'_>,
         name: &'static str,
@@ -44,7 +44,7 @@ impl<T: Value> Field<T> {
 
     /// Uses `fallback` if the setting is absent. Objects inherit their missing members.
     #[inline(never)]
-    pub(super) fn inherit(&mut self, fallback: &Self) {
+    pub(crate) fn inherit(&mut self, fallback: &Self) {
         if self.is_absent() {
             *self = Self { value: fallback.value(), path: fallback.path.clone() };
         } else if let (Some(value), Some(fallback)) = (&mut self.value, &fallback.value) {
@@ -54,7 +54,7 @@ impl<T: Value> Field<T> {
 
     /// Parses and uses `default` if the setting is absent.
     #[inline(never)]
-    pub(super) fn use_built_in(&mut self, default: Option<&str>, allowed: &T::Allowed) {
+    pub(crate) fn use_built_in(&mut self, default: Option<&str>, allowed: &T::Allowed) {
         if self.is_absent() {
             read_default(default, &mut |json, problems| self.set(json, allowed, problems));
         }
@@ -64,30 +64,30 @@ impl<T: Value> Field<T> {
     }
 
     #[inline(never)]
-    pub(super) fn value(&self) -> Option<T> {
+    pub(crate) fn value(&self) -> Option<T> {
         self.value.clone()
     }
 
-    pub(super) fn take(&mut self) -> Option<T> {
+    pub(crate) fn take(&mut self) -> Option<T> {
         self.value.take()
     }
 
-    pub(super) fn get(&self) -> Option<&T> {
+    pub(crate) fn get(&self) -> Option<&T> {
         self.value.as_ref()
     }
 
     /// Whether the setting is not given, and has no default.
-    pub(super) fn is_absent(&self) -> bool {
+    pub(crate) fn is_absent(&self) -> bool {
         self.value.is_none() && self.path.is_none()
     }
 
     /// Returns the value and its path.
-    pub(super) fn known(&self) -> Option<(&T, Option<&str>)> {
+    pub(crate) fn known(&self) -> Option<(&T, Option<&str>)> {
         Some((self.get()?, self.path.as_deref()))
     }
 
     /// Returns the value and its path, unless it is a built-in default.
-    pub(super) fn given(&self) -> Option<(&T, &str)> {
+    pub(crate) fn given(&self) -> Option<(&T, &str)> {
         self.known().and_then(|(value, path)| Some((value, path?)))
     }
 }
@@ -100,7 +100,7 @@ fn read_default(default: Option<&str>, read: &mut dyn FnMut(&Json, &mut Problems
 }
 
 /// An object being parsed. [`Object::finish`] rejects members that were never read.
-pub(super) struct Object<'a> {
+pub(crate) struct Object<'a> {
     path: String,
     members: &'a [(String, Json)],
     allowed: Vec<&'static str>,
@@ -113,7 +113,7 @@ pub(super) struct Object<'a> {
 impl<'a> Object<'a> {
     /// Begins to read `json`, which must be an object; `expected` says what it is for.
     #[inline(never)]
-    pub(super) fn begin(json: &'a Json, path: &str, expected: &str, problems: &mut Problems) -> Option<Self> {
+    pub(crate) fn begin(json: &'a Json, path: &str, expected: &str, problems: &mut Problems) -> Option<Self> {
         if let Json::Object(members) = json {
             let (allowed, refused, given) = (Vec::new(), Vec::new(), Vec::new());
             return Some(Self { path: path.to_owned(), members, allowed, refused, given });
@@ -148,7 +148,7 @@ impl<'a> Object<'a> {
     }
 
     /// Refuses a known name for `reason`.
-    pub(super) fn refuse(&mut self, name: &'static str, reason: &str, problems: &mut Problems) {
+    pub(crate) fn refuse(&mut self, name: &'static str, reason: &str, problems: &mut Problems) {
         self.refused.push(name);
         for (spelling, _) in self.spelled(name) {
             problems.refuse(&member_path(&self.path, spelling), reason);
@@ -157,7 +157,7 @@ impl<'a> Object<'a> {
 
     /// Rejects unknown members and returns the known names that are present.
     #[inline(never)]
-    pub(super) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
+    pub(crate) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
         let (obsolete, unknown): (Vec<_>, Vec<_>) = self.others().partition(|name| self.is_obsolete(name));
         if let Some(first) = obsolete.first() {
             let names = obsolete.join(" and ");
@@ -197,7 +197,7 @@ impl<'a> Object<'a> {
     }
 }
 
-pub(super) fn member_path(parent: &str, name: &str) -> String {
+pub(crate) fn member_path(parent: &str, name: &str) -> String {
     let plain = !name.is_empty()
         && name.len() <= 64
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));

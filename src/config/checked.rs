@@ -1,0 +1,172 @@
+//! The configuration after every check, as the rest of the filter reads it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::fingerprint::FingerprintSpec;
+use super::key_source::KeySource;
+use super::matcher::Matcher;
+use super::scope::Scope;
+use super::settings::{
+    Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError,
+    SealKey, Statuses, Unprotectable, WhenFull,
+};
+use super::statuses::StatusRules;
+use crate::encoding::json_pointer::Pointer;
+
+/// The filter's whole configuration, which passed every check.
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub store: StoreConfig,
+    /// What happens to a request whose claim the store could not answer.
+    pub on_store_error: OnStoreError,
+    /// The rules, in the order written: the first match wins.
+    pub rules: Vec<Rc<Rule>>,
+    /// The Envoy cluster for detached executions; set if any rule is detached.
+    pub execute_cluster: Option<String>,
+    /// The HTTP statuses of the filter's own refusals.
+    pub statuses: Statuses,
+    /// Prefix of the `type` member of every problem detail (RFC 9457 section 3.1.1); ends with `/` or `#`.
+    pub problem_type_base: String,
+    /// Per-worker memory limits.
+    pub limits: Limits,
+    /// `None`: responses are stored in plain text.
+    pub protect: Option<ProtectConfig>,
+    /// Whether each access log field also gets its own filter state.
+    pub log_fields: bool,
+    /// Routes can choose their rule.
+    pub route_metadata: bool,
+    /// Each rule has counters of its own.
+    pub counts_by_rule: bool,
+    /// The `header` of every rule, each once.
+    pub key_headers: Vec<String>,
+    /// Warnings to log at load. They don't invalidate the configuration.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StoreConfig {
+    /// Records in this Envoy process's shared data: lost on restart, shared by its workers.
+    SharedData(SharedDataConfig),
+    /// Records in Redis: shared by all Envoys.
+    Redis(RedisConfig),
+}
+
+/// Settings of the embedded store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedDataConfig {
+    /// `None` derives the namespace from the plugin's name and root id.
+    pub namespace: Option<String>,
+    pub max_records: u32,
+    pub max_bytes: u64,
+    pub when_full: WhenFull,
+}
+
+/// Settings of the Redis store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RedisConfig {
+    /// Empty if `server` is set.
+    pub cluster: String,
+    /// Connection settings for a host with its own Redis client.
+    pub server: Option<ServerConfig>,
+    pub timeout: Duration,
+    /// Has no hash tag.
+    pub key_prefix: String,
+    /// `None`: not counted.
+    pub max_records: Option<u32>,
+    /// `None`: not counted.
+    pub max_bytes: Option<u64>,
+    /// Streams that each worker keeps open to Redis, each for a part of the slots.
+    pub streams: u32,
+    /// The HTTP gateway that the cluster leads to; `None` for the link.
+    pub gateway: Option<GatewayConfig>,
+}
+
+/// Connection settings for a host with its own Redis client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerConfig {
+    /// One server, several nodes of a cluster, or Sentinels.
+    pub urls: Vec<String>,
+    /// The primary's name, if `urls` lists Sentinels.
+    pub sentinel: Option<String>,
+    /// `None` for no password.
+    pub password_env: Option<String>,
+}
+
+/// An HTTP gateway in front of Redis.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GatewayConfig {
+    pub dialect: Dialect,
+    pub authority: String,
+    /// `None` for no bearer token.
+    pub token_env: Option<String>,
+}
+
+/// The keys that protect records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProtectConfig {
+    pub keys: Vec<SealKey>,
+    /// The id of the encryption key; `None` if `keys` only decrypt.
+    pub seal_with: Option<String>,
+    pub hash_key_env: String,
+}
+
+/// A rule's settings, merged with `defaults`.
+#[derive(Debug, Clone)]
+pub struct Rule {
+    pub name: String,
+    pub matcher: Matcher,
+    pub mode: Mode,
+    /// In lower case.
+    pub header: String,
+    pub key: KeyPolicy,
+    /// `key.from`; without it, the key is in `header`.
+    pub key_from: Vec<KeySource>,
+    /// The body pointers of `key_from`, in order.
+    pub key_pointers: Vec<Pointer>,
+    pub missing_key: MissingKey,
+    pub grpc: Unprotectable,
+    pub upgrade: Unprotectable,
+    pub namespace: String,
+    pub scope: Scope,
+    pub max_scope_length: usize,
+    pub fingerprint: FingerprintSpec,
+    /// `fingerprint.previous`.
+    pub older_recipes: Vec<FingerprintSpec>,
+    pub body_timeout: Duration,
+    pub body_deadline: Duration,
+    pub max_request_body_bytes: u64,
+    pub max_response_body_bytes: u64,
+    pub lock_ttl: Duration,
+    pub record_ttl: Duration,
+    pub failed_ttl: Duration,
+    /// `replay_statuses` and `release_statuses`.
+    pub statuses: StatusRules,
+    pub on_failure: OnFailure,
+    pub on_unknown: OnFailure,
+    pub on_abandoned: OnAbandoned,
+    pub in_flight: InFlight,
+    pub wait_timeout: Duration,
+    pub trust_route_retries: bool,
+    /// `execution` and `execute_timeout`.
+    pub execution: Execution,
+    pub commit: Commit,
+    /// As written.
+    pub replay_header: String,
+    /// In lower case.
+    pub drop_response_headers: Vec<String>,
+    /// In lower case.
+    pub keep_response_headers: Vec<String>,
+}
+
+/// Who sends a claimed request to the upstream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Execution {
+    /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the upstream request.
+    Inline,
+    /// The filter, in a callout that survives a client disconnect.
+    Detached {
+        /// How long the upstream may take, with all retries of the execution listener.
+        timeout: Duration,
+    },
+}
