@@ -4,5 +4,6 @@ pub mod authority;
 pub mod header_names;
 pub mod headers;
 pub mod name_set;
+pub(crate) mod parameters;
 pub(crate) mod path;
 pub mod protocol;

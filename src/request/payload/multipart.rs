@@ -3,9 +3,9 @@
 use sha2::{Digest as _, Sha256};
 
 use super::form::Fields;
-use super::split_parameters;
 use crate::encoding::json_text::{push_hex, push_string, push_text};
 use crate::http::headers::trim_ows;
+use crate::http::parameters::split_parameters;
 
 const LINE_END: &[u8] = b"\r\n";
 /// The header that names a part.

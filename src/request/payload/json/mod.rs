@@ -10,9 +10,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::{CanonicalizeError, Selection};
-use crate::encoding::json_pointer::MOST_POINTERS;
-use crate::encoding::json_pointer::Pointer;
+use super::error::CanonicalizeError;
+use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
 use crate::sorted::sorted_positions;
 

@@ -1,0 +1,47 @@
+//! Why a body has no canonical form.
+
+/// Why a body can't be parsed as a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CanonicalizeError {
+    /// Its headers name another format.
+    Kind,
+    /// It is compressed, names another character set, or begins with a byte order mark.
+    Encoding,
+    /// It is not UTF-8.
+    NotUtf8,
+    /// It doesn't match its content type.
+    Syntax,
+    /// It is a form that services read in different ways, or one with too many fields.
+    Form,
+    /// An object has two members of one name.
+    RepeatedName,
+    /// A string has an unpaired surrogate.
+    LoneSurrogate,
+    /// Containers are nested too deeply.
+    TooDeep,
+    /// There are too many members.
+    TooMany,
+    /// A number's exponent has too many digits.
+    Exponent,
+    /// No selected value is present.
+    NothingSelected,
+}
+
+impl CanonicalizeError {
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Kind => "its content-type is neither JSON nor a form",
+            Self::Encoding => "it has a content-encoding, a byte order mark, or another charset than UTF-8",
+            Self::NotUtf8 => "it is not UTF-8",
+            Self::Syntax => "it does not match its content-type",
+            Self::Form => "it is a form that is malformed, not UTF-8, or has more than 100,000 fields",
+            Self::RepeatedName => "an object has two members of one name",
+            Self::LoneSurrogate => "a string has half of a surrogate pair",
+            Self::TooDeep => "it is nested more than 127 levels deep",
+            Self::TooMany => "it has more than 100,000 members",
+            Self::Exponent => "the exponent of a number has more than 18 digits",
+            Self::NothingSelected => "it has none of the values that count",
+        }
+    }
+}
