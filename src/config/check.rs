@@ -1,5 +1,7 @@
 //! Checks settings against each other, and builds the configuration from them.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ use super::statuses::{ListedStatus, StatusRules};
 use super::warnings::{
     warn_about_keys, warn_about_limits, warn_about_redis, warn_about_rule, warn_about_waiting,
 };
-use crate::sorted::{NameSet, repeats};
+use crate::http::name_set::NameSet;
 
 /// Minimum bytes reserved for a detached execution's headers and state.
 pub const LEAST_EXECUTION_BYTES: u64 = 1024;
@@ -153,14 +155,14 @@ fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
     for rule in rules {
         rule.own.refuse_missing(&rule.path, problems);
     }
-    let named: Vec<_> = rules
-        .iter()
-        .filter_map(|rule| rule.own.name.given().map(|(name, at)| (name, at, &rule.path)))
-        .collect();
-    let name = |position: usize| named.get(position).map(|(name, ..)| *name);
-    for (later, earlier) in repeats(named.len(), &mut |a, b| name(a).cmp(&name(b))) {
-        if let (Some((name, at, _)), Some((_, _, other))) = (named.get(later), named.get(earlier)) {
-            problems.refuse(at, format!("got {}, which {other} is named already", quoted(name)));
+    let mut first_named = BTreeMap::new();
+    for rule in rules {
+        let Some((name, at)) = rule.own.name.given() else { continue };
+        match first_named.entry(name) {
+            Entry::Vacant(entry) => _ = entry.insert(&rule.path),
+            Entry::Occupied(other) => {
+                problems.refuse(at, format!("got {}, which {} is named already", quoted(name), other.get()));
+            }
         }
     }
 }

@@ -8,7 +8,6 @@ use super::reader::text::{Text, headers};
 use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
 use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
-use crate::sorted::sorted_positions;
 
 /// The request parts that are hashed besides method, path and query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,10 +190,8 @@ impl Value for BodyPart {
         let form = settings.r#as.value()?;
         match (form, settings.include.value(), settings.exclude.value()) {
             (BodyForm::Value, None, None) => Some(Self::Value(Selection::All)),
-            (BodyForm::Value, Some(included), None) => Some(Self::Value(Selection::Only(sorted(&included)))),
-            (BodyForm::Value, None, Some(excluded)) => {
-                Some(Self::Value(Selection::AllBut(sorted(&excluded))))
-            }
+            (BodyForm::Value, Some(included), None) => Some(Self::Value(Selection::Only(sorted(included)))),
+            (BodyForm::Value, None, Some(excluded)) => Some(Self::Value(Selection::AllBut(sorted(excluded)))),
             (BodyForm::Bytes, None, None) => Some(Self::Bytes),
             (BodyForm::Value, Some(_), Some(_)) => {
                 problems.refuse(path, "got include and exclude, expected one of them");
@@ -217,10 +214,9 @@ impl Value for BodyPart {
 }
 
 /// Sorts pointers so that their order doesn't affect the recipe.
-fn sorted(pointers: &[Pointer]) -> Vec<Pointer> {
-    let at = |at: usize| pointers.get(at);
-    let order = sorted_positions(pointers.len(), &mut |a, b| at(a).cmp(&at(b)));
-    order.into_iter().filter_map(at).cloned().collect()
+fn sorted(mut pointers: Vec<Pointer>) -> Vec<Pointer> {
+    pointers.sort();
+    pointers
 }
 
 impl Value for Pointer {

@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::value::{Kind, Value, one_of};
-use crate::sorted::sorted_positions;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusMeaning {
@@ -34,10 +33,9 @@ impl StatusRules {
             ListedStatus::Single(status) => Some(*status),
         };
         let sorted = |listed: &[ListedStatus]| {
-            let singles: Vec<u16> = listed.iter().filter_map(single).collect();
-            let at = |position: usize| singles.get(position).copied();
-            let order = sorted_positions(singles.len(), &mut |a, b| at(a).cmp(&at(b)));
-            order.into_iter().filter_map(at).collect()
+            let mut singles: Vec<u16> = listed.iter().filter_map(single).collect();
+            singles.sort_unstable();
+            singles
         };
         Self {
             replay_classes: [1, 2, 3, 4, 5].map(|class| replay.contains(&ListedStatus::Class(class))),

@@ -2,7 +2,6 @@
 
 use sha2::{Digest, Sha256};
 
-#[inline(never)]
 pub(crate) fn update_framed(hasher: &mut Sha256, piece: &[u8]) {
     hasher.update(frame_length(piece.len()));
     hasher.update(piece);

@@ -1,8 +1,6 @@
 //! Parses a request's authority for comparison (RFC 9110 section 4.2.3), ignoring host case, the default port and a
 //! trailing dot.
 
-use crate::sorted::is_same_name;
-
 /// Where a request is sent (RFC 3986 section 3.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Authority<'a> {
@@ -21,8 +19,8 @@ impl<'a> Authority<'a> {
     #[must_use]
     pub fn parse(authority: &'a [u8], scheme: &[u8]) -> Self {
         let default_port: &[u8] = match scheme {
-            scheme if is_same_name(scheme, b"https") => b"443",
-            scheme if is_same_name(scheme, b"http") => b"80",
+            scheme if scheme.eq_ignore_ascii_case(b"https") => b"443",
+            scheme if scheme.eq_ignore_ascii_case(b"http") => b"80",
             _ => b"",
         };
         let (host, port) = split_port(authority);

@@ -73,14 +73,8 @@ impl HeaderBlock {
 
     /// Returns the header's first value.
     #[must_use]
-    #[inline]
     pub fn first(&self, name: &str) -> Option<&[u8]> {
-        if self.names & bit_of(name.as_bytes()) == 0 { None } else { self.search(name) }
-    }
-
-    #[inline(never)]
-    fn search(&self, name: &str) -> Option<&[u8]> {
-        self.lines(name).next()
+        if self.names & bit_of(name.as_bytes()) == 0 { None } else { self.lines(name).next() }
     }
 
     /// Returns the header's first value as a decimal number.
@@ -91,7 +85,6 @@ impl HeaderBlock {
 
     /// Returns the names in `list` that are present.
     #[must_use]
-    #[inline]
     pub fn found(&self, list: &[&'static str]) -> Vec<&'static str> {
         list.iter().copied().filter(|name| self.first(name).is_some()).collect()
     }
@@ -144,7 +137,6 @@ pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<
 ///
 /// Envoy's HTTP/1 codec already trims it, but other codecs may not.
 #[must_use]
-#[inline(never)]
 pub fn trim_ows(value: &[u8]) -> (usize, &[u8]) {
     let is_ows = |byte: &u8| matches!(byte, b' ' | b'\t');
     let begin = value.iter().take_while(|byte| is_ows(byte)).count();
@@ -212,9 +204,6 @@ impl<'a> Pairs<'a> {
     }
 
     /// Advances to the next line with this name. The map must have been parsed.
-    ///
-    /// A request runs this dozens of times. A single copy of the code stays in the processor's cache.
-    #[inline(never)]
     fn next_value(&mut self, name: &[u8]) -> Option<&'a [u8]> {
         let Self { mut sizes, mut data } = *self;
         loop {

@@ -17,7 +17,6 @@ pub(crate) fn path_of(path_and_query: &[u8]) -> &[u8] {
 }
 
 /// Returns the path without the query, if it has only one reading.
-#[inline(never)]
 pub(crate) fn plain_path(path_and_query: &[u8]) -> Option<&[u8]> {
     let mut before = 0;
     for (at, byte) in path_and_query.iter().enumerate() {

@@ -1,14 +1,12 @@
 //! What HTTP says about a request's method, and the protocols that run on top of a request.
 
 use crate::http::headers::{HeaderBlock, trim_ows};
-use crate::sorted::is_same_name;
 
 /// Methods that change nothing (RFC 9110 section 9.2.1).
 pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
 /// Whether a method is safe by definition (RFC 9110 section 9.2.1); methods compare with case (section 9.1).
 #[must_use]
-#[inline]
 pub fn is_safe(method: &[u8]) -> bool {
     SAFE_METHODS.iter().any(|safe| safe.as_bytes() == method)
 }
@@ -35,8 +33,8 @@ pub(crate) fn is_grpc(headers: &HeaderBlock) -> bool {
     const GRPC: &[u8] = b"application/grpc";
     let (_, line) = trim_ows(headers.first("content-type").unwrap_or_default());
     let Some((begin, rest)) = line.split_at_checked(GRPC.len()) else { return false };
-    is_same_name(begin, GRPC)
+    begin.eq_ignore_ascii_case(GRPC)
         && (matches!(trim_ows(rest).1, [] | [b';', ..])
             || rest.starts_with(b"+")
-            || rest.get(..4).is_some_and(|web| is_same_name(web, b"-web")))
+            || rest.get(..4).is_some_and(|web| web.eq_ignore_ascii_case(b"-web")))
 }

@@ -15,7 +15,6 @@ use crate::encoding::framing::{frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
 use crate::request::key::ShortHex;
 use crate::request::payload::{Canonical, CanonicalizeError, Kind, Pointer, Selection};
-use crate::sorted::sorted_positions;
 
 /// The framing version. Records carry it, since fingerprints of different versions can't be compared.
 pub const FINGERPRINT_VERSION: u8 = 1;
@@ -327,11 +326,10 @@ fn update_target(hasher: &mut Sha256, target: &[u8]) {
 ///
 /// An empty pair, as in `a&&b`, is one with an empty name, and counts.
 fn update_query(hasher: &mut Sha256, query: &[u8]) {
-    let pairs: Vec<(&[u8], Option<&[u8]>)> = query.split(|byte| *byte == b'&').map(split_pair).collect();
-    let at = |position: usize| pairs.get(position).copied().unwrap_or_default();
+    let mut pairs: Vec<_> = query.split(|byte| *byte == b'&').map(split_pair).collect();
+    pairs.sort_by_key(|(name, _)| *name);
     hasher.update(frame_length(pairs.len()));
-    for position in sorted_positions(pairs.len(), &mut |a, b| at(a).0.cmp(at(b).0)) {
-        let (name, value) = at(position);
+    for (name, value) in pairs {
         update_framed(hasher, name);
         match value {
             None => hasher.update([0]),

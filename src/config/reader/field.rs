@@ -7,7 +7,7 @@ use super::value::Value;
 /// Settings of `store.redis` in version 0.1.0. They are accepted with any value, and have no effect.
 pub const OBSOLETE_REDIS_SETTINGS: [&str; 2] = ["max_in_flight_batches", "near_cache"];
 
-/// The parse state of a setting. Its methods work in place and are not inlined, to keep the Wasm module small.
+/// The parse state of a setting.
 #[derive(Debug, Clone)]
 pub(crate) struct Field<T> {
     /// `None` if the setting is absent or invalid, so checks that need it are skipped.
@@ -24,7 +24,6 @@ impl<T> Default for Field<T> {
 
 impl<T: Value> Field<T> {
     /// Reads the member `name` of `object`.
-    #[inline(never)]
     pub(crate) fn read(
         &mut self,
         object: &mut Object<'_>,
@@ -37,13 +36,11 @@ impl<T: Value> Field<T> {
         }
     }
 
-    #[inline(never)]
     fn set(&mut self, json: &Json, allowed: &T::Allowed, problems: &mut Problems) {
         self.value = T::read(json, allowed, self.path.as_deref().unwrap_or_default(), problems);
     }
 
     /// Uses `fallback` if the setting is absent. Objects inherit their missing members.
-    #[inline(never)]
     pub(crate) fn inherit(&mut self, fallback: &Self) {
         if self.is_absent() {
             *self = Self { value: fallback.value(), path: fallback.path.clone() };
@@ -53,17 +50,17 @@ impl<T: Value> Field<T> {
     }
 
     /// Parses and uses `default` if the setting is absent.
-    #[inline(never)]
     pub(crate) fn use_built_in(&mut self, default: Option<&str>, allowed: &T::Allowed) {
-        if self.is_absent() {
-            read_default(default, &mut |json, problems| self.set(json, allowed, problems));
+        if self.is_absent()
+            && let Some(Ok(json)) = default.map(|text| Json::parse(text.as_bytes()))
+        {
+            self.set(&json, allowed, &mut Problems::default());
         }
         if let Some(value) = &mut self.value {
             value.use_built_in();
         }
     }
 
-    #[inline(never)]
     pub(crate) fn value(&self) -> Option<T> {
         self.value.clone()
     }
@@ -92,13 +89,6 @@ impl<T: Value> Field<T> {
     }
 }
 
-#[inline(never)]
-fn read_default(default: Option<&str>, read: &mut dyn FnMut(&Json, &mut Problems)) {
-    if let Some(Ok(json)) = default.map(|text| Json::parse(text.as_bytes())) {
-        read(&json, &mut Problems::default());
-    }
-}
-
 /// An object being parsed. [`Object::finish`] rejects members that were never read.
 pub(crate) struct Object<'a> {
     path: String,
@@ -112,7 +102,6 @@ pub(crate) struct Object<'a> {
 
 impl<'a> Object<'a> {
     /// Begins to read `json`, which must be an object; `expected` says what it is for.
-    #[inline(never)]
     pub(crate) fn begin(json: &'a Json, path: &str, expected: &str, problems: &mut Problems) -> Option<Self> {
         if let Json::Object(members) = json {
             let (allowed, refused, given) = (Vec::new(), Vec::new(), Vec::new());
@@ -123,7 +112,6 @@ impl<'a> Object<'a> {
     }
 
     /// Looks up a member in snake or camel case, and sets `path` if it is present.
-    #[inline(never)]
     fn member(
         &mut self,
         name: &'static str,
@@ -156,7 +144,6 @@ impl<'a> Object<'a> {
     }
 
     /// Rejects unknown members and returns the known names that are present.
-    #[inline(never)]
     pub(crate) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
         let (obsolete, unknown): (Vec<_>, Vec<_>) = self.others().partition(|name| self.is_obsolete(name));
         if let Some(first) = obsolete.first() {

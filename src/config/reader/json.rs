@@ -82,7 +82,6 @@ impl Json {
 }
 
 /// Formats a "got …, expected …" error.
-#[inline(never)]
 pub(crate) fn got(json: &Json, expected: &str) -> String {
     format!("got {}, expected {expected}", json.excerpt())
 }

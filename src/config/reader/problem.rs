@@ -1,8 +1,7 @@
 //! Errors and warnings about a configuration.
 
+use std::collections::BTreeSet;
 use std::fmt;
-
-use crate::sorted::repeats;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigError {
@@ -47,15 +46,11 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
-    #[cold]
-    #[inline(never)]
     pub(crate) fn refuse(&mut self, path: &str, message: impl Into<String>) {
         let path = if path.is_empty() { "configuration" } else { path };
         self.errors.push(ConfigError { path: path.to_owned(), message: message.into() });
     }
 
-    #[cold]
-    #[inline(never)]
     pub(crate) fn warn(&mut self, path: &str, message: impl fmt::Display) {
         self.warnings.push(format!("{path}: {message}"));
     }
@@ -67,11 +62,8 @@ impl Problems {
 }
 
 /// Keeps only the first occurrence of each message.
-fn once<T: Ord>(all: Vec<T>) -> Vec<T> {
-    let mut repeats = repeats(all.len(), &mut |a, b| all.get(a).cmp(&all.get(b))).into_iter().peekable();
-    let first = |(at, item)| {
-        let repeated = repeats.next_if(|(repeat, _)| *repeat == at).is_some();
-        (!repeated).then_some(item)
-    };
-    all.into_iter().enumerate().filter_map(first).collect()
+fn once<T: Clone + Ord>(mut all: Vec<T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    all.retain(|item| seen.insert(item.clone()));
+    all
 }

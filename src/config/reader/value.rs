@@ -1,12 +1,11 @@
 //! Setting types: their parsing, error messages and descriptions for the CLI.
 
-use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::json::{Json, got};
 use super::problem::Problems;
-use crate::sorted::repeats;
 
 /// A type of setting.
 pub(crate) trait Value: Clone {
@@ -249,7 +248,6 @@ pub fn shown(duration: Duration) -> String {
 }
 
 /// The position of a word among `words`.
-#[inline(never)]
 pub(crate) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut Problems) -> Option<usize> {
     let at = words.iter().position(|word| json.text() == Some(word));
     if at.is_none() {
@@ -286,19 +284,27 @@ impl<T: Value + Ord> Value for Vec<T> {
     type Allowed = Items<T>;
 
     fn read(json: &Json, items: &Items<T>, path: &str, problems: &mut Problems) -> Option<Self> {
-        let mut values = Vec::new();
-        let mut read = |item: &Json, path: &str, problems: &mut Problems| {
-            if let Some(value) = T::read(item, &items.of, path, problems) {
-                values.push(value);
+        let listed = json.items().unwrap_or_default();
+        let mut is_valid = json.items().is_some() && (items.least..=items.most).contains(&listed.len());
+        if !is_valid {
+            problems.refuse(path, got(json, items.expected));
+        }
+        let mut read = Vec::new();
+        for (index, item) in listed.iter().enumerate() {
+            let path = format!("{path}[{index}]");
+            match T::read(item, &items.of, &path, problems) {
+                Some(value) => read.push((value, item, path)),
+                None => is_valid = false,
             }
-            values.len()
-        };
-        let (count, expected) = (items.least..=items.most, items.expected);
-        let (indexes, is_whole) = read_items(json, count, expected, path, problems, &mut read);
-        let at = |position: usize| values.get(position);
-        let is_distinct =
-            !items.distinct || refuse_repeats(json, &indexes, path, problems, &mut |a, b| at(a).cmp(&at(b)));
-        (is_whole && is_distinct).then_some(values)
+        }
+        let mut seen = BTreeSet::new();
+        for (value, item, path) in &read {
+            if items.distinct && !seen.insert(value) {
+                problems.refuse(path, format!("{} is listed twice", item.excerpt()));
+                is_valid = false;
+            }
+        }
+        is_valid.then(|| read.into_iter().map(|(value, ..)| value).collect())
     }
 
     fn expected(items: &Items<T>) -> String {
@@ -309,53 +315,6 @@ impl<T: Value + Ord> Value for Vec<T> {
         let Items { of, least, most, distinct, .. } = items;
         Kind::List { items: Box::new(T::kind(of)), least: *least, most: *most, distinct: *distinct }
     }
-}
-
-/// Reads a list; `read` returns the number of valid items so far. Returns their indexes, and whether the whole list is valid.
-///
-/// This function is not generic, to keep the Wasm module small.
-#[inline(never)]
-fn read_items(
-    json: &Json,
-    count: RangeInclusive<usize>,
-    expected: &str,
-    path: &str,
-    problems: &mut Problems,
-    read: &mut dyn FnMut(&Json, &str, &mut Problems) -> usize,
-) -> (Vec<usize>, bool) {
-    let listed = json.items().unwrap_or_default();
-    let has_right_length = json.items().is_some() && count.contains(&listed.len());
-    if !has_right_length {
-        problems.refuse(path, got(json, expected));
-    }
-    let mut indexes = Vec::new();
-    for (index, item) in listed.iter().enumerate() {
-        if read(item, &format!("{path}[{index}]"), problems) > indexes.len() {
-            indexes.push(index);
-        }
-    }
-    let is_whole = has_right_length && indexes.len() == listed.len();
-    (indexes, is_whole)
-}
-
-/// Rejects duplicates. `indexes` maps the positions that `compare` takes to list indexes.
-#[inline(never)]
-fn refuse_repeats(
-    json: &Json,
-    indexes: &[usize],
-    path: &str,
-    problems: &mut Problems,
-    compare: &mut dyn FnMut(usize, usize) -> Ordering,
-) -> bool {
-    let repeats = repeats(indexes.len(), compare);
-    for (position, _) in &repeats {
-        if let Some(index) = indexes.get(*position)
-            && let Some(item) = json.items().and_then(|items| items.get(*index))
-        {
-            problems.refuse(&format!("{path}[{index}]"), format!("{} is listed twice", item.excerpt()));
-        }
-    }
-    repeats.is_empty()
 }
 
 #[cfg(test)]

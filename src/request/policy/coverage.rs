@@ -8,7 +8,6 @@ use crate::http::authority::Authority;
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::path::{path_of, plain_path, readings, unescape};
 use crate::http::protocol::{is_grpc, is_safe, is_upgrade};
-use crate::sorted::is_same_name;
 
 /// Whether a request is covered.
 #[derive(Debug, Clone)]
@@ -165,7 +164,7 @@ pub fn why_not_covered(rules: &[Rc<Rule>], authority: &Authority<'_>, path_and_q
 /// 9.1), but not every service compares them so.
 #[must_use]
 pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
-    let meant = rule.matcher.methods.iter().find(|one| is_same_name(one.as_bytes(), method))?;
+    let meant = rule.matcher.methods.iter().find(|one| one.as_bytes().eq_ignore_ascii_case(method))?;
     (meant.as_bytes() != method).then_some(meant)
 }
 

@@ -33,7 +33,6 @@ impl RuleIndex {
     /// Skips the leading `rules` that can't affect [`decide_coverage`](super::decide_coverage). Returns `None` if its result is certainly
     /// [`NotCovered`](super::Bypass::NotCovered). `rules` must be those of [`Self::of`], and `method` must not be safe.
     #[must_use]
-    #[inline]
     pub fn candidates<'c>(
         &self,
         rules: &'c [Rc<Rule>],

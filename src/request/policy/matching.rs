@@ -2,11 +2,10 @@
 
 use crate::config::{HostPattern, Mode, PathMatcher, Rule};
 use crate::http::authority::{Authority, split_port};
-use crate::sorted::is_same_name;
 
 pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path: &[u8]) -> bool {
     covers_place(rule, authority, path)
-        && rule.matcher.methods.iter().any(|one| is_same_name(one.as_bytes(), method))
+        && rule.matcher.methods.iter().any(|one| one.as_bytes().eq_ignore_ascii_case(method))
 }
 
 pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
@@ -37,7 +36,6 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
 }
 
 /// `is_wide` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
-#[inline]
 fn path_matches(matcher: &PathMatcher, path: &[u8], is_wide: bool) -> bool {
     let beginning = matcher.beginning().as_bytes();
     let Some((begin, rest)) = path.split_at_checked(beginning.len()) else { return false };

@@ -13,7 +13,6 @@ use std::ops::Range;
 use super::error::CanonicalizeError;
 use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
-use crate::sorted::sorted_positions;
 
 /// How deep containers may be nested.
 const DEEPEST: usize = 127;
@@ -200,7 +199,6 @@ struct Container {
 }
 
 impl<'a> Reader<'a> {
-    #[inline(never)]
     fn read(&mut self) -> Result<(), CanonicalizeError> {
         // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
         let (text, mut at) = (self.text, 0);
@@ -608,9 +606,7 @@ fn sort(
     }));
     let mut was_in_order = members.len() <= FEW;
     if !was_in_order {
-        let key = |at: usize| order.get(at).copied().unwrap_or_default();
-        let sorted = sorted_positions(members.len(), &mut |a, b| compare(key(a), key(b)));
-        *order = sorted.into_iter().map(key).collect();
+        order.sort_unstable_by(|one, other| compare(*one, *other));
     }
     // An insertion sort. It takes one step for each member that is in order, and meets every repeated name.
     let order = order.as_mut_slice();
