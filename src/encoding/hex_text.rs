@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::digits::{hex_digits, push_hex};
+use hex::FromHex;
 
 /// The first 8 hexadecimal digits of a hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -12,9 +12,7 @@ impl ShortHex {
     #[must_use]
     pub fn of(hash: &[u8; 32]) -> ShortHex {
         let mut digits = [b'0'; 8];
-        for (digit, hex) in digits.iter_mut().zip(hash.iter().flat_map(|byte| hex_digits(*byte))) {
-            *digit = hex;
-        }
+        encode_into(&hash[..4], &mut digits);
         ShortHex(digits)
     }
 
@@ -39,29 +37,46 @@ impl fmt::Debug for ShortHex {
 /// Two lower-case hexadecimal digits for each byte.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    let mut digits = String::new();
-    push_hex(&mut digits, bytes);
-    digits
+    hex::encode(bytes)
 }
 
-/// Parses 32 bytes in the format of [`hex`].
+/// Parses 32 bytes in the format of [`hex()`]. Upper-case digits are refused.
 #[must_use]
 pub fn parse_hex(digits: &[u8]) -> Option<[u8; 32]> {
-    let (pairs, []) = digits.as_chunks::<2>() else { return None };
-    let mut bytes = [0; 32];
-    if pairs.len() != bytes.len() {
-        return None;
-    }
-    for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-        *byte = digit(*high)? << 4 | digit(*low)?;
-    }
-    Some(bytes)
+    FromHex::from_hex(digits).ok().filter(|_| digits.iter().all(is_lower_hex_digit))
 }
 
-pub(crate) const fn digit(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
+pub(crate) fn is_lower_hex_digit(byte: &u8) -> bool {
+    matches!(byte, b'0'..=b'9' | b'a'..=b'f')
+}
+
+/// Decodes two digits of either case.
+pub(crate) fn decode_byte(digits: [u8; 2]) -> Option<u8> {
+    FromHex::from_hex(digits).ok().map(|[byte]: [u8; 1]| byte)
+}
+
+/// Appends two lower-case digits for each byte.
+pub(crate) fn push_hex(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + 2 * bytes.len(), 0);
+    encode_into(bytes, out.get_mut(start..).unwrap_or_default());
+}
+
+fn encode_into(bytes: &[u8], digits: &mut [u8]) {
+    let encoded = hex::encode_to_slice(bytes, digits);
+    debug_assert!(encoded.is_ok(), "each byte has two digits");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hash_is_parsed_only_as_it_is_written() {
+        let digits = hex(&[0xab; 32]);
+        assert_eq!(parse_hex(digits.as_bytes()), Some([0xab; 32]));
+        for other in [&digits.to_uppercase(), &digits[1..], &digits[2..], &format!("{digits}00"), ""] {
+            assert_eq!(parse_hex(other.as_bytes()), None, "{other}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Canonical string encoding.
 
-use crate::encoding::digits::hex_digits;
+use super::hex_text::push_hex;
 
 /// See [`push_part`].
 pub(crate) const SHORT_PART: usize = 32;
@@ -83,9 +83,4 @@ pub(crate) fn push_byte(byte: u8, out: &mut Vec<u8>) {
         out.push(b'\\');
     }
     out.push(byte);
-}
-
-/// Two lower-case hexadecimal digits for each byte.
-pub(crate) fn push_hex(bytes: &[u8], out: &mut Vec<u8>) {
-    out.extend(bytes.iter().flat_map(|byte| hex_digits(*byte)));
 }

@@ -22,16 +22,9 @@ pub struct HeaderBlock {
 }
 
 /// The host's bytes are not a header map.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the header map's sizes do not add up")]
 pub struct MalformedHeaders;
-
-impl fmt::Display for MalformedHeaders {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the header map's sizes do not add up")
-    }
-}
-
-impl std::error::Error for MalformedHeaders {}
 
 impl HeaderBlock {
     /// Parses a serialized header map. The host encodes an empty map as zero bytes.

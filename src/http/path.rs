@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::encoding::digits::hex_digits;
+use crate::encoding::hex_text::{decode_byte, push_hex};
 
 /// Returns the interpretations a service might give a path.
 pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
@@ -66,13 +66,11 @@ pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
             text.push(*byte);
         } else {
             text.push(b'%');
-            text.extend_from_slice(&hex_digits(*byte));
+            push_hex(&[*byte], &mut text);
         }
         // The escape may be escaped itself.
         while let Some([b'%', high, low]) = text.last_chunk() {
-            let [high, low] = [high, low].map(|digit| char::from(*digit).to_digit(16));
-            let (Some(high), Some(low)) = (high, low) else { break };
-            let byte = (high << 4 | low) as u8;
+            let Some(byte) = decode_byte([*high, *low]) else { break };
             if !byte.is_ascii_graphic() || b"?#".contains(&byte) || keeps_slashes && b"/\\".contains(&byte) {
                 break;
             }

@@ -79,7 +79,8 @@ impl fmt::Debug for ScopeValues {
 }
 
 /// Why a request has no scope: which part, and the rule it broke.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{part}: {fault}")]
 pub struct ScopeError {
     /// The part's source and name, such as `header x-account-id`.
     pub part: String,
@@ -88,30 +89,32 @@ pub struct ScopeError {
 }
 
 /// Which rule a part of the scope broke. Indexes count bytes of the value from 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeFault {
     /// The request doesn't have it. The host doesn't tell an absent attribute from an empty one.
+    #[error("missing")]
     Missing,
     /// The value is empty.
+    #[error("empty")]
     Empty,
     /// An object, a list, a fraction, or a number too large to be exact.
+    #[error("not a string, a boolean or an integer below 2^53")]
     NotAScalar,
     /// The header occurs more than once.
+    #[error("more than one line")]
     SeveralLines,
     /// A comma: a list, or lines that Envoy or a proxy joined (RFC 9110 section 5.3).
+    #[error("a comma at byte {index}")]
     List {
         /// The comma's offset.
         index: usize,
     },
-    Space {
-        index: usize,
-    },
-    ControlCharacter {
-        index: usize,
-    },
-    TooLong {
-        max_length: usize,
-    },
+    #[error("a space at byte {index}")]
+    Space { index: usize },
+    #[error("a control character at byte {index}")]
+    ControlCharacter { index: usize },
+    #[error("longer than {max_length} bytes")]
+    TooLong { max_length: usize },
 }
 
 impl ScopeFault {
@@ -130,24 +133,6 @@ impl ScopeFault {
         }
     }
 }
-
-impl fmt::Display for ScopeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.part)?;
-        match self.fault {
-            ScopeFault::Missing => f.write_str("missing"),
-            ScopeFault::Empty => f.write_str("empty"),
-            ScopeFault::NotAScalar => f.write_str("not a string, a boolean or an integer below 2^53"),
-            ScopeFault::SeveralLines => f.write_str("more than one line"),
-            ScopeFault::List { index } => write!(f, "a comma at byte {index}"),
-            ScopeFault::Space { index } => write!(f, "a space at byte {index}"),
-            ScopeFault::ControlCharacter { index } => write!(f, "a control character at byte {index}"),
-            ScopeFault::TooLong { max_length } => write!(f, "longer than {max_length} bytes"),
-        }
-    }
-}
-
-impl std::error::Error for ScopeError {}
 
 /// Takes every part of the rule's scope from the request.
 ///

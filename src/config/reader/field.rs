@@ -218,7 +218,7 @@ fn nearest(given: &str, allowed: &[&'static str]) -> Option<&'static str> {
     let given = bare(given);
     allowed
         .iter()
-        .map(|name| (edit_distance(&given, &bare(name)), *name))
+        .map(|name| (strsim::levenshtein(&given, &bare(name)), *name))
         .filter(|(distance, name)| *distance <= (name.len() / 3).min(3))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, name)| name)
@@ -229,34 +229,9 @@ fn bare(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | '.' | ' ')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// Returns the Levenshtein distance.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (index, x) in a.chars().enumerate() {
-        let mut left = index + 1;
-        let mut next = vec![left];
-        for (y, above) in b.chars().zip(row.windows(2)) {
-            let [diagonal, up] = above else { continue };
-            left = (diagonal + usize::from(x != y)).min(up + 1).min(left + 1);
-            next.push(left);
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(usize::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn edits_are_counted() {
-        for (a, b, distance) in
-            [("", "", 0), ("", "abc", 3), ("abc", "", 3), ("kitten", "sitting", 3), ("é", "e", 1)]
-        {
-            assert_eq!(edit_distance(a, b), distance, "{a} {b}");
-        }
-    }
 
     #[test]
     fn only_a_near_name_is_suggested() {

@@ -1,66 +1,82 @@
 //! Why a key is refused.
 
-use std::fmt;
-
 /// Which rule a key header broke. Indexes count bytes of the field line's value from 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The header occurs more than once.
+    #[error("the header occurs more than once")]
     SeveralLines,
     /// A comma outside quotes: a list, or lines that a proxy joined (RFC 9110 section 5.3).
+    #[error("a list of keys: comma outside quotes at byte {index}")]
     List {
         /// The comma's offset.
         index: usize,
     },
     /// No value, or the empty String.
+    #[error("the key is empty")]
     Empty,
     /// Strict syntax requires a quoted String.
+    #[error("not a quoted string (RFC 9651 section 3.3.3) at byte {index}")]
     NotAString {
         /// The value's offset.
         index: usize,
     },
     /// It begins like another structured type: a Boolean or a Byte Sequence (RFC 9651 sections 3.3.5, 3.3.6).
+    #[error("begins like another structured field type at byte {index}")]
     OtherType {
         /// The value's offset.
         index: usize,
     },
     /// A character that a bare token can't have: `"`, `;`, `\`, `(` or `)`.
+    #[error("a character that an unquoted key can't have at byte {index}")]
     ForbiddenCharacter { index: usize },
     /// A space within the key.
+    #[error("a space within the key at byte {index}")]
     Space { index: usize },
     /// A control character within the key.
+    #[error("a control character at byte {index}")]
     ControlCharacter { index: usize },
     /// A byte beyond ASCII within the key.
+    #[error("a non-ASCII byte at byte {index}")]
     NonAscii { index: usize },
     /// A backslash before something other than `"` or `\` (RFC 9651 section 4.2.5).
+    #[error("an invalid escape at byte {index}")]
     InvalidEscape {
         /// The backslash's offset.
         index: usize,
     },
     /// A String without its closing quote.
+    #[error("the quote at byte {index} is never closed")]
     Unterminated {
         /// The opening quote's offset.
         index: usize,
     },
     /// Parameters that RFC 9651 section 4.2.3.2 can't parse.
+    #[error("an invalid parameter at byte {index}")]
     InvalidParameter {
         /// The error's offset.
         index: usize,
     },
     /// Something other than parameters after the String.
+    #[error("something other than parameters after the key at byte {index}")]
     TrailingCharacters {
         /// The first extra byte's offset.
         index: usize,
     },
     /// The decoded value is over `max_length`.
+    #[error("the key is longer than {max_length} bytes")]
     TooLong { max_length: usize },
     /// The rule requires a UUID, and the key isn't one.
+    #[error("the key is not a UUID of 36 characters")]
     NotAUuid,
     /// The value at the key's place is neither a string nor an integer.
+    #[error("the key is neither a string nor an integer")]
     NotAText,
     /// The request has different keys in different places.
+    #[error("there are different keys in different places")]
     SeveralKeys,
     /// The key may be in a body that the filter can't read.
+    #[error("the body can't be read: {why}")]
     UnreadableBody { why: &'static str },
 }
 
@@ -90,38 +106,3 @@ impl KeyError {
         }
     }
 }
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            KeyError::SeveralLines => f.write_str("the header occurs more than once"),
-            KeyError::List { index } => write!(f, "a list of keys: comma outside quotes at byte {index}"),
-            KeyError::Empty => f.write_str("the key is empty"),
-            KeyError::NotAString { index } => {
-                write!(f, "not a quoted string (RFC 9651 section 3.3.3) at byte {index}")
-            }
-            KeyError::OtherType { index } => {
-                write!(f, "begins like another structured field type at byte {index}")
-            }
-            KeyError::ForbiddenCharacter { index } => {
-                write!(f, "a character that an unquoted key can't have at byte {index}")
-            }
-            KeyError::Space { index } => write!(f, "a space within the key at byte {index}"),
-            KeyError::ControlCharacter { index } => write!(f, "a control character at byte {index}"),
-            KeyError::NonAscii { index } => write!(f, "a non-ASCII byte at byte {index}"),
-            KeyError::InvalidEscape { index } => write!(f, "an invalid escape at byte {index}"),
-            KeyError::Unterminated { index } => write!(f, "the quote at byte {index} is never closed"),
-            KeyError::InvalidParameter { index } => write!(f, "an invalid parameter at byte {index}"),
-            KeyError::TrailingCharacters { index } => {
-                write!(f, "something other than parameters after the key at byte {index}")
-            }
-            KeyError::TooLong { max_length } => write!(f, "the key is longer than {max_length} bytes"),
-            KeyError::NotAUuid => f.write_str("the key is not a UUID of 36 characters"),
-            KeyError::NotAText => f.write_str("the key is neither a string nor an integer"),
-            KeyError::SeveralKeys => f.write_str("there are different keys in different places"),
-            KeyError::UnreadableBody { why } => write!(f, "the body can't be read: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for KeyError {}

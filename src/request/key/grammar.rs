@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 
 use super::error::KeyError;
 use crate::config::{KeyFormat, KeyPolicy, KeySyntax};
-use crate::encoding::hex_text::{ShortHex, digit};
+use crate::encoding::hex_text::{ShortHex, decode_byte, is_lower_hex_digit};
 use crate::http::headers::trim_ows;
 
 /// A decoded client key: non-empty, visible ASCII.
@@ -47,7 +47,8 @@ impl IdempotencyKey {
         if values.len() < 2 {
             return values.pop();
         }
-        let framed = |value: &Self| [value.0.len().to_string().as_bytes(), b":", &value.0].concat();
+        let framed =
+            |value: &Self| [itoa::Buffer::new().format(value.0.len()).as_bytes(), b":", &value.0].concat();
         Some(Self(values.iter().map(framed).collect::<Vec<_>>().concat()))
     }
 
@@ -246,9 +247,8 @@ fn skip_display_string(cursor: &mut Cursor<'_>) -> Option<()> {
         match cursor.bump()? {
             b'"' => return std::str::from_utf8(&text).ok().map(|_| ()),
             b'%' => {
-                let high = digit(cursor.bump()?)?;
-                let low = digit(cursor.bump()?)?;
-                text.push(high << 4 | low);
+                let mut digit = || cursor.bump().filter(is_lower_hex_digit);
+                text.push(decode_byte([digit()?, digit()?])?);
             }
             byte @ 0x20..=0x7e => text.push(byte),
             _ => return None,

@@ -1,6 +1,7 @@
 //! Converts `application/x-www-form-urlencoded` (WHATWG URL, section 5.1) to JSON.
 
 use super::json::prefix;
+use crate::encoding::hex_text::decode_byte;
 use crate::encoding::json_text::{bytes_equal, first_special, push_byte, push_part};
 
 /// How many fields a form may have.
@@ -65,7 +66,7 @@ fn take_byte(text: &mut &[u8]) -> Option<u8> {
     let mut next = || text.split_off_first().copied();
     match next()? {
         b'+' => Some(b' '),
-        b'%' => u8::try_from(char::from(next()?).to_digit(16)? << 4 | char::from(next()?).to_digit(16)?).ok(),
+        b'%' => decode_byte([next()?, next()?]),
         byte => Some(byte),
     }
 }

@@ -3,7 +3,8 @@
 use sha2::{Digest as _, Sha256};
 
 use super::form::Fields;
-use crate::encoding::json_text::{push_hex, push_string, push_text};
+use crate::encoding::hex_text::push_hex;
+use crate::encoding::json_text::{push_string, push_text};
 use crate::http::headers::trim_ows;
 use crate::http::parameters::split_parameters;
 

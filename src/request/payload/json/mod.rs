@@ -10,6 +10,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use hex::FromHex;
+
 use super::error::CanonicalizeError;
 use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
@@ -504,8 +506,8 @@ impl<'a> Reader<'a> {
 
     /// Reads four hex digits.
     fn code_unit(&mut self) -> Result<u32, CanonicalizeError> {
-        let add = |code: u32, digit: &u8| Some(code << 4 | char::from(*digit).to_digit(16)?);
-        self.take(4)?.iter().try_fold(0, add).ok_or(CanonicalizeError::Syntax)
+        let bytes = FromHex::from_hex(self.take(4)?).map_err(|_| CanonicalizeError::Syntax)?;
+        Ok(u16::from_be_bytes(bytes).into())
     }
 
     #[inline(always)]
