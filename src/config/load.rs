@@ -4,7 +4,7 @@ use super::check::check;
 use super::checked::Config;
 use super::reader::field::Object;
 use super::reader::json::Json;
-use super::reader::problem::{ConfigError, ConfigErrors, Problems};
+use super::reader::problem::{ConfigError, ConfigErrors, ConfigWarning, Problems};
 use super::reader::protobuf::parse_struct;
 use super::reader::table::Group;
 use super::settings::PluginSettings;
@@ -15,14 +15,23 @@ use super::settings::PluginSettings;
 ///
 /// Every mistake at once, each with its place, the value given and what is allowed.
 pub fn load(bytes: &[u8]) -> Result<Config, ConfigErrors> {
+    load_with_warnings(bytes).map(|(config, _)| config)
+}
+
+/// Like [`load`], and also returns the path and the message of each of [`Config::warnings`].
+///
+/// # Errors
+///
+/// Those of [`load`].
+pub fn load_with_warnings(bytes: &[u8]) -> Result<(Config, Vec<ConfigWarning>), ConfigErrors> {
     let mut problems = Problems::default();
     let tree = parse(bytes).map_err(|message| problems.refuse("", message)).ok();
     let config = tree.and_then(|tree| read(&tree, &mut problems));
     let warnings = problems.into_warnings()?;
     // Each failure should have reported its reason. This message is the fallback.
-    config
-        .map(|config| Config { warnings, ..config })
-        .ok_or_else(|| single_error("configuration", "refused for an unknown reason"))
+    let mut config = config.ok_or_else(|| single_error("configuration", "refused for an unknown reason"))?;
+    config.warnings = warnings.iter().map(ToString::to_string).collect();
+    Ok((config, warnings))
 }
 
 fn single_error(path: &str, message: &str) -> ConfigErrors {

@@ -39,7 +39,9 @@ pub use statuses::{StatusMeaning, StatusRules};
 pub use self::{
     capacity::LEAST_BYTES_PER_RECORD,
     check::LEAST_EXECUTION_BYTES,
+    load::load_with_warnings,
     reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
+    reader::problem::ConfigWarning,
     reader::value::{Kind, Members, Setting, parse_duration, shown},
     settings::settings,
 };

@@ -17,12 +17,26 @@ pub struct ConfigError {
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
+/// A setting that is valid, but risky or without effect.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConfigWarning {
+    /// Where it is, as in `rules[0].on_failure`.
+    pub path: String,
+    pub message: String,
+}
+
+impl fmt::Display for ConfigWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path, self.message)
+    }
+}
+
 /// Collects errors and warnings. It drops duplicates, because an error in `defaults` recurs in every rule
 /// that inherits it.
 #[derive(Debug, Default)]
 pub(crate) struct Problems {
     errors: Vec<ConfigError>,
-    warnings: Vec<String>,
+    warnings: Vec<ConfigWarning>,
 }
 
 impl Problems {
@@ -32,11 +46,11 @@ impl Problems {
     }
 
     pub(crate) fn warn(&mut self, path: &str, message: impl fmt::Display) {
-        self.warnings.push(format!("{path}: {message}"));
+        self.warnings.push(ConfigWarning { path: path.to_owned(), message: message.to_string() });
     }
 
     /// The warnings, or the errors if there is any.
-    pub(crate) fn into_warnings(self) -> Result<Vec<String>, ConfigErrors> {
+    pub(crate) fn into_warnings(self) -> Result<Vec<ConfigWarning>, ConfigErrors> {
         if self.errors.is_empty() { Ok(once(self.warnings)) } else { Err(ConfigErrors(once(self.errors))) }
     }
 }

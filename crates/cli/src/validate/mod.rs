@@ -233,11 +233,11 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
         (path, "") => path.to_owned(),
         (path, inner) => format!("{path}: {inner}"),
     };
-    let config = match config::load(&plugin.json) {
-        Ok(config) => {
-            for warning in &config.warnings {
-                let (inner, message) = warning.split_once(": ").unwrap_or(("", warning));
-                report.warn("config", (&at(inner), plugin.line_at(inner)), message, "");
+    let config = match config::load_with_warnings(&plugin.json) {
+        Ok((config, warnings)) => {
+            for warning in warnings {
+                let line = plugin.line_at(&warning.path);
+                report.warn("config", (&at(&warning.path), line), warning.message, "");
             }
             Some(config)
         }
