@@ -14,6 +14,7 @@ const EXAMPLE_RESPONSE_BYTES: u64 = 2048;
 
 impl Config {
     /// Logs warnings and capacity notes.
+    #[doc(hidden)]
     pub fn log_remarks(&self) {
         for warning in &self.warnings {
             log::warn!("{warning}");
@@ -31,6 +32,7 @@ impl Config {
 
     /// Returns how many new keys per 100 seconds the embedded store sustains: `max_records` over the longest `record_ttl` of
     /// the active rules. `None` for Redis, or if all rules are off.
+    #[doc(hidden)]
     #[must_use]
     pub fn sustained_keys_per_100_seconds(&self) -> Option<u128> {
         let StoreConfig::SharedData(store) = &self.store else { return None };
@@ -41,6 +43,7 @@ impl Config {
 
     /// Returns the average size of a response, with its headers, up to which the embedded store keeps one for each of its `max_records`.
     /// `None` for Redis.
+    #[doc(hidden)]
     #[must_use]
     pub fn sustained_response_bytes(&self) -> Option<u64> {
         let StoreConfig::SharedData(store) = &self.store else { return None };
@@ -50,6 +53,7 @@ impl Config {
     }
 
     /// Says under which conditions [`Self::sustained_keys_per_100_seconds`] holds. `None` if there is no such rate.
+    #[doc(hidden)]
     #[must_use]
     pub fn capacity_note(&self) -> Option<String> {
         let (rate, bytes) = (self.sustained_keys_per_100_seconds()?, self.sustained_response_bytes()?);

@@ -52,6 +52,7 @@ impl PathMatcher {
     }
 
     /// The case-insensitive prefix of all covered paths.
+    #[doc(hidden)]
     #[must_use]
     pub fn beginning(&self) -> &str {
         let pattern = match self {

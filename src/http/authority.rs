@@ -53,6 +53,7 @@ impl<'a> Authority<'a> {
 
 /// Splits an authority into host and port, and strips the port's leading zeros. Colons inside an IPv6 literal are not
 /// separators.
+#[doc(hidden)]
 #[must_use]
 pub fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
     let digits = authority.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();

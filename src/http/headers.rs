@@ -77,6 +77,7 @@ impl HeaderBlock {
     }
 
     /// Returns the names in `list` that are present.
+    #[doc(hidden)]
     #[must_use]
     pub fn found(&self, list: &[&'static str]) -> Vec<&'static str> {
         list.iter().copied().filter(|name| self.first(name).is_some()).collect()
@@ -108,6 +109,7 @@ impl fmt::Debug for HeaderBlock {
 }
 
 /// Serializes headers for the host; [`HeaderBlock::parse`] is the inverse.
+#[doc(hidden)]
 #[must_use]
 pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<u8> {
     let data: usize = pairs.iter().map(|(name, value)| name.as_ref().len() + value.as_ref().len() + 2).sum();
@@ -129,6 +131,7 @@ pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<
 /// Trims optional whitespace (RFC 9110 section 5.5); returns the offset and the value.
 ///
 /// Envoy's HTTP/1 codec already trims it, but other codecs may not.
+#[doc(hidden)]
 #[must_use]
 pub fn trim_ows(value: &[u8]) -> (usize, &[u8]) {
     let is_ows = |byte: &u8| matches!(byte, b' ' | b'\t');

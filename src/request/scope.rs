@@ -187,6 +187,7 @@ fn is_of_request(part: &ScopePart) -> bool {
 }
 
 /// Returns the part's attribute path, which is empty for other sources.
+#[doc(hidden)]
 #[must_use]
 pub fn attribute_path(part: &ScopePart) -> Vec<&str> {
     match part {
@@ -338,6 +339,7 @@ fn certificate_property(field: CertificateField) -> &'static str {
 }
 
 /// A part's source and name, such as `header x-account-id`.
+#[doc(hidden)]
 #[must_use]
 pub fn label(part: &ScopePart) -> String {
     match part {

@@ -23,6 +23,7 @@ impl IdempotencyKey {
     ///
     /// # Errors
     /// Returns the first violation found.
+    #[doc(hidden)]
     pub fn from_value(value: &[u8], policy: &KeyPolicy) -> Result<Self, KeyError> {
         let mut key = Vec::with_capacity(value.len().min(policy.max_length));
         for (index, byte) in value.iter().enumerate() {
@@ -42,6 +43,7 @@ impl IdempotencyKey {
     }
 
     /// Joins values into one key, with length prefixes if there are several.
+    #[doc(hidden)]
     #[must_use]
     pub fn join(mut values: Vec<Self>) -> Option<Self> {
         if values.len() < 2 {
@@ -58,6 +60,7 @@ impl IdempotencyKey {
     }
 
     /// Returns a short hash that identifies the key across hops, whose store keys differ.
+    #[doc(hidden)]
     #[must_use]
     pub fn digits(&self) -> ShortHex {
         ShortHex::of(&Sha256::digest(&self.0).into())

@@ -54,6 +54,7 @@ impl StoreKey {
     }
 
     /// Derives the key that stores the redirect for the fingerprint `request`. The redirected request uses the original key.
+    #[doc(hidden)]
     #[must_use]
     pub fn of_redirect(&self, request: &[u8; 32]) -> StoreKey {
         let mut hasher = Sha256::new();
@@ -70,11 +71,13 @@ impl StoreKey {
     }
 
     /// Attributes the key to `caller`.
+    #[doc(hidden)]
     #[must_use]
     pub fn of_caller(self, caller: Caller) -> StoreKey {
         StoreKey { caller, ..self }
     }
 
+    #[doc(hidden)]
     #[must_use]
     pub fn caller(&self) -> Caller {
         self.caller
@@ -98,6 +101,7 @@ impl StoreKey {
     }
 
     /// Returns the first 16 bytes, which identify a table entry.
+    #[doc(hidden)]
     #[must_use]
     pub fn tag(&self) -> [u8; 16] {
         self.hash.first_chunk().copied().unwrap_or_default()

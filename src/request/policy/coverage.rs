@@ -58,6 +58,7 @@ impl Bypass {
     }
 
     /// The access log's line for a request that passes; `rule` is `-` where none covers it.
+    #[doc(hidden)]
     #[must_use]
     pub fn log_line(self, rule: &str) -> String {
         format!("bypassed.{} rule={rule} attempt=0 key=-", self.as_str())
@@ -76,7 +77,7 @@ pub enum RouteOverride {
 }
 
 /// Finds the rule for a request. Safe methods and CONNECT pass even where the route names a rule. Another spelling of a
-/// covered method is covered, since services may take it for the same: see [`misspelt_method`].
+/// covered method is covered, since services may take it for the same.
 #[must_use]
 pub fn decide_coverage<'c>(
     rules: &'c [Rc<Rule>],
