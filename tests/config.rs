@@ -1,7 +1,6 @@
-//! One bad file per mistake, with the exact text an operator reads; good files with their exact warnings.
+//! One configuration per mistake, with the exact text an operator reads; valid ones with their exact warnings.
 //!
-//! `tests/config/bad/x.json` goes with `x.expected`. `tests/config/good/x.json` goes with `x.warnings`, and
-//! without that file has none.
+//! The cases are in `tests/config/`, in the format of [`testkit::config_cases`].
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "clippy.toml allows them only inside test functions")]
 
@@ -13,11 +12,11 @@ use idempotency::config::{
     RedisConfig, Rule, Scope, ScopePart, ServerConfig, SharedDataConfig, StatusMeaning, Statuses,
     StoreConfig, Unprotectable, WhenFull, load,
 };
-use testkit::files::{files, read};
+use testkit::config_cases;
 
 fn good(name: &str) -> Config {
-    let json = read(format!("tests/config/good/{name}.json"));
-    load(json.as_bytes()).unwrap_or_else(|errors| panic!("{name}.json was refused:\n{errors}"))
+    let json = &config_cases::named(name).input;
+    load(json.as_bytes()).unwrap_or_else(|errors| panic!("{name} was refused:\n{errors}"))
 }
 
 fn refusal(json: &str) -> String {
@@ -34,20 +33,14 @@ fn with_rule(settings: &str) -> String {
 
 #[test]
 fn every_bad_file_is_refused_with_its_text() {
-    let [inputs, texts] = ["json", "expected"].map(|kind| files("tests/config/bad", kind));
-    assert!(
-        inputs.len() > 50 && inputs.len() == texts.len(),
-        "{} files, {} texts",
-        inputs.len(),
-        texts.len()
-    );
+    assert!(config_cases::refused().count() > 200);
     let mut wrong = Vec::new();
-    for file in inputs {
-        let expected = read(file.with_extension("expected"));
-        match load(read(&file).as_bytes()) {
-            Ok(_) => wrong.push(format!("{file:?} was accepted")),
-            Err(errors) if format!("{errors}\n") == expected => {}
-            Err(errors) => wrong.push(format!("{file:?}:\n got: {errors}\nwant: {expected}")),
+    for case in config_cases::refused() {
+        let (name, expected) = (&case.name, case.messages.join("\n"));
+        match load(case.input.as_bytes()) {
+            Ok(_) => wrong.push(format!("{name} was accepted")),
+            Err(errors) if errors.to_string() == expected => {}
+            Err(errors) => wrong.push(format!("{name}:\n got: {errors}\nwant: {expected}")),
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n\n"));
@@ -55,12 +48,9 @@ fn every_bad_file_is_refused_with_its_text() {
 
 #[test]
 fn every_good_file_is_accepted_with_its_warnings_and_no_others() {
-    let [inputs, texts] = ["json", "warnings"].map(|kind| files("tests/config/good", kind));
-    assert!(!texts.is_empty() && texts.iter().all(|text| inputs.contains(&text.with_extension("json"))));
-    for file in inputs {
-        let (name, text) = (file.file_stem().unwrap().to_str().unwrap(), file.with_extension("warnings"));
-        let warnings: String = good(name).warnings.iter().map(|warning| format!("{warning}\n")).collect();
-        assert_eq!(warnings, if texts.contains(&text) { read(text) } else { String::new() }, "{name}.json");
+    assert!(config_cases::accepted().any(|case| !case.messages.is_empty()));
+    for case in config_cases::accepted() {
+        assert_eq!(good(&case.name).warnings, case.messages, "{}", case.name);
     }
 }
 
@@ -238,11 +228,11 @@ fn every_setting_arrives_where_it_belongs() {
     assert_eq!(rule.keep_response_headers, ["set-cookie"]);
 }
 
-/// The settings of Redis in a good file.
+/// The settings of Redis in an accepted case.
 fn redis(name: &str) -> RedisConfig {
     match good(name).store {
         StoreConfig::Redis(redis) => redis,
-        StoreConfig::SharedData(_) => panic!("{name}.json has another store"),
+        StoreConfig::SharedData(_) => panic!("{name} has another store"),
     }
 }
 

@@ -9,6 +9,7 @@
 )]
 
 pub mod client;
+pub mod config_cases;
 pub mod deployment;
 pub mod envoy;
 pub mod execution;

@@ -222,11 +222,11 @@ fn a_body_is_shown_as_it_is_compared() {
 
 #[test]
 fn the_default_port_of_a_url_is_not_part_of_the_fingerprint() {
+    let scratch = Scratch::new();
+    let file = scratch.put_case("minimal");
     let fingerprint = |url: &str| {
         let curl = format!("curl {url}/pay -H 'Idempotency-Key: 1' -H 'x-account-id: alice' -d amount=1");
-        let file = testkit::files::project("tests/config/good/minimal.json");
-        let report =
-            run(&["explain", "--json", file.to_str().unwrap(), "--curl", &curl]).expect(0, "").json();
+        let report = run(&["explain", "--json", &file, "--curl", &curl]).expect(0, "").json();
         report["claim"]["fingerprint"].as_str().unwrap().to_owned()
     };
     assert_eq!(fingerprint("https://shop:443"), fingerprint("https://shop"));

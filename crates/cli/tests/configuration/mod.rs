@@ -25,4 +25,9 @@ impl Scratch {
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     }
+
+    /// Writes the configuration of a case of `tests/config/`.
+    pub fn put_case(&self, name: &str) -> String {
+        self.put(&format!("{name}.json"), &testkit::config_cases::named(name).input)
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, load, parse_duration};
 use serde_json::{Map, Value, json};
+use testkit::config_cases;
 
 use super::{project, read};
 use crate::records::command::run;
@@ -22,18 +23,12 @@ fn judge() -> impl Fn(&Value) -> bool {
     move |document| schemas.validate(document, index).is_ok()
 }
 
-fn files(folder: &str) -> Vec<(String, String)> {
-    let files = testkit::files::files(folder, "json");
-    files.iter().map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), read(path))).collect()
-}
-
 #[test]
 fn the_schema_accepts_every_good_configuration() {
     let accepts = judge();
-    let good = files("tests/config/good");
-    assert!(good.len() > 20);
-    for (name, text) in good {
-        assert!(accepts(&serde_json::from_str(&text).unwrap()), "{name}");
+    assert!(config_cases::accepted().count() > 20);
+    for case in config_cases::accepted() {
+        assert!(accepts(&serde_json::from_str(&case.input).unwrap()), "{}", case.name);
     }
     let camel = r#"{"store": {"sharedData": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     assert!(load(camel.as_bytes()).is_ok());
@@ -95,11 +90,11 @@ const BEYOND_A_SCHEMA: &[&str] = &[
 fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
     let accepts = judge();
     let mut accepted = Vec::new();
-    for (name, text) in files("tests/config/bad") {
+    for case in config_cases::refused() {
         // A schema does not apply to invalid JSON.
-        let Ok(document) = serde_json::from_str::<Value>(&text) else { continue };
+        let Ok(document) = serde_json::from_str::<Value>(&case.input) else { continue };
         if accepts(&document) {
-            accepted.push(name);
+            accepted.push(case.name.as_str());
         }
     }
     assert_eq!(accepted, BEYOND_A_SCHEMA);

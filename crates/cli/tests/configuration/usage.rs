@@ -1,6 +1,6 @@
 //! What every subcommand has in common.
 
-use super::{Scratch, project};
+use super::Scratch;
 use crate::records::command::{command, run};
 
 #[test]
@@ -35,8 +35,8 @@ fn a_failure_is_json_where_json_was_asked_for() {
 
 #[test]
 fn a_pipe_has_no_colour_unless_it_is_asked_for() {
-    let file = project("tests/config/good/minimal.json");
-    let file = file.to_str().unwrap();
+    let scratch = Scratch::new();
+    let file = &scratch.put_case("minimal");
     assert!(!run(&["validate", file]).expect(0, "ok").out.contains('\u{1b}'));
     assert!(run(&["--color", "always", "validate", file]).expect(0, "ok").out.contains('\u{1b}'));
     let output =

@@ -1,6 +1,7 @@
 //! `validate` finds each thing that an operator must not forget, and nothing in the project's own files.
 
 use serde_json::Value;
+use testkit::config_cases;
 
 use super::{Scratch, project, read};
 use crate::records::command::{Ended, run};
@@ -50,13 +51,11 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
 
 #[test]
 fn a_plugin_configuration_is_told_what_the_filter_would_say() {
-    let folder = project("tests/config/bad");
+    let scratch = Scratch::new();
     for name in ["all_at_once", "scope_empty", "document_not_json", "duplicate_spelling"] {
-        let file = folder.join(name).with_extension("json");
-        let expected = std::fs::read_to_string(folder.join(name).with_extension("expected")).unwrap();
-        let ended = run(&["--json", "validate", file.to_str().unwrap()]).expect(1, "");
+        let ended = run(&["--json", "validate", &scratch.put_case(name)]).expect(1, "");
         let told = fields(&ended, ["path", "message"], ": ");
-        assert_eq!(told.join("\n").trim_end(), expected.trim_end(), "{name}");
+        assert_eq!(told, config_cases::named(name).messages, "{name}");
     }
 }
 
@@ -194,7 +193,7 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
 #[test]
 fn a_file_without_the_filter_and_standard_input() {
     validate("static_resources: {}\n", &[]).expect(1, "no-filter");
-    let text = read("tests/config/good/minimal.json");
+    let text = &config_cases::named("minimal").input;
     let ended = crate::records::command::run_with(&["validate", "-"], text.as_bytes(), |_| {});
     ended.expect(0, "found 1 filter");
 }

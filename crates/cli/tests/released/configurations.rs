@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use testkit::config_cases;
 use testkit::files::files;
 
 use crate::build::{Build, VERSIONS, released};
@@ -13,6 +14,7 @@ const MARK: &str = "\n======== ";
 /// Joins the files of a release into one text. A fuzzer's input is included if the release accepts it.
 fn collect(version: &'static str) -> String {
     let source = released(version, "source");
+    // Releases up to 0.2.0 have a file for each accepted configuration, and later ones have case files.
     let folders = [("envoy", "yaml"), ("deploy/envoy.yaml", "yaml"), ("tests/config/good", "json")];
     let mut paths = folders.map(|(folder, extension)| files(source.join(folder), extension)).concat();
     let corpus =
@@ -27,6 +29,9 @@ fn collect(version: &'static str) -> String {
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
         write!(all, "{MARK}{}\n{text}", path.strip_prefix(&source).unwrap().display()).unwrap();
+    }
+    for case in config_cases::of_source_tree(&source).iter().filter(|case| case.is_accepted) {
+        write!(all, "{MARK}tests/config/{}.json\n{}", case.name, case.input).unwrap();
     }
     all
 }
