@@ -56,13 +56,6 @@ impl Bypass {
             Bypass::NoKey => "no_key",
         }
     }
-
-    /// The access log's line for a request that passes; `rule` is `-` where none covers it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn log_line(self, rule: &str) -> String {
-        format!("bypassed.{} rule={rule} attempt=0 key=-", self.as_str())
-    }
 }
 
 /// An override from route metadata.
