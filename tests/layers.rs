@@ -11,8 +11,8 @@ use testkit::files::{files, read};
 
 /// From the bottom up. A layer may import only those before it.
 const LAYERS: &[&str] = &[
-    "sorted", "encoding", "clock", "cas", "http", "config", "request", "record", "quota", "response",
-    "metrics", "store", "exchange", "worker", "host",
+    "encoding", "clock", "cas", "http", "config", "request", "record", "quota", "response", "metrics",
+    "store", "exchange", "worker", "host",
 ];
 
 /// A path from the crate's root, such as `["store", "redis"]`.

@@ -5,8 +5,8 @@ use crate::config::Rule;
 pub use crate::http::header_names::PROTECTION_HEADER;
 use crate::http::header_names::{HOP_BY_HOP, NOT_KEPT, NOT_KEPT_PREFIXES, is_listed};
 use crate::http::headers::{HeaderBlock, serialize_pairs};
+use crate::http::name_set::NameSet;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
-use crate::sorted::NameSet;
 
 /// The `code_details` of a replay.
 pub const REPLAYED: &str = "idempotency_replayed";

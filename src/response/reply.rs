@@ -1,7 +1,7 @@
 //! Local replies: refusals and replays.
 
 use crate::http::headers::{HeaderBlock, serialize_pairs};
-use crate::sorted::NameSet;
+use crate::http::name_set::NameSet;
 
 /// A reply made by the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
