@@ -150,7 +150,7 @@ cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests 
 .PHONY: native-test
 native-test: setup setup-redis build build-test-hooks build-tests ## test the native module, alone and on one Redis with the Wasm module
 	@$(WITH_TEST_MODULE) "$$(scripts/install-envoy.sh)" --mode validate -c envoy/native.yaml -l warning
-	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native/tests/*.rs))))
+	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native*/tests/*.rs))))
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(ON_NATIVE) $(WASM_ONLY)
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- $(ON_BOTH) records::envoy::
 
@@ -197,7 +197,7 @@ clients: setup setup-node build build-test-hooks ## run the client guide's code,
 .PHONY: native-miri
 native-miri: ## run Miri over the native module's `unsafe` code; installs Miri for rustup's nightly
 	rustup component add --toolchain nightly miri rust-src
-	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --test hooks
+	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --lib
 
 .PHONY: native-asan
 native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e

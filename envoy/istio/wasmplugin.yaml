@@ -1,4 +1,4 @@
-# Istio 1.27 or newer: the filter at the ingress gateway by a WasmPlugin, for routes where the head of a request says enough.
+# Istio 1.28 or newer: the filter at the ingress gateway by a WasmPlugin, for routes where the head of a request says enough.
 #
 # Two limits:
 # - It can't set allow_on_headers_stop_iteration, so the body is no part of the fingerprint: a reused key with another body of

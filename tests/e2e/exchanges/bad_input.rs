@@ -560,7 +560,7 @@ async fn random_http2_requests_never_trap_the_filter() {
 
 // ---- configuration
 
-/// Plugin configurations, and what the log must say of each. `tests/config/bad` has every mistake.
+/// Plugin configurations, and what the log must say of each. `tests/config/` has every mistake.
 fn malformed() -> [(Value, &'static str); 6] {
     let store = json!({"shared_data": {"max_records": 0}});
     [

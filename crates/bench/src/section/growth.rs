@@ -80,7 +80,6 @@ fn with_rules(bench: &Bench, around: Around) -> Fallible<Value> {
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
     let point = |(name, size)| Some(Point { size, samples: vec![("first".to_owned(), *measured.of(name)?)] });
     let points: Vec<Point> = SIZES.into_iter().filter_map(point).collect();
-    draw("rules", "Throughput of first executions against rules", "rules", &points, false)?;
     Ok(describe(&points))
 }
 
