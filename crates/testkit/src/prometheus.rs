@@ -45,7 +45,7 @@ impl History {
 pub struct Prometheus {
     _process: Process,
     port: Port,
-    directory: TempDir,
+    _directory: TempDir,
 }
 
 impl Prometheus {
@@ -87,21 +87,13 @@ impl Prometheus {
             .arg(format!("--web.listen-address={addr}"))
             .args(["--storage.tsdb.retention.time=100y", "--log.level=warn"]);
         let process = Process::start(command, at("log"));
-        let prometheus = Prometheus { _process: process, port, directory };
+        let prometheus = Prometheus { _process: process, port, _directory: directory };
         poll_until(PATIENCE, "Prometheus is ready", async || {
             let answer = send_once(addr, Protocol::Http1, &Request::get("/-/ready")).await;
             answer.is_ok_and(|answer| answer.status == 200).then_some(())
         })
         .await;
         prometheus
-    }
-
-    pub fn url(&self) -> String {
-        format!("http://{}", self.port.addr())
-    }
-
-    pub fn directory(&self) -> &Path {
-        self.directory.path()
     }
 
     /// Returns the `data` of an API response.

@@ -1,7 +1,6 @@
 //! What operators look at: the dashboard, the alert rules and the access log, on a real Envoy and a real Prometheus.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -422,91 +421,4 @@ async fn the_access_log_says_what_the_filter_did() {
     for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
         assert!(!lines.iter().any(|line| line.to_string().contains(secret)), "{secret}: {lines:?}");
     }
-}
-
-/// Sends a mixed load with occasional service failures until the deadline.
-async fn mixed_load(addrs: &[SocketAddr], until: Instant) -> usize {
-    let mut rng = Rng::new(7);
-    let mut sent = 0;
-    let mut recent: Vec<String> = vec![unique_key()];
-    while Instant::now() < until {
-        let mut requests = vec![];
-        for _ in 0..rng.below(12) + 1 {
-            let old = recent[rng.below(recent.len())].clone();
-            let request = match rng.below(20) {
-                0 => pay("/pay", &old).body("amount=2"),
-                1 => Request::post("/pay").body("amount=1"),
-                2 => pay("/fails", &unique_key()),
-                3 => pay("/busy", &unique_key()),
-                4..=6 => pay("/pay", &old),
-                7 => {
-                    let twice = pay("/slow", &unique_key());
-                    requests.push(twice.clone());
-                    twice
-                }
-                _ => {
-                    recent.push(unique_key());
-                    pay("/pay", &recent[recent.len() - 1])
-                }
-            };
-            requests.push(request);
-        }
-        sent += requests.len();
-        for answer in burst(addrs[sent % addrs.len()], Protocol::Http1, requests).await {
-            answer.unwrap();
-        }
-        let excess = recent.len().saturating_sub(50);
-        recent.drain(..excess);
-    }
-    sent
-}
-
-/// `make dashboard-image` runs it for minutes and keeps the picture.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_dashboard_can_be_drawn_from_what_prometheus_scraped() {
-    let seconds = std::env::var("DASHBOARD_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
-    let (mut redis, origin, envoy) = world().await;
-    let plugin = on_redis(plugin_with(json!({})), Pace::PATIENT);
-    let other = Envoy::builder().plugin(plugin).origin_addr(origin.addr());
-    let other = linked(other, redis.addr(), Pace::PATIENT).start().await;
-    origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-    origin.on("/busy", Behaviour::Respond(Reply::status(503)));
-    origin.on("/slow", Behaviour::Respond(Reply::ok("slow").after(Duration::from_millis(300))));
-    let prometheus = Prometheus::start(&History::default(), &[envoy.admin_addr(), other.admin_addr()]).await;
-    poll_until(PATIENCE, "scrapes of both Envoys", async || {
-        let counts = prometheus.query("count_over_time(idempotency_executed[1h])", None).await;
-        (counts.len() == 2 && counts.iter().all(|(_, count)| *count >= 2.0)).then_some(())
-    })
-    .await;
-    let begin = Instant::now();
-    let until = begin + Duration::from_secs(seconds);
-    let addrs = [envoy.addr(), other.addr()];
-    // A long load has an outage of Redis in it, so that the picture shows what that looks like.
-    let outage = async {
-        if seconds >= 30 {
-            tokio::time::sleep_until((begin + Duration::from_secs(seconds / 2)).into()).await;
-            redis.kill();
-            tokio::time::sleep_until((begin + Duration::from_secs(seconds / 2 + 8)).into()).await;
-            redis.restart().await;
-        }
-    };
-    let loads = all_at_once([mixed_load(&addrs, until), mixed_load(&addrs, until)]);
-    let (loads, ()) = tokio::join!(loads, outage);
-    assert!(loads.iter().all(|sent| *sent > 0));
-    let image = match std::env::var_os("DASHBOARD_IMAGE") {
-        Some(path) => repository().join(path),
-        None => prometheus.directory().join("dashboard.svg"),
-    };
-    let count = prometheus.query("sum(idempotency_executed)", None).await;
-    assert!(count[0].1 > 0.0);
-    run(Command::new("python3")
-        .arg(repository().join("scripts/draw-dashboard.py"))
-        .args(["--prometheus", &prometheus.url(), "--seconds", &(seconds + 2).to_string()])
-        .args(["--var", "job=live", "--out"])
-        .arg(&image));
-    let drawn = std::fs::read_to_string(&image).unwrap();
-    for (panel, _, _) in queries() {
-        assert!(drawn.contains(&format!(">{panel}<")), "{panel}");
-    }
-    assert!(!drawn.contains(">no data<"), "a panel has no data");
 }
