@@ -65,11 +65,9 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     }
 }
 
-/// Returns the claim-copying filter from docs/native.md.
+/// The filter that copies the claims of `jwt_authn` to where the native module can read them.
 pub fn claims_filter() -> Value {
-    let page = std::fs::read_to_string(repository().join("docs/native.md")).expect("the page");
-    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
-    value_of(blocks.find(|block| block.contains("set_filter_state")).expect("the filter"))
+    value_of(include_str!("claims_filter.yaml"))
 }
 
 /// The URL of the Redis that the link of this configuration leads to.
@@ -111,5 +109,19 @@ fn name_redis(plugin: &mut Value, redis: &str) {
         && store.remove("cluster").is_some()
     {
         store.insert("url".to_owned(), json!(redis));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_shows_the_claims_filter_that_the_tests_run() {
+        let page = crate::files::read("docs/native.md");
+        let blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
+        let shown: Vec<Value> =
+            blocks.filter(|block| block.contains("set_filter_state")).map(value_of).collect();
+        assert_eq!(shown, [claims_filter()]);
     }
 }
