@@ -380,7 +380,7 @@ fn words_of(reply: &ClaimReply) -> Vec<Vec<u8>> {
 }
 
 fn unhex<const N: usize>(digits: &[u8]) -> [u8; N] {
-    let digits = std::str::from_utf8(digits).unwrap();
-    assert_eq!(digits.len(), 2 * N);
-    std::array::from_fn(|at| u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).unwrap())
+    let mut bytes = [0; N];
+    hex::decode_to_slice(digits, &mut bytes).unwrap();
+    bytes
 }

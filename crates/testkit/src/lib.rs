@@ -34,9 +34,8 @@ pub mod tls;
 pub mod wait;
 pub mod wire;
 
-use std::hash::{BuildHasher, Hasher, RandomState};
-
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 pub use client::{
     Client, ClientError, H1, H2, H2Stream, Pending, Protocol, Request, Response, burst, refusal, send_once,
@@ -68,16 +67,7 @@ pub use wire::{Direction, Speed, Wire};
 
 /// A key no other test uses, in the form of a UUID.
 pub fn unique_key() -> String {
-    let random = || RandomState::new().build_hasher().finish();
-    let (high, low) = (random(), random());
-    format!(
-        "{:08x}-{:04x}-4{:03x}-a{:03x}-{:012x}",
-        high >> 32,
-        (high >> 16) & 0xffff,
-        high & 0xfff,
-        low >> 52,
-        low & 0xffff_ffff_ffff
-    )
+    Uuid::new_v4().to_string()
 }
 
 /// The smallest useful plugin configuration: the embedded store and one rule for every POST and PATCH.

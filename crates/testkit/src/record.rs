@@ -10,12 +10,12 @@ use idempotency::record::{ClaimTerms, Owner, Reason};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::redis::operation::{read_claim, read_write};
-use idempotency::store::redis::resp::Value;
+use idempotency::store::redis::resp::{Value, decode, encode_command};
 use idempotency::store::redis::script::Call;
 use idempotency::store::redis::{Fault, Operation, SCRIPTS};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
-use crate::redis::{RedisServer, reply_of, send};
+use crate::redis::RedisServer;
 use crate::wait::{PATIENCE, wait_until};
 
 pub const PREFIX: &str = "idem:";
@@ -93,8 +93,10 @@ impl RedisServer {
     }
 
     fn operate<T>(&self, operation: &Operation, read: fn(&[Value<'_>]) -> T) -> T {
-        let reply = send(self.addr(), &operation.argv(PREFIX, &SCRIPTS, Call::Text, 0, u64::MAX));
-        let Value::Array(words) = reply_of(&reply) else { panic!("{}", reply.escape_ascii()) };
+        let mut command = Vec::new();
+        encode_command(&mut command, &operation.argv(PREFIX, &SCRIPTS, Call::Text, 0, u64::MAX));
+        let reply = self.call(&command);
+        let Ok((Value::Array(words), _)) = decode(&reply) else { panic!("{}", reply.escape_ascii()) };
         // Skip the nonce and the time.
         read(&words[2..])
     }

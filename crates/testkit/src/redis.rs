@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use idempotency::store::redis::resp;
+use redis::{
+    Client, Cmd, ConnectionLike as _, IntoConnectionInfo as _, RedisConnectionInfo, RedisResult, Value,
+};
 use tempfile::TempDir;
 
 use crate::port::Port;
@@ -60,7 +62,7 @@ impl RedisServer {
 
     /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub fn command(&self, argv: &[&str]) -> String {
-        text(&reply_of(&send(self.addr(), argv)))
+        command(self.addr(), argv)
     }
 
     /// Sends SIGKILL.
@@ -118,14 +120,13 @@ impl Redis {
     /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub async fn ask(&self, argv: &[&str]) -> String {
         let (addr, argv) = (self.addr(), argv.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
-        blocking(move || text(&reply_of(&send(addr, &argv)))).await
+        blocking(move || command(addr, &argv)).await
     }
 
     /// Whether it runs and is not paused.
     pub async fn answers(&self) -> bool {
         let addr = self.addr();
-        let ping = blocking(move || exchange(addr, b"PING\r\nQUIT\r\n", Duration::from_millis(500))).await;
-        ping.is_ok_and(|reply| !reply.is_empty())
+        blocking(move || query(addr, &["PING"], Duration::from_millis(500))).await.is_ok()
     }
 
     /// Sends SIGKILL.
@@ -198,8 +199,7 @@ impl Sentinel {
     /// Runs a command and returns the raw reply.
     pub async fn command(&self, argv: &'static [&str]) -> String {
         let addr = self.addr();
-        let mut body = Vec::new();
-        resp::encode_command(&mut body, argv);
+        let mut body = Cmd::new().arg(argv).get_packed_command();
         // A Sentinel may not know QUIT; every server closes after a broken command.
         body.extend(b"*x\r\n");
         let reply = blocking(move || exchange(addr, &body, PATIENCE)).await;
@@ -216,22 +216,40 @@ fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process 
         .args(arguments)
         .current_dir(&directory);
     let mut process = Process::start(command, directory.join("redis.log"));
-    let is_ready = || {
-        let reply = exchange(addr, b"PING\r\nQUIT\r\n", PATIENCE).unwrap_or_default();
-        !reply.is_empty() && !reply.starts_with(b"-LOADING")
+    // A refusal, such as NOAUTH, also shows that it serves.
+    let is_ready = || match query(addr, &["PING"], PATIENCE) {
+        Ok(Value::ServerError(error)) => error.code() != "LOADING",
+        reply => reply.is_ok(),
     };
     process.wait_ready(is_ready).unwrap_or_else(|why| panic!("{why}"));
     process
 }
 
-/// Sends one command.
-pub(crate) fn send(addr: SocketAddr, argv: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut body = Vec::new();
-    resp::encode_command(&mut body, argv);
-    resp::encode_command(&mut body, &["QUIT"]);
-    exchange(addr, &body, PATIENCE).expect("a reply of Redis")
+/// Runs a command on a connection of its own. An error reply is a [`Value::ServerError`].
+fn query(addr: SocketAddr, argv: &[impl AsRef<str>], limit: Duration) -> RedisResult<Value> {
+    // Tests count the commands that a server has seen.
+    let settings = RedisConnectionInfo::default().set_skip_set_lib_name();
+    let server = (addr.ip().to_string(), addr.port()).into_connection_info()?.set_redis_settings(settings);
+    let mut connection = Client::open(server)?.get_connection_with_timeout(limit)?;
+    connection.set_read_timeout(Some(limit))?;
+    connection.req_command(Cmd::new().arg(argv.iter().map(AsRef::as_ref).collect::<Vec<&str>>()))
 }
 
+fn command(addr: SocketAddr, argv: &[impl AsRef<str>]) -> String {
+    text(query(addr, argv, PATIENCE).expect("a reply of Redis"))
+}
+
+fn text(value: Value) -> String {
+    match value {
+        Value::Nil => String::new(),
+        Value::BulkString(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Value::Array(values) => values.into_iter().map(text).collect::<Vec<_>>().join("\n"),
+        Value::ServerError(error) => panic!("{error}"),
+        scalar => redis::from_redis_value(scalar).expect("a status or a number"),
+    }
+}
+
+/// Sends bytes and reads until the server closes, for tests of what is on the wire.
 pub(crate) fn exchange(addr: SocketAddr, body: &[u8], limit: Duration) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&addr, limit)?;
     stream.set_read_timeout(Some(limit))?;
@@ -239,18 +257,4 @@ pub(crate) fn exchange(addr: SocketAddr, body: &[u8], limit: Duration) -> io::Re
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply)?;
     Ok(reply)
-}
-
-pub(crate) fn reply_of(reply: &[u8]) -> resp::Value<'_> {
-    resp::decode(reply).unwrap_or_else(|error| panic!("{error:?}: {}", reply.escape_ascii())).0
-}
-
-fn text(value: &resp::Value<'_>) -> String {
-    match value {
-        resp::Value::Simple(text) | resp::Value::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        resp::Value::Error(text) => panic!("{}", text.escape_ascii()),
-        resp::Value::Integer(number) => number.to_string(),
-        resp::Value::Null => String::new(),
-        resp::Value::Array(values) => values.iter().map(text).collect::<Vec<_>>().join("\n"),
-    }
 }

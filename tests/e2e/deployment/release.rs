@@ -28,8 +28,7 @@ fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
 }
 
 fn digest(data: &[u8]) -> String {
-    let hex: String = Sha256::digest(data).iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("sha256:{hex}")
+    format!("sha256:{}", hex::encode(Sha256::digest(data)))
 }
 
 fn json_of(data: &[u8]) -> Value {

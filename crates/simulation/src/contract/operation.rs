@@ -11,8 +11,6 @@ use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
-use crate::Rng;
-
 pub const LEASE: Duration = Duration::from_secs(60);
 pub const LIFE: Duration = Duration::from_secs(3_600);
 
@@ -67,8 +65,8 @@ pub fn owner(number: u64) -> Owner {
 }
 
 fn spread<const N: usize>(seed: u64) -> [u8; N] {
-    let (mut bytes, mut random) = ([0; N], Rng::new(seed));
-    bytes.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random.next().to_le_bytes()));
+    let mut bytes = [0; N];
+    fastrand::Rng::with_seed(seed).fill(&mut bytes);
     bytes
 }
 

@@ -3,7 +3,6 @@
 //! Each case gets a [`Subject`], uses fresh keys and advances time itself. It needs no existing data, so the list
 //! can run repeatedly against one store.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -75,7 +74,7 @@ pub fn run_all(subject: &mut dyn Subject) {
 
 /// Returns bytes that are unique across calls and runs.
 fn unique<const N: usize>() -> [u8; N] {
-    std::array::from_fn(|_| RandomState::new().hash_one(0u8).to_le_bytes()[0])
+    std::array::from_fn(|_| fastrand::u8(..))
 }
 
 fn fresh_key() -> StoreKey {

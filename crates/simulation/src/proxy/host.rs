@@ -258,8 +258,7 @@ impl Host for FakeHost {
 
     /// Every variable is set, each to a distinct key.
     fn variable(&self, name: &str) -> Option<String> {
-        let digits: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
-        Some(format!("{digits:0>64}"))
+        Some(format!("{:0>64}", hex::encode(name)))
     }
 
     fn set_tick(&mut self, period: Duration) -> bool {
