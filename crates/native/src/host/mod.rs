@@ -159,6 +159,12 @@ impl Host for Envoy {
         now()
     }
 
+    /// Miri has no wall clock unless it also gives up its virtual time, which keeps the slow tests within their timeouts.
+    #[cfg(miri)]
+    fn unix_seconds(&self) -> u64 {
+        now().as_millis() / 1_000
+    }
+
     fn random(&self, bytes: &mut [u8]) -> bool {
         getrandom::fill(bytes).is_ok()
     }
