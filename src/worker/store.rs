@@ -76,7 +76,7 @@ pub enum By {
     Outbox(EntryId),
     /// A probe: it shows whether the store accepts writes.
     Probe,
-    /// A probe for a claim of the spill with this index in [`SpillIndex`](super::spill_index::Aliases).
+    /// A probe for a claim of the spill with this index in [`SpillIndex`](super::spill_index::SpillIndex).
     Alias(usize),
     /// A probe for a record that a limit counts.
     Witness,
