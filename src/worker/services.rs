@@ -89,7 +89,7 @@ impl<H: Host> Services<H> {
     pub fn log(&mut self, stream: StreamId, entry: &LogEntry<'_>) -> Result<(), HostError> {
         let mut result = Ok(());
         entry.publish(self.log_fields, |name, value| {
-            result = result.and(self.host.publish(stream, name, &value))
+            result = result.and_then(|()| self.host.publish(stream, name, &value))
         });
         result
     }

@@ -57,6 +57,20 @@ fn every_test_that_is_named_exists() {
     assert!(count > 200, "only {count} tests are named");
 }
 
+#[test]
+fn every_row_of_the_evidence_cites_a_test() {
+    for page in ["docs/dev/evidence.md", "docs/dev/cases.md"] {
+        let text = read(page);
+        let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
+        let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
+        assert!(rows.len() > 100, "{page} has only {} rows", rows.len());
+        for row in rows {
+            let last_cell = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap();
+            assert!(last_cell.split('`').skip(1).step_by(2).any(is_path), "{page}: {row}");
+        }
+    }
+}
+
 /// The tests that a text names, as `file::function`.
 fn named_tests(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.split('`').skip(1).step_by(2).filter_map(|word| {

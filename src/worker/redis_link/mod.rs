@@ -1,14 +1,14 @@
 //! Connects one worker to Redis, by open streams, by callouts to an HTTP gateway, or by the host's own client.
 
-mod client;
 mod gateway;
+mod host_client;
 mod streams;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use self::client::Client;
 use self::gateway::Gateway;
+use self::host_client::Client;
 use self::streams::Streams;
 use super::host::{AnswerSize, CalloutId, Host, PipeId};
 use super::store::{Request, Ticket};
