@@ -87,6 +87,17 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone() {
 }
 
 #[test]
+fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run() {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    begin_upload(&redis, &holder, &large(300_000));
+    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    redis.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
+    redis.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
+}
+
+#[test]
 fn only_the_owner_goes_on_with_an_upload_or_ends_it() {
     let (holder, stranger) = (claim_ref(1, 1), claim_ref(1, 2));
     let write = |size| Write::Complete { response: large(size).into(), record_ttl: LIFE };

@@ -60,7 +60,7 @@ macro_rules! script {
 ///
 /// `tests/redis_store` asks a real Redis for the digests and prints the right ones when a script was changed.
 pub const SCRIPTS: Scripts = Scripts {
-    claim: script!("claim.lua", "eb7d9fe54d90adb869e4dc742c7448ba1ee5a898"),
+    claim: script!("claim.lua", "e621ce3434659b17970040d5cbc8e3c68b715452"),
     renew: script!("renew.lua", "84e9d30ce95fd13c1192e04404e0c8a5dd44851e"),
     complete: script!("complete.lua", "bf2c2b9c6c3a589ebaa47cf6770211f77a3a13dc"),
     fail: script!("fail.lua", "be174dda20aba2f412893dd5f396b1d573661304"),

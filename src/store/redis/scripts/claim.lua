@@ -46,6 +46,10 @@ if record then
                 return in_flight(left, redis.call('HGET', key, 'part:bytes') or '0')
             end
             -- The tombstone is a final answer, so neither a late owner nor a later grace may take it back.
+            -- An error would hide the record, and `on_store_error: allow` would run the request again.
+            if type(redis.pcall('HDEL', key, 'response_until')) ~= 'number' then
+                return in_flight(grace)
+            end
             end_upload()
         end
         local response = redis.call('HGET', key, 'response')
