@@ -419,8 +419,9 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let slow = (0..120).map(|_| pay("/pay", &unique_key())).collect();
     let pauses = async {
         loop {
-            // Redis answers the next one when this pause is over.
             redis.ask(&["CLIENT", "PAUSE", "200"]).await;
+            // Redis answers when the pause is over. A command that sat through two pauses could time out.
+            redis.ask(&["PING"]).await;
         }
     };
     tokio::select! {
