@@ -21,6 +21,7 @@ NATIVE_TESTS := $(filter-out e2e,$(ALL_TESTS))
 # With one selection of packages and features, Cargo compiles each dependency once for all tests.
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
 CARGO_TEST := cargo test $(WORKSPACE)
+TEST_BUILD := $(WORKSPACE) --lib --tests --bin demo
 DEMO_BUILD ?= --locked --package idempotency-demo
 DEMO := cargo build $(DEMO_BUILD) && ENVOY_PATH=$$(scripts/install-envoy.sh) "$(TARGET_DIR)/debug/demo"
 # Tests that wait for processes leave cores idle, so one more of them runs at a time.
@@ -275,7 +276,7 @@ build-test-hooks:
 # Build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection.
 .PHONY: build-tests
 build-tests:
-	cargo build $(WORKSPACE) --lib --tests
+	cargo build $(TEST_BUILD)
 	@install -D -m 0644 "$(TARGET_DIR)/debug/libidempotency_native.so" target/test-hooks/libidempotency.so
 
 # Check the formatting.
@@ -302,7 +303,7 @@ planted:
 # Run the demo once, with the dependencies that the tests have built.
 .PHONY: story
 story:
-	@$(MAKE) run ONCE=1 DEMO_BUILD='$(WORKSPACE) --bin demo'
+	@$(MAKE) run ONCE=1 DEMO_BUILD='$(TEST_BUILD)'
 
 # Check the dashboard's queries. Grafana draws observability/dashboard.json.
 .PHONY: dashboard-image
