@@ -132,7 +132,8 @@ pub fn redis_reply(data: &[u8]) {
                     assert!(!is_claim(*ticket));
                     assert!(*reply != Ok(WriteReply::Applied) || says(b"applied"));
                 }
-                Answer::NotSent => panic!("it was sent"),
+                // With this error, `redis_proxy` says that it has passed nothing on.
+                Answer::NotSent => assert!(says(b"no upstream host")),
             }
         }
     }
