@@ -30,7 +30,7 @@ WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/t
 # The end-to-end tests whose result can depend on the build, and those that pass a key from one build to the other.
 ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push mesh::istios_envoy mesh::envoy
 ON_BOTH := of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record
-TEST_STEPS := fmt-check build-tests unit build validate e2e cli-test native-test overload story
+TEST_STEPS := fmt-check build-tests unit build validate e2e cli-and-native-test overload story
 # These depend on no clock. They run beside the other steps, in the time that those leave idle.
 IDLE_STEPS := lint planted
 
@@ -277,7 +277,15 @@ build-test-hooks:
 .PHONY: build-tests
 build-tests:
 	cargo build $(TEST_BUILD)
-	@install -D -m 0644 "$(TARGET_DIR)/debug/libidempotency_native.so" target/test-hooks/libidempotency.so
+	@install -C -D -m 0644 "$(TARGET_DIR)/debug/libidempotency_native.so" target/test-hooks/libidempotency.so
+
+# Each of the two waits for half of its time, so they run side by side.
+.PHONY: cli-and-native-test
+cli-and-native-test: build build-test-hooks build-tests
+	@$(MAKE) native-test >target/native-test.log 2>&1 & \
+	status=0; $(MAKE) cli-test || status=$$?; \
+	if wait $$!; then grep '^test result' target/native-test.log; else cat target/native-test.log; exit 1; fi; \
+	exit "$$status"
 
 # Check the formatting.
 .PHONY: fmt-check
