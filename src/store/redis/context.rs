@@ -67,7 +67,8 @@ impl Context {
         self.last_nonce
     }
 
-    pub(super) const fn attempt_timeout(&self) -> Duration {
+    #[must_use]
+    pub const fn attempt_timeout(&self) -> Duration {
         self.attempt_timeout
     }
 

@@ -20,6 +20,8 @@ pub(super) struct Streams {
     cluster: String,
     /// The pause before a stream that has failed is opened again.
     reopen_pause: Duration,
+    /// Nothing is sent before this time: see [`Self::on_data`].
+    paused_until: Timestamp,
     streams: Vec<Stream>,
 }
 
@@ -38,7 +40,8 @@ struct Stream {
 impl Streams {
     pub fn new(settings: &RedisConfig) -> Self {
         let streams = (0..settings.streams).map(|_| Stream::default()).collect();
-        Self { cluster: settings.cluster.clone(), reopen_pause: settings.timeout / 8, streams }
+        let (cluster, reopen_pause) = (settings.cluster.clone(), settings.timeout / 8);
+        Self { cluster, reopen_pause, paused_until: Timestamp::default(), streams }
     }
 
     pub fn submit(&mut self, job: PendingCommand) {
@@ -60,6 +63,9 @@ impl Streams {
         now: Timestamp,
         may_open: bool,
     ) -> bool {
+        if now < self.paused_until {
+            return true;
+        }
         let mut is_done = true;
         for stream in self.streams.iter_mut().filter(|stream| stream.pipeline.has_waiting()) {
             if stream.pipe.is_none() && now >= stream.reopen_at {
@@ -97,6 +103,11 @@ impl Streams {
             stream.has_answered = true;
             session.is_answered = true;
         } else {
+            // If a new stream begins with a wrong reply, the connection of `redis_proxy` to Redis has lost one. Each command then
+            // brings the reply of another, and only a silence of `op_timeout` makes the proxy reconnect.
+            if !stream.has_answered {
+                self.paused_until = now.after(session.context.attempt_timeout());
+            }
             session.report(STRAY_REPLY);
             stream.give_up(host, session, Cause::StrayReply, now);
         }

@@ -231,3 +231,32 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     assert!(late_claims > 0, "every client left during its execution");
     assert!(origin.requests().iter().all(|seen| seen.header("x-idempotency-attempt").is_none()));
 }
+
+/// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as commands keep coming.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let relay = Relay::to(redis.addr()).await;
+    let builder = Envoy::builder().workers(1).origin_addr(origin.addr());
+    let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
+    let pay = async || {
+        let (key, request) = new_payment("/pay");
+        let status = ask(&envoy, Protocol::Http1, &request).await.status;
+        assert_eq!(origin.executions_of(&key), usize::from(status == 200), "{status}");
+        status
+    };
+    assert_eq!(pay().await, 200);
+    relay.damage_next_reply(Some(Damage::Dropped));
+    let clients = (0..8).map(async |_| {
+        poll_until(PATIENCE, "a lost reply", async || {
+            pay().await;
+            (relay.damaged() > 0).then_some(())
+        })
+        .await;
+        for _ in 0..3 {
+            poll_until(PATIENCE, "the link is back", async || (pay().await == 200).then_some(())).await;
+        }
+    });
+    all_at_once(clients).await;
+    assert!(envoy.log_contains("was not the expected one"));
+}
