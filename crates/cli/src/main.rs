@@ -8,8 +8,10 @@ mod exit;
 mod explain;
 mod man;
 mod manifest;
+mod module;
 mod output;
 mod records;
+mod run;
 mod schema;
 mod snippet;
 mod validate;
@@ -39,6 +41,7 @@ enum Command {
     Validate(validate::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(snippet::Args),
+    Module(module::Args),
     Schema(schema::Args),
     Explain(explain::Args),
     Inspect(records::inspect::Args),
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
     let ended = match &cli.command {
         Command::Validate(args) => validate::run(args, &output),
         Command::EnvoySnippet(args) => snippet::run(args, &output),
+        Command::Module(args) => module::run(args, &output),
         Command::Schema(args) => schema::run(args, &output),
         Command::Explain(args) => explain::run(args, &output),
         Command::Inspect(args) => records::inspect::run(args, &output),

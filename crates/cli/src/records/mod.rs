@@ -5,7 +5,7 @@
 
 mod change;
 mod confirm;
-mod progress;
+pub mod progress;
 mod record;
 mod scan;
 mod seal;
