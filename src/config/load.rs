@@ -52,6 +52,8 @@ fn parse(bytes: &[u8]) -> Result<Json, String> {
 
 fn read(json: &Json, problems: &mut Problems) -> Option<Config> {
     let mut object = Object::begin(json, "", "an object with store and rules", problems)?;
+    // Editors find the JSON Schema by it.
+    object.ignore("$schema");
     let mut settings = PluginSettings::read_from(&mut object, problems);
     object.finish(problems);
     settings.refuse_missing("", problems);

@@ -42,7 +42,8 @@ pub use self::{
     load::load_with_warnings,
     reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,
-    reader::value::{Kind, Members, Setting, parse_duration, shown},
+    reader::quantity::{duration_pattern, parse_duration, size_pattern},
+    reader::value::{Kind, Members, Setting, shown},
     settings::settings,
 };
 #[doc(hidden)]

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
+use super::reader::quantity;
 use super::reader::value::{Kind, Value, one_of};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,10 +80,10 @@ impl Value for ListedStatus {
     type Allowed = Listed;
 
     fn read(json: &Json, listed: &Listed, path: &str, problems: &mut Problems) -> Option<Self> {
+        let single = |problems| u16::read(json, &SINGLES, path, problems).map(Self::Single);
         match (json, listed) {
-            (Json::Integer(_) | Json::Float(_), _) => {
-                u16::read(json, &SINGLES, path, problems).map(Self::Single)
-            }
+            (Json::Integer(_) | Json::Float(_), _) => single(problems),
+            (Json::Text(text), _) if quantity::count(text).is_ok() => single(problems),
             (Json::Text(text), Listed::Classes) if CLASSES.contains(&text.as_str()) => {
                 text.bytes().next().map(|digit| Self::Class(digit - b'0'))
             }
@@ -96,8 +97,8 @@ impl Value for ListedStatus {
     fn expected(listed: &Listed) -> String {
         let singles = u16::expected(&SINGLES);
         match listed {
-            Listed::Singles => format!("{singles}, as a number: classes can't be released as a whole"),
-            Listed::Classes => format!("{singles}, as a number, or {}", one_of(&CLASSES)),
+            Listed::Singles => format!("{singles}: classes can't be released as a whole"),
+            Listed::Classes => format!("{singles}, or {}", one_of(&CLASSES)),
         }
     }
 

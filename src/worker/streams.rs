@@ -480,7 +480,9 @@ fn route_override<H: Host>(host: &H, stream: StreamId) -> RouteOverride {
     }
     // Envoy writes a boolean as one byte. Invalid metadata maps to an unknown rule, which refuses the request.
     let attribute = |path: &[&str]| host.attribute(stream, path).ok().flatten();
-    match (attribute(&[a, b, c, d, "off"]).as_deref(), attribute(&[a, b, c, d, "rule"])) {
+    // kubectl reads the name `off` without quotes as a boolean, and sends "false".
+    let off = attribute(&[a, b, c, d, "off"]).or_else(|| attribute(&[a, b, c, d, "false"]));
+    match (off.as_deref(), attribute(&[a, b, c, d, "rule"])) {
         (Some([1]), None) => RouteOverride::Off,
         (None | Some([0]), Some(name)) => RouteOverride::Rule(name),
         (Some([0]), None) => RouteOverride::None,

@@ -1,8 +1,11 @@
 //! `idempotency schema`: generates the configuration schema and reference from the loader's table of settings.
 
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 
-use idempotency::config::{Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, settings};
+use idempotency::config::{
+    Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, duration_pattern, settings, size_pattern,
+};
 use idempotency::http::header_names::{TABLE, Trait};
 use serde_json::{Map, Value, json};
 
@@ -47,7 +50,8 @@ fn schema() -> Value {
         json!({
             "$schema": "https://json-schema.org/draft/2020-12/schema",
             "title": "envoy-idempotency plugin configuration",
-            "$comment": "The descriptions state the bounds of durations, which a pattern can't express.",
+            "$comment": "A pattern can't express bounds, so durations, and numbers in strings, are checked for their form only.",
+            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." } },
             "anyOf": [in_defaults, everywhere],
         }),
     );
@@ -121,17 +125,21 @@ fn shaped(kind: &Kind) -> Value {
     match kind {
         Kind::Boolean => json!({ "type": "boolean" }),
         Kind::True => json!({ "const": true }),
-        Kind::Integer(range) => {
-            json!({ "type": "integer", "minimum": range.start(), "maximum": range.end() })
-        }
+        Kind::Integer(range) => number(range, "^[0-9]+$"),
+        Kind::Size(range) => number(range, &size_pattern()),
         Kind::Duration(least, most) => json!({
             "type": "string",
-            "pattern": "^0*[1-9][0-9]*(ms|s|m|h)$",
+            "pattern": duration_pattern(),
             "x-minimum": least,
             "x-maximum": most,
         }),
         Kind::Words(words) => {
-            json!({ "type": "string", "enum": words.iter().map(|(word, _)| word).collect::<Vec<_>>() })
+            let mut words: Vec<Value> = words.iter().map(|(word, _)| json!(word)).collect();
+            if !words.contains(&json!("off")) {
+                return json!({ "type": "string", "enum": words });
+            }
+            words.push(json!(false));
+            json!({ "type": ["string", "boolean"], "enum": words })
         }
         Kind::Text { pattern, refused, .. } => {
             let mut text = json!({ "type": "string", "pattern": pattern });
@@ -156,6 +164,11 @@ fn shaped(kind: &Kind) -> Value {
         Kind::Object(settings, members) => object(settings, *members),
         Kind::Either(one, other) => json!({ "anyOf": [shaped(one), shaped(other)] }),
     }
+}
+
+/// A number of a range, or a string that matches `pattern`.
+fn number(range: &RangeInclusive<u64>, pattern: &str) -> Value {
+    json!({ "type": ["integer", "string"], "minimum": range.start(), "maximum": range.end(), "pattern": pattern })
 }
 
 /// A case-insensitive pattern for a name, in which `*` matches any suffix.
@@ -283,6 +296,7 @@ fn type_name(kind: &Kind) -> String {
     let name = match kind {
         Kind::Boolean | Kind::True => "boolean",
         Kind::Integer(_) => "integer",
+        Kind::Size(_) => "size",
         Kind::Duration(..) => "duration",
         Kind::Words(_) | Kind::Text { .. } => "string",
         Kind::List { .. } => "list",
@@ -297,7 +311,7 @@ fn allowed(kind: &Kind) -> String {
     match kind {
         Kind::Boolean => "`true`, `false`".to_owned(),
         Kind::True => "`true`".to_owned(),
-        Kind::Integer(range) => format!("{} to {}", range.start(), range.end()),
+        Kind::Integer(range) | Kind::Size(range) => format!("{} to {}", range.start(), range.end()),
         Kind::Duration(least, most) => format!("`\"{least}\"` to `\"{most}\"`"),
         Kind::Words(words) => {
             let have_meanings = words.iter().all(|(_, meaning)| !meaning.is_empty());

@@ -94,8 +94,8 @@ pub(crate) struct Object<'a> {
     path: String,
     members: &'a [(String, Json)],
     allowed: Vec<&'static str>,
-    /// Names rejected with a specific message.
-    refused: Vec<&'static str>,
+    /// Names that are ignored, or rejected with a specific message.
+    handled: Vec<&'static str>,
     /// Allowed names that are present.
     given: Vec<&'static str>,
 }
@@ -104,8 +104,8 @@ impl<'a> Object<'a> {
     /// Begins to read `json`, which must be an object; `expected` says what it is for.
     pub(crate) fn begin(json: &'a Json, path: &str, expected: &str, problems: &mut Problems) -> Option<Self> {
         if let Json::Object(members) = json {
-            let (allowed, refused, given) = (Vec::new(), Vec::new(), Vec::new());
-            return Some(Self { path: path.to_owned(), members, allowed, refused, given });
+            let (allowed, handled, given) = (Vec::new(), Vec::new(), Vec::new());
+            return Some(Self { path: path.to_owned(), members, allowed, handled, given });
         }
         problems.refuse(path, got(json, expected));
         None
@@ -137,10 +137,15 @@ impl<'a> Object<'a> {
 
     /// Refuses a known name for `reason`.
     pub(crate) fn refuse(&mut self, name: &'static str, reason: &str, problems: &mut Problems) {
-        self.refused.push(name);
+        self.handled.push(name);
         for (spelling, _) in self.spelled(name) {
             problems.refuse(&member_path(&self.path, spelling), reason);
         }
+    }
+
+    /// Accepts a name that is not a setting.
+    pub(crate) fn ignore(&mut self, name: &'static str) {
+        self.handled.push(name);
     }
 
     /// Rejects unknown members and returns the known names that are present.
@@ -169,7 +174,7 @@ impl<'a> Object<'a> {
     /// Returns the unknown members.
     fn others(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let known: Vec<_> =
-            self.allowed.iter().chain(&self.refused).map(|name| (*name, camel_case(name))).collect();
+            self.allowed.iter().chain(&self.handled).map(|name| (*name, camel_case(name))).collect();
         self.members.iter().map(|(spelling, _)| spelling.as_str()).filter(move |spelling| {
             !known.iter().any(|(snake, camel)| snake == spelling || camel == spelling)
         })

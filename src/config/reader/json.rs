@@ -24,6 +24,11 @@ pub(crate) enum Json {
 impl Json {
     /// Parses a whole document. Nesting is bounded by serde_json (128), and so is every recursion over the tree.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
+        if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..]) {
+            return Err("UTF-16, expected JSON in UTF-8".to_owned());
+        }
+        // RFC 8259 section 8.1 lets a parser ignore a byte order mark.
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         if bytes.iter().all(u8::is_ascii_whitespace) {
             return Err("empty, expected a JSON object".to_owned());
         }
@@ -125,7 +130,8 @@ fn render_text(text: &str, out: &mut Excerpt) -> fmt::Result {
             '"' | '\\' => write!(out, "\\{c}")?,
             '\n' => out.write_str("\\n")?,
             '\t' => out.write_str("\\t")?,
-            _ if c.is_control() => write!(out, "\\u{:04x}", u32::from(c))?,
+            // A no-break space would look like a plain one.
+            _ if c.is_control() || (c.is_whitespace() && c != ' ') => write!(out, "\\u{:04x}", u32::from(c))?,
             _ => out.write_char(c)?,
         }
     }

@@ -7,5 +7,6 @@ pub(super) mod field;
 pub(crate) mod json;
 pub(super) mod problem;
 pub(super) mod protobuf;
+pub(super) mod quantity;
 pub(super) mod text;
 pub(super) mod value;

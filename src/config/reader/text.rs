@@ -1,6 +1,6 @@
 //! String settings: their validation, error messages and JSON Schema patterns.
 
-use super::json::{Json, got, quoted};
+use super::json::{Json, got};
 use super::problem::Problems;
 use super::value::{Items, Kind, Value, list};
 use crate::http::path::unescape;
@@ -19,7 +19,7 @@ pub(crate) enum Text {
     KeyPrefix,
     /// A string without control characters, with minimum and maximum byte length.
     Printable(usize, usize),
-    /// An upper-case method that this filter can protect.
+    /// A method that this filter can protect, converted to upper case.
     Method,
     /// A path without its query, normalized when parsed.
     Path,
@@ -45,6 +45,9 @@ impl Value for String {
     fn read(json: &Json, text: &Text, path: &str, problems: &mut Problems) -> Option<Self> {
         let parsed = match json.text() {
             Some(value) => text.parse(value),
+            None if matches!(json, Json::Bool(_) | Json::Integer(_) | Json::Float(_)) => {
+                Err(text.because("put it in quotes, in YAML also a number or a word such as no or off"))
+            }
             None => Err(text.expected()),
         };
         parsed.map_err(|expected| problems.refuse(path, got(json, &expected))).ok()
@@ -101,7 +104,7 @@ impl Text {
             Self::Printable(least, most) => {
                 return format!(r"^[^\u0000-\u001f\u007f-\u009f]{{{least},{most}}}$");
             }
-            Self::Method => "^[!#$%&'*+.^_`|~0-9A-Z-]{1,64}$",
+            Self::Method => "^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}$",
             Self::Path => r#"^/[!"$->@-~]*$"#,
             Self::Header(_) | Self::HeaderAsWritten(_) => "^[!#$%&'+.^_`|~0-9A-Za-z-]{1,256}$",
             Self::ProblemTypeBase => {
@@ -167,9 +170,6 @@ impl Text {
         }
         if upper == "CONNECT" {
             return Err(self.because("a tunnel passes untouched and can't be covered"));
-        }
-        if upper != text {
-            return Err(self.because(&format!("methods are case-sensitive, write {}", quoted(&upper))));
         }
         Ok(upper)
     }
@@ -239,12 +239,11 @@ mod tests {
     }
 
     #[test]
-    fn only_an_upper_case_method_that_is_not_safe_can_be_covered() {
-        for text in ["POST", "PATCH", "PUT", "DELETE", "PURGE"] {
-            assert!(parse(Text::Method, text).is_ok(), "{text}");
+    fn only_a_method_that_is_not_safe_can_be_covered() {
+        for text in ["POST", "PATCH", "PUT", "DELETE", "PURGE", "post", "Patch"] {
+            assert_eq!(parse(Text::Method, text), Ok(text.to_ascii_uppercase()));
         }
         for (text, reason) in [
-            ("post", "write \"POST\""),
             ("GET", "safe method"),
             ("head", "safe method"),
             ("OPTIONS", "safe method"),

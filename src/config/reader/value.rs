@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::json::{Json, got};
 use super::problem::Problems;
+use super::quantity::{self, Unreadable, parse_duration};
 
 /// A type of setting.
 pub(crate) trait Value: Clone {
@@ -55,6 +56,8 @@ pub enum Kind {
     True,
     /// A whole number of this range.
     Integer(RangeInclusive<u64>),
+    /// A number of bytes of this range, which may have a unit.
+    Size(RangeInclusive<u64>),
     /// A duration of this range.
     Duration(&'static str, &'static str),
     /// One of these, each with its meaning.
@@ -90,6 +93,7 @@ impl Kind {
             Self::Boolean
             | Self::True
             | Self::Integer(_)
+            | Self::Size(_)
             | Self::Duration(..)
             | Self::Words(_)
             | Self::Text { .. } => &[],
@@ -120,6 +124,21 @@ fn whole<T: Value>(
     value
 }
 
+/// Like [`whole`], for a quantity whose text can be unreadable for a reason.
+fn explained<T: Value>(
+    value: Result<T, Unreadable>,
+    json: &Json,
+    allowed: &T::Allowed,
+    path: &str,
+    problems: &mut Problems,
+) -> Option<T> {
+    if let Some(cause) = value.as_ref().err().and_then(|unreadable| unreadable.cause()) {
+        problems.refuse(path, got(json, &format!("{}: {cause}", T::expected(allowed))));
+        return None;
+    }
+    whole(value.ok(), json, allowed, path, problems)
+}
+
 impl Value for bool {
     type Allowed = ();
 
@@ -138,13 +157,14 @@ impl Value for bool {
 }
 
 macro_rules! integers {
-    ($($type:ty, $name:literal;)+) => {$(
+    ($($type:ty, $name:literal, $parse:path, $kind:path;)+) => {$(
         impl Value for $type {
             type Allowed = RangeInclusive<u64>;
 
             fn read(json: &Json, range: &Self::Allowed, path: &str, problems: &mut Problems) -> Option<Self> {
-                let value = whole_number(json).filter(|value| range.contains(value));
-                whole(value.and_then(|value| value.try_into().ok()), json, range, path, problems)
+                let value = number(json, range, $parse);
+                let value = value.and_then(|value| value.try_into().map_err(|_| Unreadable::Malformed));
+                explained(value, json, range, path, problems)
             }
 
             fn expected(range: &Self::Allowed) -> String {
@@ -152,17 +172,31 @@ macro_rules! integers {
             }
 
             fn kind(range: &Self::Allowed) -> Kind {
-                Kind::Integer(range.clone())
+                $kind(range.clone())
             }
         }
     )+};
 }
 
 integers! {
-    u64, "an integer";
-    u32, "an integer";
-    usize, "an integer";
-    u16, "a status";
+    u64, "a size in bytes", quantity::size, Kind::Size;
+    u32, "an integer", quantity::count, Kind::Integer;
+    usize, "an integer", quantity::count, Kind::Integer;
+    u16, "a status", quantity::count, Kind::Integer;
+}
+
+/// A number may be a text: Envoy's YAML reader makes one of each integer that has more than 32 bits.
+fn number(
+    json: &Json,
+    range: &RangeInclusive<u64>,
+    parse: fn(&str) -> Result<u64, Unreadable>,
+) -> Result<u64, Unreadable> {
+    let value = json.text().map_or_else(|| whole_number(json).ok_or(Unreadable::Malformed), parse);
+    within(value?, range)
+}
+
+fn within<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Result<T, Unreadable> {
+    if range.contains(&value) { Ok(value) } else { Err(Unreadable::Malformed) }
 }
 
 /// A float with an integral value is an integer: a `google.protobuf.Struct` has no other numbers.
@@ -190,9 +224,9 @@ impl Value for Duration {
 
     fn read(json: &Json, span: &Span, path: &str, problems: &mut Problems) -> Option<Self> {
         let (least, most) = (parse_duration(span.0)?, parse_duration(span.1)?);
-        let parse = |text: &str| parse_duration(text).filter(|value| (least..=most).contains(value));
+        let parse = |text: &str| within(quantity::duration(text)?, &(least..=most));
         let number = match json {
-            Json::Text(text) => return whole(parse(text), json, span, path, problems),
+            Json::Text(text) => return explained(parse(text), json, span, path, problems),
             Json::Integer(_) | Json::Float(_) => whole_number(json).unwrap_or_default(),
             Json::Null | Json::Bool(_) | Json::List(_) | Json::Object(_) => {
                 return whole(None, json, span, path, problems);
@@ -200,7 +234,7 @@ impl Value for Duration {
         };
         // Suggest a unit that puts the number in range.
         let units = [format!("{number}s"), format!("{number}ms")];
-        let write = units.iter().find(|text| parse(text).is_some()).map_or(span.2, String::as_str);
+        let write = units.iter().find(|text| parse(text).is_ok()).map_or(span.2, String::as_str);
         let unit = if write.ends_with("ms") { "milliseconds" } else { "seconds" };
         let expected = Self::expected(span);
         problems.refuse(
@@ -212,27 +246,12 @@ impl Value for Duration {
 
     fn expected(Span(least, most, example): &Span) -> String {
         format!(
-            "a whole number and a unit (ms, s, m or h) from \"{least}\" to \"{most}\", such as \"{example}\""
+            "a number and a unit (ms, s, m, h or d) from \"{least}\" to \"{most}\", such as \"{example}\""
         )
     }
 
     fn kind(span: &Span) -> Kind {
         Kind::Duration(span.0, span.1)
-    }
-}
-
-/// Parses a duration such as `"60s"`.
-#[must_use]
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    let end = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at_checked(end)?;
-    let number: u64 = number.parse().ok()?;
-    match unit {
-        "ms" => Some(Duration::from_millis(number)),
-        "s" => Some(Duration::from_secs(number)),
-        "m" => number.checked_mul(60).map(Duration::from_secs),
-        "h" => number.checked_mul(3600).map(Duration::from_secs),
-        _ => None,
     }
 }
 
@@ -249,9 +268,14 @@ pub fn shown(duration: Duration) -> String {
 
 /// The position of a word among `words`.
 pub(crate) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut Problems) -> Option<usize> {
-    let at = words.iter().position(|word| json.text() == Some(word));
+    // Envoy and kubectl read `off` without quotes as `false`.
+    let given = if *json == Json::Bool(false) { Some("off") } else { json.text() };
+    let at = words.iter().position(|word| given == Some(word));
     if at.is_none() {
-        problems.refuse(path, got(json, &one_of(words)));
+        let is_on = *json == Json::Bool(true) && words.contains(&"off");
+        let cause =
+            if is_on { ": YAML reads on and yes as true, which doesn't say which is meant" } else { "" };
+        problems.refuse(path, got(json, &(one_of(words) + cause)));
     }
     at
 }
@@ -352,13 +376,10 @@ pub(crate) mod tests {
             "0ms",
             "-5s",
             "+5s",
-            "1.5s",
-            "1h30m",
+            "1.5ms",
             " 60s",
             "60s ",
-            "60 s",
-            "60S",
-            "1d",
+            "366d",
             "8761h",
             "١s",
             "18446744073709551615h",

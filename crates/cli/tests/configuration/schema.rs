@@ -54,8 +54,10 @@ const BEYOND_A_SCHEMA: &[&str] = &[
     "lock_ttl_above_default_ttls",
     "lock_ttl_below_store_timeout",
     "lock_ttl_below_store_timeout_in_defaults",
+    "lock_ttl_fraction",
     "lock_ttl_overflow",
     "lock_ttl_short",
+    "lock_ttl_zero",
     "match_hosts_twice",
     "match_path_regex",
     "match_path_regex_large",
@@ -63,6 +65,7 @@ const BEYOND_A_SCHEMA: &[&str] = &[
     "protect_seal_with",
     "record_ttl_above",
     "record_ttl_below_lock_ttl",
+    "record_ttl_long",
     "response_headers_in_both",
     "rule_name_twice",
     "scope_header_is_chosen_key_header",
@@ -204,7 +207,8 @@ fn is_refused(place: &[&str], value: Value) -> bool {
     let own = [
         "expected an integer from",
         "expected a status from",
-        "expected a whole number and a unit",
+        "expected a size in bytes from",
+        "expected a number and a unit",
         "expected \"",
     ];
     let name = place.last().unwrap();
@@ -241,13 +245,13 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
                 assert_eq!(is_refused(&place, json!(value)), refused, "{place:?} {value}");
             }
         }
-        if let Some(words) = setting["enum"].as_array().filter(|_| setting["type"] == "string") {
+        if let Some(words) = setting["enum"].as_array().filter(|_| setting["type"] != "boolean") {
             choices += 1;
             for word in words {
                 assert!(!is_refused(&place, word.clone()), "{place:?} {word}");
             }
             let listed = refusals(&with(&place, json!("quite another word")));
-            let words: BTreeSet<&str> = words.iter().map(|word| word.as_str().unwrap()).collect();
+            let words: BTreeSet<&str> = words.iter().filter_map(Value::as_str).collect();
             let (_, message) =
                 listed.iter().find(|(_, message)| message.contains("quite another word")).unwrap();
             let expected = message.split("expected ").nth(1).unwrap();

@@ -40,8 +40,8 @@ impl Envoy {
                 let keys = unsafe { abi::http_get_metadata_keys_count(filter, source, namespace) };
                 (keys > 0).then(Vec::new)
             }
-            ["xds", "route_metadata", "filter_metadata", _, "off"] => {
-                let (key, mut is_off) = (Buffer::of(b"off"), false);
+            ["xds", "route_metadata", "filter_metadata", _, key @ ("off" | "false")] => {
+                let (key, mut is_off) = (Buffer::of(key), false);
                 // SAFETY: the stream is open, and `is_off` is writable.
                 let is_there =
                     unsafe { abi::http_get_metadata_bool(filter, source, namespace, key, &mut is_off) };

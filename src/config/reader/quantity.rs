@@ -1,0 +1,252 @@
+//! Reads durations, sizes and numbers from text, exactly and in integers.
+
+use std::time::Duration;
+
+/// The spellings of each unit, in lower case, and its value.
+type Units = [(&'static [&'static str], u64)];
+
+/// In milliseconds.
+const TIME: &Units = &[
+    (&["ms"], 1),
+    (&["s", "sec", "secs", "second", "seconds"], 1000),
+    (&["m", "min", "mins", "minute", "minutes"], 60_000),
+    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+];
+
+/// In bytes.
+const SIZE: &Units = &[
+    (&["", "b"], 1),
+    (&["kb"], 1000),
+    (&["mb"], 1_000_000),
+    (&["gb"], 1_000_000_000),
+    (&["kib", "ki"], 1 << 10),
+    (&["mib", "mi"], 1 << 20),
+    (&["gib", "gi"], 1 << 30),
+];
+
+/// Why a text is not a quantity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    Malformed,
+    Comma,
+    /// A point before exactly three digits, as in `1.000`.
+    Grouped,
+    /// The value lies between two of the smallest unit.
+    Inexact,
+    /// `M` in a duration.
+    MinutesOrMonths,
+    /// `K`, `M` or `G` in a size.
+    DecimalOrBinary,
+}
+
+impl Unreadable {
+    /// What a message says beside the allowed values.
+    pub(crate) fn cause(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Malformed => return None,
+            Self::Comma => "a comma can mark a fraction or thousands, write 1.5 or 1500",
+            Self::Grouped => {
+                "a point before three digits can mark a fraction or thousands, write 1.5 or 1500"
+            }
+            Self::Inexact => "it must come to a whole number of the smallest unit",
+            Self::MinutesOrMonths => "\"M\" can mean minutes or months, write \"m\" for minutes",
+            Self::DecimalOrBinary => {
+                "one letter can mean a power of 1000 or of 1024, write KB, MB or GB, or KiB, MiB or GiB"
+            }
+        })
+    }
+}
+
+/// Parses a duration such as `"60s"`, `"1.5s"` or `"1h30m"`.
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    duration(text).ok()
+}
+
+pub(crate) fn duration(mut text: &str) -> Result<Duration, Unreadable> {
+    let mut millis = 0_u64;
+    loop {
+        let (number, unit, rest) = split(text)?;
+        if unit == "M" {
+            return Err(Unreadable::MinutesOrMonths);
+        }
+        let part = scaled(number, value_of(unit, TIME)?)?;
+        millis = millis.checked_add(part).ok_or(Unreadable::Malformed)?;
+        if rest.is_empty() {
+            return Ok(Duration::from_millis(millis));
+        }
+        text = rest.strip_prefix(' ').unwrap_or(rest);
+    }
+}
+
+/// Parses a size such as `"256KiB"` into bytes.
+pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
+    match split(text)? {
+        (_, "k" | "K" | "m" | "M" | "g" | "G", "") => Err(Unreadable::DecimalOrBinary),
+        (number, unit, "") => scaled(number, value_of(unit, SIZE)?),
+        _ => Err(Unreadable::Malformed),
+    }
+}
+
+/// Parses a whole number without a unit.
+pub(crate) fn count(text: &str) -> Result<u64, Unreadable> {
+    match split(text)? {
+        (number, "", "") if !number.contains('.') => scaled(number, 1),
+        _ => Err(Unreadable::Malformed),
+    }
+}
+
+/// A regular expression for the text of a duration.
+#[must_use]
+pub fn duration_pattern() -> String {
+    let part = format!("{NUMBER} ?({})", unit_pattern(TIME).replace("|[Mm]|", "|m|"));
+    format!("^{part}( ?{part})*$")
+}
+
+/// A regular expression for the text of a size.
+#[must_use]
+pub fn size_pattern() -> String {
+    format!("^{NUMBER}( ?({}))?$", unit_pattern(SIZE))
+}
+
+const NUMBER: &str = r"[0-9]+(\.[0-9]{1,9})?";
+
+fn unit_pattern(units: &Units) -> String {
+    let letter = |c: char| format!("[{}{c}]", c.to_ascii_uppercase());
+    let names = units.iter().flat_map(|(names, _)| *names).filter(|name| !name.is_empty());
+    names.map(|name| name.chars().map(letter).collect()).collect::<Vec<String>>().join("|")
+}
+
+/// Splits off a number and its unit, and returns them with the rest.
+fn split(text: &str) -> Result<(&str, &str, &str), Unreadable> {
+    let (number, rest) = take(text, |byte| byte.is_ascii_digit() || matches!(byte, b'.' | b','));
+    if !number.starts_with(|c: char| c.is_ascii_digit()) {
+        return Err(Unreadable::Malformed);
+    }
+    if number.contains(',') {
+        return Err(Unreadable::Comma);
+    }
+    let mut groups = number.split('.');
+    let first = groups.next().unwrap_or_default();
+    if first != number && first.len() <= 3 && !first.starts_with('0') && groups.all(|group| group.len() == 3)
+    {
+        return Err(Unreadable::Grouped);
+    }
+    let (unit, after) = take(rest.strip_prefix(' ').unwrap_or(rest), |byte| byte.is_ascii_alphabetic());
+    Ok((number, unit, if unit.is_empty() { rest } else { after }))
+}
+
+fn take(text: &str, wanted: fn(u8) -> bool) -> (&str, &str) {
+    text.split_at_checked(text.bytes().take_while(|byte| wanted(*byte)).count()).unwrap_or(("", text))
+}
+
+fn value_of(unit: &str, units: &Units) -> Result<u64, Unreadable> {
+    let found = units.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)));
+    found.map(|(_, value)| *value).ok_or(Unreadable::Malformed)
+}
+
+/// Multiplies a decimal number by a unit.
+fn scaled(number: &str, unit: u64) -> Result<u64, Unreadable> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    let (Ok(whole), Ok(numerator), Ok(digits @ 1..=9)) =
+        (whole.parse::<u64>(), fraction.parse::<u64>(), u32::try_from(fraction.len()))
+    else {
+        return Err(Unreadable::Malformed);
+    };
+    // Nine digits times the largest unit fit into 60 bits.
+    let (numerator, denominator) = (numerator * unit, 10_u64.pow(digits));
+    if !numerator.is_multiple_of(denominator) {
+        return Err(Unreadable::Inexact);
+    }
+    let value = whole.checked_mul(unit).and_then(|whole| whole.checked_add(numerator / denominator));
+    value.ok_or(Unreadable::Malformed)
+}
+
+#[cfg(test)]
+mod tests {
+    use regex_lite::Regex;
+
+    use super::Unreadable::*;
+    use super::*;
+
+    /// The pattern must accept what is read, and refuse the units that are refused.
+    fn check(
+        read: fn(&str) -> Result<u64, Unreadable>,
+        pattern: &str,
+        cases: &[(&str, Result<u64, Unreadable>)],
+    ) {
+        let pattern = Regex::new(pattern).unwrap();
+        for (text, expected) in cases {
+            assert_eq!(read(text), *expected, "{text}");
+            if !matches!(expected, Err(Grouped | Inexact)) {
+                assert_eq!(pattern.is_match(text), expected.is_ok(), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_duration_is_read_as_people_and_programs_write_it() {
+        let cases = [
+            ("1d", Ok(86_400_000)),
+            ("1h30m", Ok(5_400_000)),
+            ("1h 30min", Ok(5_400_000)),
+            ("24h0m0s", Ok(86_400_000)),
+            ("1.5s", Ok(1500)),
+            ("0.250s", Ok(250)),
+            ("1000.500s", Ok(1_000_500)),
+            ("24H", Ok(86_400_000)),
+            ("250MS", Ok(250)),
+            ("60 s", Ok(60_000)),
+            ("7 Days", Ok(604_800_000)),
+            ("060s", Ok(60_000)),
+            ("1M", Err(MinutesOrMonths)),
+            ("1,5s", Err(Comma)),
+            ("86.400s", Err(Grouped)),
+            ("1.000.000ms", Err(Grouped)),
+            ("1.5ms", Err(Inexact)),
+            ("1h30", Err(Malformed)),
+            ("1.s", Err(Malformed)),
+            (".5s", Err(Malformed)),
+            ("1.2.3s", Err(Malformed)),
+            ("1 000s", Err(Malformed)),
+            ("1h ", Err(Malformed)),
+            ("1mo", Err(Malformed)),
+        ];
+        check(|text| Ok(duration(text)?.as_millis().try_into().unwrap()), &duration_pattern(), &cases);
+    }
+
+    #[test]
+    fn a_size_has_decimal_and_binary_units() {
+        let cases = [
+            ("1MiB", Ok(1_048_576)),
+            ("1Mi", Ok(1_048_576)),
+            ("256KB", Ok(256_000)),
+            ("256 kib", Ok(262_144)),
+            ("1.5GiB", Ok(1_610_612_736)),
+            ("0.999999999GB", Ok(999_999_999)),
+            ("4294967296", Ok(1 << 32)),
+            ("512B", Ok(512)),
+            ("1M", Err(DecimalOrBinary)),
+            ("256k", Err(DecimalOrBinary)),
+            ("1,048,576", Err(Comma)),
+            ("1.000", Err(Grouped)),
+            ("0.1KiB", Err(Inexact)),
+            ("1MiB1", Err(Malformed)),
+            ("1 ", Err(Malformed)),
+            ("-1", Err(Malformed)),
+            ("", Err(Malformed)),
+        ];
+        check(size, &size_pattern(), &cases);
+        assert_eq!(size("18446744073709551615KiB"), Err(Malformed));
+    }
+
+    #[test]
+    fn a_count_has_only_digits() {
+        assert_eq!(count("404"), Ok(404));
+        assert_eq!(count("1.000"), Err(Grouped));
+        for text in ["", "1k", "1.0", "+1", "4xx", "18446744073709551616"] {
+            assert_eq!(count(text), Err(Malformed), "{text}");
+        }
+    }
+}
