@@ -68,8 +68,8 @@ pub enum Change<'a> {
 /// A change and its messages.
 pub struct Job<'a> {
     pub change: Change<'a>,
-    /// Returns the reason if the record's state forbids the change.
-    pub refuses: &'a dyn Fn(&State) -> Option<String>,
+    /// Returns the reason if the record forbids the change.
+    pub refuses: &'a dyn Fn(&Found) -> Option<String>,
     /// The question for one record, and for several.
     pub questions: [&'a str; 2],
     /// The result for the JSON output and for the text output.
@@ -150,7 +150,7 @@ fn read(args: &Args, job: &Job<'_>, key: &str, session: &mut Session<'_>) -> Res
             found.redis_key
         )));
     }
-    match (job.refuses)(&found.state) {
+    match (job.refuses)(&found) {
         Some(why) => Err(Failure::refused(why)),
         None => Ok(found),
     }

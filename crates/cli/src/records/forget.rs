@@ -1,7 +1,7 @@
 //! `idempotency forget`: removes records.
 
 use super::change::{self, Change, Job};
-use super::record::State;
+use super::record::{Found, State};
 use super::session::Session;
 use super::{session, show, target};
 use crate::exit::{Exit, Failure};
@@ -26,11 +26,11 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let keys = args.target.keys(&args.session)?;
-    let refuses = |state: &State| {
-        let State::InFlight { remaining } = state else { return None };
+    let refuses = |found: &Found| {
+        let State::InFlight { remaining } = found.state else { return None };
         let why = format!(
             "its lease holds for {} more: the request may be executing. --force deletes it anyway",
-            show::span(*remaining)
+            show::span(remaining)
         );
         (!args.force).then_some(why)
     };

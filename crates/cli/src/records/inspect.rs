@@ -12,7 +12,7 @@ use crate::output::Output;
 #[command(after_help = "Examples:\n  \
     idempotency inspect --redis redis://127.0.0.1 --config filter.json --rule payments \\\n      \
         --scope x-account-id=alice --key order-1\n  \
-    idempotency inspect --redis redis://127.0.0.1 --redis-key eb19260d --show-body")]
+    idempotency inspect --redis redis://127.0.0.1 urn:envoy-idempotency:records/eb19260d --show-body")]
 pub struct Args {
     /// Also show the stored body, which can contain anything that the service returns.
     #[arg(long)]

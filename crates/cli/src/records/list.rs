@@ -24,7 +24,7 @@ use crate::output::{Output, STRONG};
     idempotency list eb19260d                   (digits from the access log, or from a refusal)\n  \
     idempotency list --summary")]
 pub struct Args {
-    /// The first digits of a store key, as shown in the access log.
+    /// The first digits of a store key, as shown in the access log, or the `instance` of a refusal.
     #[arg(value_name = "DIGITS")]
     digits: Option<String>,
     /// Only records in these states, separated by commas.
@@ -184,6 +184,7 @@ impl Args {
             },
         };
         let Some(digits) = &self.digits else { return Ok(prefix) };
+        let digits = scan::pasted(digits);
         let whole = digits.strip_prefix(&prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::usage(format!("{digits:?}: expected hexadecimal digits, such as eb19260d")));

@@ -1,5 +1,6 @@
 //! `idempotency resolve`: sets the result of an execution with an unknown outcome.
 
+use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -9,10 +10,11 @@ use idempotency::http::headers::HeaderBlock;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::response::replay::kept_headers;
 use idempotency::response::reply::fit_a_reply;
+use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::change::{self, Change, Job};
-use super::record::State;
+use super::record::{self, Found, State};
 use super::session::Session;
 use super::{seal, session, show, target};
 use crate::exit::{Exit, Failure};
@@ -22,9 +24,8 @@ use crate::output::Output;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     The request took effect: retries get this response, and nothing runs.\n    \
-        idempotency resolve --redis redis://127.0.0.1 --config filter.json --rule payments \\\n        \
-            --scope x-account-id=alice --key order-1 \\\n        \
-            --status 201 --header 'content-type: application/json' --body paid.json\n  \
+        idempotency resolve --redis redis://127.0.0.1 --config filter.json \\\n        \
+            urn:envoy-idempotency:records/eb19260d --status 201 --data '{\"id\":\"pay-7\"}'\n  \
     It had no effect: the next retry runs.\n    \
         idempotency resolve --redis-key eb19260d --release --note 'not in the ledger'\n  \
     Release several records after one confirmation:\n    \
@@ -33,14 +34,18 @@ pub struct Args {
     /// The request took effect: answer retries with this status. Needs --config, because the rule defines what is stored.
     #[arg(long, value_name = "STATUS", requires = "config", required_unless_present = "release")]
     status: Option<u16>,
-    /// A header of the response; those that the rule doesn't store are left out.
-    #[arg(long, value_name = "NAME: VALUE", requires = "status")]
+    /// A header of the response; those that the rule doesn't store are left out. A JSON body gets its content-type
+    /// without one.
+    #[arg(long, short = 'H', value_name = "NAME: VALUE", requires = "status")]
     header: Vec<String>,
     /// The body of the response; - is standard input.
     #[arg(long, value_name = "FILE", requires = "status")]
     body: Option<PathBuf>,
+    /// The body of the response as text.
+    #[arg(long, value_name = "TEXT", requires = "status", conflicts_with = "body")]
+    data: Option<String>,
     /// The request had no effect: the next retry runs.
-    #[arg(long, conflicts_with_all = ["status", "header", "body"])]
+    #[arg(long, conflicts_with_all = ["status", "header", "body", "data"])]
     release: bool,
     #[command(flatten)]
     change: change::Args,
@@ -51,14 +56,27 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let answer = if args.release { None } else { Some(Answer::of(args)?) };
-    let protection = seal::keys(args.target.settings()?.as_ref().filter(|_| answer.is_some()))?;
+    let settings = args.target.settings()?;
+    let chosen = settings.as_ref().and_then(|settings| settings.rule.as_ref());
+    // With a known rule, mistakes in the response are named before Redis is asked.
+    let mut answer = chosen.filter(|_| !args.release).map(|rule| Answer::of(args, rule)).transpose()?;
+    let protection = seal::keys(settings.as_ref().filter(|_| !args.release))?;
     let keys = args.target.keys(&args.session)?;
-    let refuses = |state: &State| match state {
-        State::Failed { .. } | State::Abandoned { .. } => None,
+    let mut session = Session::open(&args.session)?;
+    if let (None, Some(settings), false) = (&answer, &settings, args.release) {
+        answer = Some(Answer::of(args, rule_of_records(settings, &keys, &mut session)?)?);
+    }
+    let rule = answer.as_ref().map(|answer| &answer.rule).or(chosen);
+    let refuses = |found: &Found| match found.state {
+        State::Failed { .. } | State::Abandoned { .. } => {
+            // Any rule may stand in for one that the configuration no longer has.
+            let (own, rule) = (settings.as_ref()?.rule_named(&found.rule)?, rule?);
+            (own.name != rule.name)
+                .then(|| format!("--rule: the record belongs to the rule {}, not to {}", own.name, rule.name))
+        }
         State::InFlight { remaining } => Some(format!(
             "its lease holds for {} more: the request may still be running",
-            show::span(*remaining)
+            show::span(remaining)
         )),
         State::Completed | State::Unreadable { .. } => {
             Some("it is completed: there is nothing to resolve. `forget` removes it".to_owned())
@@ -96,7 +114,28 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             more: serde_json::Value::Null,
         }
     };
-    change::run(&args.change, &job, &keys, &mut Session::open(&args.session)?, output)
+    change::run(&args.change, &job, &keys, &mut session, output)
+}
+
+/// The one rule that the records name.
+fn rule_of_records<'a>(
+    settings: &'a target::Settings,
+    keys: &target::Keys,
+    session: &mut Session<'_>,
+) -> Result<&'a Rc<Rule>, Failure> {
+    let mut names = BTreeSet::new();
+    for key in &keys.keys {
+        names.extend(record::read_one(session.node_of(key)?, key)?.map(|found| found.rule));
+    }
+    let why = match (names.pop_first(), names.is_empty()) {
+        (None, _) => return Err(Failure::findings(format!("{}: no record", keys.keys.join(", ")))),
+        (Some(name), true) => match settings.rule_named(&name) {
+            Some(rule) => return Ok(rule),
+            None => "the record names no rule of this configuration",
+        },
+        (Some(_), false) => "the records belong to several rules",
+    };
+    Err(Failure::usage(format!("--rule is needed, which says what is kept and how long: {why}")))
 }
 
 /// The response that retries will get.
@@ -111,10 +150,7 @@ struct Answer {
 
 impl Answer {
     /// Builds the response as the filter would have stored it.
-    fn of(args: &Args) -> Result<Self, Failure> {
-        let rule = args.target.settings()?.and_then(|settings| settings.rule);
-        let rule =
-            rule.ok_or_else(|| Failure::usage("--rule is needed: it says what is kept, and how long"))?;
+    fn of(args: &Args, rule: &Rc<Rule>) -> Result<Self, Failure> {
         if rule.mode == Mode::Shadow {
             return Err(Failure::refused("the rule is in shadow mode: its responses are never replayed"));
         }
@@ -126,21 +162,25 @@ impl Answer {
             )));
         }
         let body = args.read_body()?;
+        let option = if args.data.is_some() { "--data" } else { "--body" };
         if matches!(status, 204 | 205 | 304) && !body.is_empty() {
-            return Err(Failure::usage(format!("--body: a response with status {status} has none")));
+            return Err(Failure::usage(format!("{option}: a response with status {status} has none")));
         }
         if body.len() as u64 > rule.max_response_body_bytes {
             return Err(Failure::usage(format!(
-                "--body: {} bytes, and the rule stores at most max_response_body_bytes, {}",
+                "{option}: {} bytes, and the rule stores at most max_response_body_bytes, {}",
                 body.len(),
                 rule.max_response_body_bytes
             )));
         }
-        let given = args.header.iter().map(|line| parse_line(line)).collect::<Result<Vec<_>, _>>()?;
+        let mut given = args.header.iter().map(|line| parse_line(line)).collect::<Result<Vec<_>, _>>()?;
+        if is_json(&body) && given.iter().all(|(name, _)| name != "content-type") {
+            given.push(("content-type".to_owned(), "application/json".to_owned()));
+        }
         let block = HeaderBlock::from_pairs(given.iter().map(|(name, value)| (name, value)));
         // CORS headers are stored with the request's Origin, which is unknown here.
         let kept: Vec<(&[u8], &[u8])> =
-            kept_headers(&block, &rule).filter(|(name, _)| !name.starts_with(b"access-control-")).collect();
+            kept_headers(&block, rule).filter(|(name, _)| !name.starts_with(b"access-control-")).collect();
         let left_out = given.iter().map(|(name, _)| name);
         let left_out =
             left_out.filter(|name| !kept.iter().any(|(kept, _)| *kept == name.as_bytes())).cloned().collect();
@@ -151,13 +191,13 @@ impl Answer {
         let mut encoder = ResponseEncoder::begin(status, kept.iter().copied(), None).ok_or_else(too_large)?;
         encoder.push(&body);
         let (lines, body_bytes) = (kept.len(), body.len());
-        Ok(Self { rule, status, lines, body_bytes, encoded: encoder.finish(), left_out })
+        Ok(Self { rule: Rc::clone(rule), status, lines, body_bytes, encoded: encoder.finish(), left_out })
     }
 }
 
 impl Args {
     fn read_body(&self) -> Result<Vec<u8>, Failure> {
-        let Some(file) = &self.body else { return Ok(Vec::new()) };
+        let Some(file) = &self.body else { return Ok(self.data.clone().unwrap_or_default().into_bytes()) };
         if file.as_os_str() == "-" {
             if !self.change.yes {
                 return Err(Failure::usage("--body -: standard input is used for the body, so add --yes"));
@@ -170,6 +210,11 @@ impl Args {
         }
         std::fs::read(file).map_err(|error| Failure::usage(format!("--body: {}: {error}", file.display())))
     }
+}
+
+/// Only an object or a list counts, because `42` may as well be plain text.
+fn is_json(body: &[u8]) -> bool {
+    matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) && serde_json::from_slice::<IgnoredAny>(body).is_ok()
 }
 
 /// Parses a header (RFC 9110 sections 5.1 and 5.5) and lowercases its name, as Envoy does.

@@ -66,11 +66,17 @@ fn is_hexadecimal(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+/// The digits of a refusal's `instance`, pasted with or without its quotes. Any other text is returned as it is.
+pub fn pasted(text: &str) -> &str {
+    let urn = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ',' | '<' | '>'));
+    urn.strip_prefix("urn:envoy-idempotency:records/").unwrap_or(text)
+}
+
 /// The key prefix for the first digits of a store key, such as those in the access log; `None` for any other text.
 pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
-    let digits = key.strip_prefix(key_prefix).unwrap_or(key);
-    let is_part = (4..DIGITS).contains(&digits.len()) && is_hexadecimal(digits);
-    is_part.then(|| [key_prefix, digits].concat())
+    let digits = key.strip_prefix(key_prefix).unwrap_or(key).to_ascii_lowercase();
+    let is_part = (4..DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
+    is_part.then(|| [key_prefix, &digits].concat())
 }
 
 /// Escapes text for a Redis glob pattern.

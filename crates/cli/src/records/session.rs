@@ -55,7 +55,7 @@ pub struct Args {
 pub fn parse_argument(text: &str) -> Result<Duration, String> {
     parse_duration(text)
         .filter(|duration| !duration.is_zero())
-        .ok_or_else(|| "expected a whole number and a unit (ms, s, m or h), such as 60s".to_owned())
+        .ok_or_else(|| "expected a number and a unit (ms, s, m, h or d), such as 60s".to_owned())
 }
 
 /// A server that holds records.

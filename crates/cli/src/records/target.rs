@@ -18,7 +18,7 @@ use prost_types::{Struct, value as protobuf};
 
 use super::scan;
 use super::session::{self, Session};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::manifest;
 
 /// Options that select a record.
@@ -26,13 +26,16 @@ use crate::manifest;
 #[command(next_help_heading = "Which record")]
 #[group(skip)]
 pub struct Args {
+    /// The `instance` of a refusal (urn:envoy-idempotency:records/…), or anything else that --redis-key takes.
+    #[arg(value_name = "RECORD", conflicts_with_all = ["redis_key", "key", "scope", "scope_file"])]
+    record: Option<String>,
     /// A plugin configuration, or a file that contains one: see `validate`.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.
     #[arg(long, value_name = "NAME", requires = "config")]
     filter: Option<String>,
-    /// The rule that covers the request; not needed if there is only one.
+    /// The rule that covers the request; only needed with --key, or for a record that names none, if there are several.
     #[arg(long, value_name = "NAME", requires = "config")]
     rule: Option<String>,
     /// A part of the rule's scope; repeat it for each part except constants. NAME is the header, the claim, the field of the
@@ -43,7 +46,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME=FILE", requires = "config", conflicts_with = "redis_key")]
     scope_file: Vec<String>,
     /// The key header's value, as the client sent it.
-    #[arg(long, value_name = "KEY", required_unless_present = "redis_key", requires = "config")]
+    #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"], requires = "config")]
     key: Option<String>,
     /// The record's key in Redis (from `list`), or its first digits (from the access log); - reads several
     /// from standard input, one per line, or the output of `list --json`.
@@ -62,14 +65,25 @@ pub struct Keys {
 pub struct Settings {
     pub redis: RedisConfig,
     pub protect: Option<ProtectConfig>,
+    pub rules: Vec<Rc<Rule>>,
     /// `None` if there are several rules and none was named.
     pub rule: Option<Rc<Rule>>,
 }
 
+impl Settings {
+    pub fn rule_named(&self, name: &str) -> Option<&Rc<Rule>> {
+        self.rules.iter().find(|rule| rule.name == name)
+    }
+}
+
 impl Args {
+    fn redis_key(&self) -> Option<&str> {
+        self.record.as_deref().or(self.redis_key.as_deref()).map(scan::pasted)
+    }
+
     /// The selected records: one, or those on standard input.
     pub fn keys(&self, session: &session::Args) -> Result<Keys, Failure> {
-        if self.redis_key.as_deref() != Some("-") {
+        if self.redis_key() != Some("-") {
             return Ok(Keys { keys: vec![self.key(session)?], from_stdin: false });
         }
         let lines = std::io::stdin().lines().collect::<Result<Vec<_>, _>>();
@@ -77,36 +91,33 @@ impl Args {
         let key = |line: &String| {
             let json = serde_json::from_str::<serde_json::Value>(line).ok();
             let key = json.as_ref().and_then(|record| record.get("redis_key")?.as_str());
-            key.or_else(|| line.split_whitespace().next()).map(str::to_owned)
+            key.or_else(|| line.split_whitespace().next()).map(|key| scan::pasted(key).to_owned())
         };
-        Ok(Keys { keys: lines.iter().filter_map(key).collect(), from_stdin: true })
+        let settings = self.settings()?;
+        let mut keys = Vec::new();
+        for key in lines.iter().filter_map(key) {
+            // Each record that is missing gets its warning later, and the others are changed.
+            keys.push(match complete(&key, settings.as_ref(), session) {
+                Err(failure) if failure.exit == Exit::Findings => key,
+                completed => completed?.unwrap_or(key),
+            });
+        }
+        Ok(Keys { keys, from_stdin: true })
     }
 
     /// The selected record. This queries Redis only to complete a shortened key.
     pub fn key(&self, session: &session::Args) -> Result<String, Failure> {
         let settings = self.settings()?;
-        if let Some(digits) = &self.redis_key {
-            let prefix = settings.as_ref().map_or("idem:", |settings| &settings.redis.key_prefix);
-            if let Some(beginning) = scan::shortened(digits, prefix) {
-                let mut found = Vec::new();
-                scan::scan(Session::open(session)?, &beginning, |record| found.push(record.redis_key))?;
-                return match found.as_slice() {
-                    [one] => Ok(one.clone()),
-                    [] => Err(Failure::findings(format!(
-                        "no record's key begins with {beginning}: it expired, was released, or is in another Redis"
-                    ))),
-                    all => Err(Failure::usage(format!(
-                        "several records' keys begin with these digits:\n{}",
-                        all.join("\n")
-                    ))),
-                };
-            }
+        if let Some(key) = self.redis_key()
+            && let Some(whole) = complete(key, settings.as_ref(), session)?
+        {
+            return Ok(whole);
         }
         self.locate(settings)
     }
 
     fn locate(&self, settings: Option<Settings>) -> Result<String, Failure> {
-        if let Some(redis_key) = &self.redis_key {
+        if let Some(redis_key) = self.redis_key() {
             if let Some(settings) = &settings
                 && !redis_key.starts_with(&settings.redis.key_prefix)
             {
@@ -115,7 +126,7 @@ impl Args {
                     settings.redis.key_prefix
                 )));
             }
-            return Ok(redis_key.clone());
+            return Ok(redis_key.to_owned());
         }
         // clap requires both.
         let (Some(settings), Some(key)) = (settings, &self.key) else {
@@ -162,7 +173,7 @@ impl Args {
             }
             (None, _) => None,
         };
-        Ok(Some(Settings { redis, protect: config.protect, rule }))
+        Ok(Some(Settings { redis, protect: config.protect, rules: config.rules, rule }))
     }
 
     /// The values that the original request had.
@@ -198,6 +209,30 @@ impl Args {
             given.put(open.remove(at), kind, value)?;
         }
         Ok(given)
+    }
+}
+
+/// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
+fn complete(
+    key: &str,
+    settings: Option<&Settings>,
+    session: &session::Args,
+) -> Result<Option<String>, Failure> {
+    let prefix = settings.map_or("idem:", |settings| &settings.redis.key_prefix);
+    let Some(beginning) = scan::shortened(key, prefix) else { return Ok(None) };
+    let mut found = Vec::new();
+    scan::scan(Session::open(session)?, &beginning, |record| found.push(record.redis_key))?;
+    match found.as_slice() {
+        [one] => Ok(Some(one.clone())),
+        [] => {
+            let hint = if settings.is_none() { "; for another key_prefix, add --config" } else { "" };
+            Err(Failure::findings(format!(
+                "no record's key begins with {beginning}: it expired, was released, or is in another Redis{hint}"
+            )))
+        }
+        all => {
+            Err(Failure::usage(format!("several records' keys begin with these digits:\n{}", all.join("\n"))))
+        }
     }
 }
 

@@ -224,7 +224,10 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
     let done = resolve(&redis, &key, json!({"drop_response_headers": ["x-secret"]}), &more).expect(0, "");
     let left_out = ["date", "connection", "x-hop", "set-cookie", "access-control-allow-origin", "x-secret"];
     let shown = run(&["inspect", "--json", "--redis", &redis.url(), "--redis-key", &key]).json();
-    assert_eq!(shown["response"]["headers"], json!([["etag", "\"1\""], ["etag", "\"2\""]]));
+    assert_eq!(
+        shown["response"]["headers"],
+        json!([["etag", "\"1\""], ["etag", "\"2\""], ["content-type", "application/json"]])
+    );
     assert!(left_out.iter().all(|name| done.err.contains(&format!("{name}: not kept"))), "{done:?}");
 }
 
@@ -270,4 +273,56 @@ fn a_resolved_record_keeps_nothing_of_a_pending_response() {
         .expect(0, "Resolved");
     let left = redis.command(&["HKEYS", &key]);
     assert!(left.contains("resolved_at") && !fields.iter().any(|field| left.contains(field)), "{left}");
+}
+
+/// A failed record that names this rule, and the `instance` of its 424.
+fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> (String, String) {
+    let key = redis.failed(number);
+    redis.command(&["HSET", &key, "rule", rule]);
+    let instance = format!("urn:envoy-idempotency:records/{}", &key["idem:".len()..][..16]);
+    (key, instance)
+}
+
+#[test]
+fn the_instance_of_a_refusal_selects_its_record() {
+    let redis = RedisServer::start();
+    let url = redis.url();
+    let (key, instance) = failed_under(&redis, 1, "payments");
+    let quoted = format!("\"{instance}\",");
+    for how in [&["inspect", &instance][..], &["inspect", "--redis-key", &quoted], &["list", &instance]] {
+        assert_eq!(run(&[how, &["--json", "--redis", &url]].concat()).expect(0, "").json()["redis_key"], key);
+    }
+    run_with(&["forget", "-", "--yes", "--redis", &url], instance.as_bytes(), |_| {}).expect(0, "1 of 1");
+    assert_eq!(redis.record(&key), "");
+    run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
+}
+
+#[test]
+fn a_record_is_resolved_by_the_rule_that_it_names() {
+    let redis = RedisServer::start();
+    let rule =
+        |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
+    let config = Config::of(json!([rule("orders", "1h"), rule("payments", "2d")]));
+    let (url, file) = (redis.url(), config.file());
+    let resolve = |record: &str, more: &[&str], input: &str| {
+        let place = ["resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201"];
+        run_with(&[&place[..], more].concat(), input.as_bytes(), |_| {})
+    };
+    let (key, instance) = failed_under(&redis, 1, "payments");
+    let (renamed, _) = failed_under(&redis, 2, "renamed");
+    let before = [&key, &renamed].map(|key| redis.record(key));
+    resolve(&instance, &["--rule", "orders"], "").expect(4, "belongs to the rule payments");
+    resolve(&renamed, &[], "").expect(2, "--rule is needed");
+    resolve("-", &[], &format!("{key}\n{renamed}\n")).expect(2, "several rules");
+    assert_eq!([&key, &renamed].map(|key| redis.record(key)), before);
+
+    resolve(&instance, &["--data", "{\"id\":7}"], "").expect(0, "Resolved");
+    resolve(&renamed, &["--rule", "orders", "--data", "paid"], "").expect(0, "Resolved");
+    assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > 86_400);
+    for (key, body, headers) in
+        [(&key, "{\"id\":7}", json!([["content-type", "application/json"]])), (&renamed, "paid", json!([]))]
+    {
+        let shown = run(&["inspect", key, "--json", "--show-body", "--redis", &url]).json();
+        assert_eq!((&shown["response"]["body"], &shown["response"]["headers"]), (&json!(body), &headers));
+    }
 }
