@@ -115,7 +115,8 @@ impl Given {
     pub fn from_har(path: &Path) -> Result<Self, Failure> {
         let file = File::read(path)?;
         let wrong = |what: &str| Failure::usage(format!("{}: {what}", file.name));
-        let har: Value = serde_json::from_slice(&file.bytes).map_err(|error| wrong(&error.to_string()))?;
+        let har: Value =
+            serde_json::from_slice(file.text_bytes()?).map_err(|error| wrong(&error.to_string()))?;
         let is_unsafe = |entry: &&Value| {
             !matches!(
                 entry.pointer("/request/method").and_then(Value::as_str),

@@ -1,7 +1,7 @@
 //! Searches documents for the filter, its filter chain, and the resources that it depends on.
 
-use super::mesh;
 use super::node::{Node, Value};
+use super::{mesh, syntax, yaml};
 
 /// The parts of a file that affect the filter.
 #[derive(Debug, Default)]
@@ -83,6 +83,11 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// A plugin configuration that no module is loaded with in this file.
+    fn alone(name: &str, path: String, plugin: Plugin) -> Self {
+        Self::new(name, Host::None, path, Node::NULL, plugin)
+    }
+
     /// A filter whose place in a chain is not known.
     pub fn new(name: &str, host: Host, path: String, settings: Node, plugin: Plugin) -> Self {
         let (name, is_native) = (name.to_owned(), path.contains(mesh::NATIVE));
@@ -98,30 +103,82 @@ pub struct Plugin {
     tree: Option<Node>,
     /// The number of lines before it in the file.
     lines_before: usize,
+    /// The line of the file where it ends.
+    last_line: usize,
 }
 
 impl Plugin {
-    pub fn alone(bytes: &[u8], tree: Option<Node>) -> Self {
-        Self { json: bytes.to_vec(), tree, lines_before: 0 }
+    /// A file that is meant as JSON, though it may have mistakes.
+    pub fn of_json(bytes: &[u8], tree: Option<Node>) -> Self {
+        Self { json: bytes.to_vec(), tree, lines_before: 0, last_line: usize::MAX }
     }
 
-    /// A configuration in a standalone YAML file, which the filter would not accept.
+    /// A YAML document, which the command converts for the filter.
+    pub fn of_yaml(mut document: Node) -> Self {
+        yaml::as_settings(&mut document);
+        Self::tree(Some(&document), document.line)
+    }
+
+    /// The JSON for a string that has YAML, which the filter would not accept.
     pub fn yaml_as_json(&self) -> Option<Vec<u8>> {
+        if syntax::begins_as_json(&String::from_utf8_lossy(&self.json), false) {
+            return None;
+        }
         let tree = self.tree.as_ref().filter(|tree| !tree.members().is_empty())?;
-        let is_yaml = !self.json.trim_ascii_start().starts_with(b"{");
-        is_yaml.then(|| tree.to_json().to_string().into_bytes())
+        Some(Self::of_yaml(tree.clone()).json)
+    }
+
+    /// The numbers such as `1.000`, whose point the filter takes for a decimal one.
+    pub fn grouped_numbers(&self) -> Vec<&Node> {
+        let (mut open, mut found) = (Vec::from_iter(&self.tree), Vec::new());
+        while let Some(node) = open.pop() {
+            open.extend(node.items().iter().chain(node.members().iter().map(|(_, member)| member)));
+            if matches!(node.value, Value::Float(_))
+                && node.unquoted.as_deref().is_some_and(yaml::looks_grouped)
+            {
+                found.push(node);
+            }
+        }
+        found
+    }
+
+    /// What to change after a message of the loader; empty if the message says it all.
+    pub fn advice(&self, message: &str) -> &'static str {
+        if message.starts_with("not UTF-8") {
+            return "save the file as UTF-8";
+        }
+        if !message.starts_with("not valid JSON") {
+            return "";
+        }
+        let text = String::from_utf8_lossy(&self.json);
+        if !syntax::begins_as_json(&text, true) && self.yaml_as_json().is_some() {
+            return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
+        }
+        syntax::json_cause(text.trim_start_matches('\u{feff}'), message).unwrap_or_default()
     }
 
     fn text(node: &Node) -> Self {
-        let json = node.text().unwrap_or_default().as_bytes().to_vec();
-        let tree = node.parse_embedded().ok().and_then(|documents| documents.into_iter().next());
-        Self { json, tree, lines_before: node.lines_before_text() }
+        let text = node.text().unwrap_or_default();
+        let mut tree = Node::parse_as_written(text).ok().and_then(|documents| documents.into_iter().next());
+        tree.iter_mut().for_each(|tree| node.place(tree));
+        Self { json: text.into(), tree, lines_before: node.lines_before_text(), last_line: node.last_line }
+    }
+
+    /// The configuration in an entry of a ConfigMap, if it is one.
+    fn of_entry(entry: &Node) -> Option<Self> {
+        let (plugin, text) = (Self::text(entry), entry.text()?);
+        let is_meant_as_json = syntax::begins_as_json(text, false);
+        let Some(tree) = &plugin.tree else {
+            return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
+        };
+        tree.get("store").and(tree.get("rules"))?;
+        Some(if is_meant_as_json { plugin } else { Self::of_yaml(tree.clone()) })
     }
 
     /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
     pub fn tree(node: Option<&Node>, line: usize) -> Self {
         let json = node.map(|node| node.to_json().to_string().into_bytes()).unwrap_or_default();
-        Self { json, tree: node.cloned(), lines_before: line.saturating_sub(1) }
+        Self { json, tree: node.cloned(), lines_before: line.saturating_sub(1), last_line: usize::MAX }
     }
 
     /// Returns the line that a loader message refers to.
@@ -135,7 +192,13 @@ impl Plugin {
             }
             let has_comma = |line: &&str| line.trim_end().ends_with(',');
             let comma = read.iter().rposition(has_comma).filter(|_| message.contains("trailing comma"));
-            return self.lines_before.saturating_add(comma.map_or(line, |index| index + 1));
+            return self
+                .lines_before
+                .saturating_add(comma.map_or(line, |index| index + 1))
+                .min(self.last_line);
+        }
+        if let Some(line) = syntax::line_of_invalid_utf8(&self.json) {
+            return line;
         }
         self.tree.as_ref().map_or(self.lines_before.saturating_add(1), |tree| {
             let (Ok(node) | Err(node)) = tree.find(path);
@@ -223,8 +286,7 @@ impl Manifest {
 
     /// Wraps a standalone plugin configuration.
     pub fn of_plugin(plugin: Plugin) -> Self {
-        let settings = Node { line: 1, value_line: 1, value: Value::Null };
-        let filter = Filter::new("", Host::None, String::new(), settings, plugin);
+        let filter = Filter::alone("", String::new(), plugin);
         let mut manifest = Self { filters: vec![filter], ..Self::default() };
         manifest.settle();
         manifest
@@ -277,7 +339,18 @@ impl Manifest {
             }
             Some("ConfigMap") => {
                 for (name, text) in document.get("data").map_or(&[][..], Node::members) {
-                    self.embedded(text, &format!("{path}data[\"{name}\"]: "));
+                    let path = format!("{path}data[\"{name}\"]");
+                    match Plugin::of_entry(text) {
+                        Some(plugin) => self.filters.push(Filter::alone(name, path, plugin)),
+                        None => self.embedded(text, &format!("{path}: ")),
+                    }
+                }
+                return;
+            }
+            // What `kubectl get` prints for several resources.
+            Some("List") => {
+                for (index, item) in document.list("items").iter().enumerate() {
+                    self.document(item, &format!("{path}items[{index}]: "));
                 }
                 return;
             }

@@ -3,16 +3,20 @@
 //! All subcommands use this module, so all accept standalone plugin configurations, Envoy configurations and mesh
 //! resources.
 
+mod dump;
 mod find;
 mod mesh;
 mod node;
+mod syntax;
+mod yaml;
 
+use std::ffi::OsStr;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use idempotency::config::{self, Config};
 
-pub use find::{Chain, Filter, Host, Manifest, Placed, Plugin, place_in};
+pub use find::{Chain, Filter, Host, Manifest, Placed, Plugin};
 pub use mesh::{backend_cluster, filter_name, operations};
 pub use node::Node;
 
@@ -41,23 +45,57 @@ impl File {
         }
     }
 
+    /// The content of a text file, without a byte order mark.
+    pub fn text_bytes(&self) -> Result<&[u8], Failure> {
+        if syntax::is_wide(&self.bytes) {
+            let message = format!("{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8", self.name);
+            return Err(Failure::usage(message));
+        }
+        Ok(without_mark(&self.bytes))
+    }
+
     /// Parses this file and the files that it refers to.
     pub fn manifest(&self) -> Result<Manifest, Failure> {
-        let documents =
-            std::str::from_utf8(&self.bytes).map_err(|error| error.to_string()).and_then(Node::parse_all);
-        let is_json = self.bytes.trim_ascii_start().starts_with(b"{") || self.bytes.trim_ascii().is_empty();
+        let bytes = self.text_bytes()?;
+        let text = String::from_utf8_lossy(bytes);
+        let documents = match syntax::line_of_invalid_utf8(bytes) {
+            Some(line) => Err(format!("line {line}: a byte that is not UTF-8: save the file as UTF-8")),
+            None => Node::parse_as_written(&text),
+        };
+        let is_json = self.is_meant_as_json(&text);
         match documents {
-            Ok(documents) if is_plugin(&documents, is_json) => {
-                Ok(Manifest::of_plugin(Plugin::alone(&self.bytes, documents.into_iter().next())))
+            Ok(documents) if is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
+                Ok(Manifest::of_plugin(match documents.into_iter().find(|document| !document.is_null()) {
+                    Some(document) if !is_json && !document.members().is_empty() => Plugin::of_yaml(document),
+                    tree => Plugin::of_json(bytes, tree),
+                }))
             }
-            Ok(documents) => {
-                let (referred, unread) = self.follow(&documents);
-                Ok(Manifest::new(documents, referred, unread))
-            }
+            Ok(documents) => Ok(self.search(node::as_deployed(documents, &text))),
             // The loader reports the syntax error.
-            Err(_) if is_json => Ok(Manifest::of_plugin(Plugin::alone(&self.bytes, None))),
+            Err(_) if syntax::begins_as_json(&text, is_json) => {
+                Ok(Manifest::of_plugin(Plugin::of_json(bytes, None)))
+            }
             Err(error) => Err(Failure::usage(format!("{}: neither JSON nor YAML: {error}", self.name))),
         }
+    }
+
+    /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
+    fn is_meant_as_json(&self, text: &str) -> bool {
+        match Path::new(&self.name).extension().and_then(OsStr::to_str) {
+            Some("yaml" | "yml") => node::is_json(text),
+            Some("json") => true,
+            Some(_) | None => syntax::begins_as_json(text, false),
+        }
+    }
+
+    fn search(&self, mut documents: Vec<Node>) -> Manifest {
+        // A dump has what Envoy read from other files.
+        if documents.iter().any(dump::is_dump) {
+            documents.iter_mut().for_each(dump::keep_what_is_in_use);
+            return Manifest::new(documents, Vec::new(), Vec::new());
+        }
+        let (referred, unread) = self.follow(&documents);
+        Manifest::new(documents, referred, unread)
     }
 
     /// Reads the referenced xDS files. Returns their documents and the names of unreadable files.
@@ -81,7 +119,7 @@ impl File {
     }
 
     /// Envoy resolves paths from its working directory, which may be any folder above the file.
-    fn beside(&self, path: &str) -> Option<PathBuf> {
+    pub fn beside(&self, path: &str) -> Option<PathBuf> {
         let own = Path::new(&self.name).ancestors().skip(1).map(|folder| folder.join(path));
         std::iter::once(PathBuf::from(path)).chain(own).find(|path| path.is_file())
     }
@@ -89,6 +127,7 @@ impl File {
 
 /// A plugin configuration that the filter accepts.
 pub struct Loaded {
+    /// Plain JSON, whatever the file has.
     pub json: String,
     pub config: Config,
 }
@@ -98,6 +137,10 @@ pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
     let file = File::read(path)?;
     let mut filters = file.manifest()?.filters;
     filters.retain(|found| filter.is_none_or(|name| name == found.name));
+    // What a module is loaded with counts before a ConfigMap that only holds a configuration.
+    if filters.iter().any(|found| found.host != Host::None) {
+        filters.retain(|found| found.host != Host::None);
+    }
     let plugin = match filters.as_slice() {
         [one] => &one.plugin,
         [] => return Err(Failure::usage(format!("{}: there is no such filter in it", file.name))),
@@ -110,20 +153,28 @@ pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
     };
     let json = plugin.yaml_as_json().unwrap_or_else(|| plugin.json.clone());
     match config::load(&json) {
-        Ok(config) => Ok(Loaded { json: String::from_utf8_lossy(&json).into_owned(), config }),
+        Ok(config) => Ok(Loaded { json: String::from_utf8_lossy(without_mark(&json)).into_owned(), config }),
         Err(errors) => {
             let line = |error: &config::ConfigError| {
-                format!("{}: line {}: {error}", file.name, plugin.line_of(&error.path, &error.message))
+                let line = plugin.line_of(&error.path, &error.message);
+                let advice = plugin.advice(&error.message);
+                let between = if advice.is_empty() { "" } else { ": " };
+                format!("{}: line {line}: {error}{between}{advice}", file.name)
             };
             Err(Failure::usage(errors.0.iter().map(line).collect::<Vec<_>>().join("\n")))
         }
     }
 }
 
+fn without_mark(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
 /// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
 fn is_plugin(documents: &[Node], is_json: bool) -> bool {
     const OWN: [&str; 3] = ["store", "rules", "defaults"];
-    const MARKS: [&str; 10] = [
+    const MARKS: [&str; 11] = [
+        "configs",
         "static_resources",
         "dynamic_resources",
         "bootstrap_extensions",
@@ -135,7 +186,8 @@ fn is_plugin(documents: &[Node], is_json: bool) -> bool {
         "http_filters",
         "typed_config",
     ];
-    let [document] = documents else { return documents.is_empty() };
+    let documents: Vec<&Node> = documents.iter().filter(|document| !document.is_null()).collect();
+    let [document] = documents.as_slice() else { return documents.is_empty() };
     let has = |names: &[&str]| names.iter().any(|name| document.get(name).is_some());
     let is_container =
         !document.members().is_empty() || document.items().iter().any(|item| !item.members().is_empty());

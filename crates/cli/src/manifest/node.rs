@@ -1,8 +1,13 @@
 //! A YAML or JSON tree that knows the line of each node.
 
+use std::collections::BTreeSet;
+
 use idempotency::config::camel_case;
-use saphyr::{LoadableYamlNode as _, MarkedYaml, Scalar, YamlData};
+use saphyr::{MarkedYaml, Scalar, ScalarStyle, ScanError, YamlData, YamlLoader};
+use saphyr_parser::Parser;
 use serde_json::json;
+
+use super::{syntax, yaml};
 
 /// Deeper nesting is refused, as Envoy's own reader does.
 const DEEPEST: usize = 100;
@@ -13,7 +18,11 @@ pub struct Node {
     pub line: usize,
     /// The line where its value begins.
     pub value_line: usize,
+    /// The line where its value ends.
+    pub last_line: usize,
     pub value: Value,
+    /// A value without quotes or a tag, as it is written. Its type depends on who reads it.
+    pub unquoted: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -28,47 +37,79 @@ pub enum Value {
 }
 
 impl Node {
-    /// Parses all documents of a YAML stream, or one JSON document.
+    /// The tree of an absent value.
+    pub const NULL: Self = Self { line: 1, value_line: 1, last_line: 1, value: Value::Null, unquoted: None };
+
+    /// Parses all documents of a YAML stream, or one JSON document, as Envoy or kubectl does.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, String> {
-        // JSON may be indented with tabs, and YAML may not.
-        let documents =
-            MarkedYaml::load_from_str(&text.replace('\t', " ")).map_err(|error| error.to_string())?;
-        documents.iter().map(|document| Self::yaml_as_json(document, 0)).collect()
+        Ok(as_deployed(Self::parse_as_written(text)?, text))
     }
 
-    fn yaml_as_json(yaml: &MarkedYaml<'_>, depth: usize) -> Result<Self, String> {
+    /// Like [`Self::parse_all`], with the types of YAML 1.2.
+    pub fn parse_as_written(text: &str) -> Result<Vec<Self>, String> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        // The parser refuses some tabs that JSON and the other readers of YAML allow.
+        let spaced = text.replace('\t', " ");
+        let documents = load(text).or_else(|error| match syntax::yaml_cause(text, &error) {
+            Some(cause) if !is_json(text) => Err(cause),
+            Some(_) | None => {
+                load(&spaced).map_err(|error| format!("line {}: {}", error.marker().line(), error.info()))
+            }
+        })?;
+        documents.iter().map(|document| Self::of_yaml(document, 0)).collect()
+    }
+
+    fn of_yaml(yaml: &MarkedYaml<'_>, depth: usize) -> Result<Self, String> {
         let line = yaml.span.start.line();
         if depth > DEEPEST {
             return Err(format!("line {line}: nested deeper than {DEEPEST} levels"));
         }
+        let invalid = || format!("line {line}: not a YAML value");
+        let mut unquoted = None;
         let value = match &yaml.data {
             YamlData::Value(scalar) => from_scalar(scalar),
-            YamlData::Representation(text, ..) => Value::Text(text.to_string()),
+            YamlData::Representation(text, style, tag) => {
+                if *style == ScalarStyle::Plain && tag.is_none() {
+                    check_spaces(text, line)?;
+                    unquoted = Some(text.to_string());
+                }
+                let scalar = Scalar::parse_from_cow_and_metadata(text.clone(), *style, tag.as_ref());
+                from_scalar(&scalar.ok_or_else(invalid)?)
+            }
             YamlData::Sequence(items) => Value::List(
-                items.iter().map(|item| Self::yaml_as_json(item, depth + 1)).collect::<Result<_, _>>()?,
+                items.iter().map(|item| Self::of_yaml(item, depth + 1)).collect::<Result<_, _>>()?,
             ),
             YamlData::Mapping(members) => {
-                let mut map = Vec::with_capacity(members.len());
+                let (mut map, mut names) = (Vec::with_capacity(members.len()), BTreeSet::new());
                 for (name, value) in members {
-                    let value = Self::yaml_as_json(value, depth + 1)?;
-                    map.push((name_of(name), Self { line: name.span.start.line(), ..value }));
+                    let name = Self::of_yaml(name, depth + 1)?;
+                    let line = name.line;
+                    let name = name.unquoted.as_deref().or(name.text()).unwrap_or_default().to_owned();
+                    if !names.insert(name.clone()) {
+                        return Err(format!("line {line}: duplicated key in mapping"));
+                    }
+                    map.push((name, Self { line, ..Self::of_yaml(value, depth + 1)? }));
                 }
                 Value::Map(map)
             }
-            YamlData::Tagged(_, node) => return Self::yaml_as_json(node, depth + 1),
+            YamlData::Tagged(_, node) => return Self::of_yaml(node, depth + 1),
             YamlData::Alias(_) => return Err(format!("line {line}: an alias of an unknown anchor")),
-            YamlData::BadValue => return Err(format!("line {line}: not a YAML value")),
+            YamlData::BadValue => return Err(invalid()),
         };
-        Ok(Self { line, value_line: line, value })
+        Ok(Self { line, value_line: line, last_line: yaml.span.end.line().max(line), value, unquoted })
     }
 
     /// Parses the documents embedded in this string. Line numbers refer to the outer file.
     pub fn parse_embedded(&self) -> Result<Vec<Self>, String> {
         let Some(text) = self.text() else { return Ok(Vec::new()) };
         let mut documents = Self::parse_all(text)?;
-        let before = self.lines_before_text();
-        documents.iter_mut().for_each(|document| document.shift(before));
+        documents.iter_mut().for_each(|document| self.place(document));
         Ok(documents)
+    }
+
+    /// Makes the line numbers of a document that was parsed from this string refer to the outer file.
+    pub fn place(&self, document: &mut Self) {
+        document.shift(self.lines_before_text(), self.last_line);
     }
 
     /// The number of lines before this string in the file. The parser reports its first non-blank line.
@@ -77,14 +118,24 @@ impl Node {
         self.value_line.saturating_sub(blank + 1)
     }
 
-    fn shift(&mut self, lines: usize) {
-        self.line += lines;
-        self.value_line += lines;
-        match &mut self.value {
-            Value::List(items) => items.iter_mut().for_each(|item| item.shift(lines)),
-            Value::Map(members) => members.iter_mut().for_each(|(_, member)| member.shift(lines)),
-            Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {}
+    /// A string with escaped line feeds has more lines than it takes in the file, where it ends at `last`.
+    fn shift(&mut self, lines: usize, last: usize) {
+        for line in [&mut self.line, &mut self.value_line, &mut self.last_line] {
+            *line = (*line + lines).min(last);
         }
+        self.children_mut().for_each(|child| child.shift(lines, last));
+    }
+
+    /// The items of a list, or the members of a map.
+    pub fn children_mut(&mut self) -> impl Iterator<Item = &mut Self> {
+        let (items, members): (&mut [Self], &mut [(String, Self)]) = match &mut self.value {
+            Value::List(items) => (items, &mut []),
+            Value::Map(members) => (&mut [], members),
+            Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {
+                (&mut [], &mut [])
+            }
+        };
+        items.iter_mut().chain(members.iter_mut().map(|(_, member)| member))
     }
 
     /// A member, by its proto name or the JSON spelling of it.
@@ -130,6 +181,12 @@ impl Node {
         members.push((name.to_owned(), node));
     }
 
+    pub fn remove(&mut self, name: &str) {
+        if let Value::Map(members) = &mut self.value {
+            members.retain(|(known, _)| known != name);
+        }
+    }
+
     pub fn members(&self) -> &[(String, Self)] {
         if let Value::Map(members) = &self.value { members } else { &[] }
     }
@@ -156,6 +213,10 @@ impl Node {
         self.get(name).and_then(Self::text)
     }
 
+    pub fn is_null(&self) -> bool {
+        self.value == Value::Null
+    }
+
     pub fn is_true(&self) -> bool {
         self.value == Value::Bool(true)
     }
@@ -165,12 +226,13 @@ impl Node {
     }
 
     pub fn integer(&self) -> Option<u64> {
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+        let whole = |number: f64| (number.fract() == 0.0 && number >= 0.0).then_some(number as u64);
         match &self.value {
             Value::Integer(number) => u64::try_from(*number).ok(),
-            Value::Text(text) => text.parse().ok(),
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-            Value::Float(number) if number.fract() == 0.0 && *number >= 0.0 => Some(*number as u64),
-            Value::Float(_) | Value::Null | Value::Bool(_) | Value::List(_) | Value::Map(_) => None,
+            Value::Text(text) => text.parse().ok().or_else(|| whole(text.parse().ok()?)),
+            Value::Float(number) => whole(*number),
+            Value::Null | Value::Bool(_) | Value::List(_) | Value::Map(_) => None,
         }
     }
 
@@ -216,17 +278,33 @@ fn from_scalar(scalar: &Scalar<'_>) -> Value {
     }
 }
 
-fn name_of(name: &MarkedYaml<'_>) -> String {
-    match &name.data {
-        YamlData::Value(Scalar::String(text)) => text.to_string(),
-        YamlData::Value(Scalar::Integer(number)) => number.to_string(),
-        YamlData::Value(Scalar::Boolean(value)) => value.to_string(),
-        YamlData::Representation(text, ..) => text.to_string(),
-        YamlData::Value(Scalar::Null | Scalar::FloatingPoint(_))
-        | YamlData::Sequence(_)
-        | YamlData::Mapping(_)
-        | YamlData::Tagged(..)
-        | YamlData::Alias(_)
-        | YamlData::BadValue => String::new(),
+/// Gives the documents of `text` the types that Envoy or kubectl reads.
+pub fn as_deployed(mut documents: Vec<Node>, text: &str) -> Vec<Node> {
+    if !is_json(text) {
+        documents.iter_mut().for_each(yaml::as_deployed);
     }
+    documents
+}
+
+/// Parses YAML, and leaves each scalar as it is written.
+fn load(text: &str) -> Result<Vec<MarkedYaml<'_>>, ScanError> {
+    let mut loader = YamlLoader::default();
+    loader.early_parse(false);
+    Parser::new_from_iter(text.chars()).load(&mut loader, true)?;
+    match loader.error() {
+        Some(error) => Err(error.clone()),
+        None => Ok(loader.into_documents()),
+    }
+}
+
+pub fn is_json(text: &str) -> bool {
+    serde_json::from_str::<serde::de::IgnoredAny>(text.strip_prefix('\u{feff}').unwrap_or(text)).is_ok()
+}
+
+/// To YAML a no-break space is a letter, so one that is meant as a separator silently changes the structure.
+fn check_spaces(text: &str, line: usize) -> Result<(), String> {
+    if text.split(':').chain(text.strip_prefix('-')).any(|rest| rest.starts_with(syntax::is_invisible)) {
+        return Err(format!("line {line}: {}", syntax::INVISIBLE));
+    }
+    Ok(())
 }

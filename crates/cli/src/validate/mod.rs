@@ -1,12 +1,12 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
 pub mod execution;
-mod hints;
 mod link;
 mod matcher;
 mod mesh;
 pub mod native;
 mod order;
+mod password;
 mod routes;
 mod rules;
 pub mod surroundings;
@@ -24,7 +24,7 @@ use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 
 /// Check a plugin configuration, or a whole Envoy, Istio or Envoy Gateway file.
 ///
-/// A file is a plugin configuration (JSON), or contains some: an Envoy bootstrap or xDS file, EnvoyFilter, WasmPlugin,
+/// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file or /config_dump, EnvoyFilter, WasmPlugin,
 /// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
 /// documents. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
 /// In a file of Envoy, the command also checks everything that the filter relies on: how it is loaded, the filters in front
@@ -209,6 +209,9 @@ fn check(file: &File) -> Result<Report, Failure> {
         }
     }
     order::check_pairs(&loaded, &mut report);
+    if loaded.iter().any(|(_, config)| matches!(config.store, StoreConfig::Redis(_))) {
+        password::check(file, &manifest, &mut report);
+    }
     mesh::check(&manifest, &mut report);
     link::warn_of_old_link(&manifest, &mut report);
     let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
@@ -239,12 +242,23 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
                 let line = plugin.line_at(&warning.path);
                 report.warn("config", (&at(&warning.path), line), warning.message, "");
             }
+            for number in plugin.grouped_numbers() {
+                let (written, read) = (number.unquoted.as_deref(), number.integer());
+                let message =
+                    format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
+                report.warn(
+                    "ambiguous-number",
+                    (path, number.line),
+                    message,
+                    "write the number without a point",
+                );
+            }
             Some(config)
         }
         Err(errors) => {
             for error in errors.0 {
                 let line = plugin.line_of(&error.path, &error.message);
-                let advice = hints::for_message(&error.message, plugin);
+                let advice = plugin.advice(&error.message);
                 report.error("config", (&at(&error.path), line), error.message, advice);
             }
             None

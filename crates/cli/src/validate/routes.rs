@@ -81,7 +81,7 @@ fn check_route<'a>(
             "remove route_metadata from the filter's configuration",
         );
     }
-    if metadata.is_some_and(|metadata| metadata.flag("off")) {
+    if metadata.is_some_and(|metadata| metadata.flag("off") || metadata.flag("false")) {
         return;
     }
     if let Some(name) = metadata.and_then(|metadata| metadata.text_of("rule"))

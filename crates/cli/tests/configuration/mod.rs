@@ -2,6 +2,7 @@
 
 mod documents;
 mod explain;
+mod files;
 mod matcher;
 mod mistakes;
 mod native;

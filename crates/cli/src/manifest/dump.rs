@@ -1,0 +1,22 @@
+//! Reduces Envoy's `/config_dump` to what is in use, each part once.
+
+use super::node::Node;
+
+/// The dump repeats these under other names, or Envoy does not serve with them.
+const NOT_IN_USE: [&str; 6] = [
+    "static_resources",
+    "static_route_configs",
+    "warming_state",
+    "draining_state",
+    "error_state",
+    "dynamic_warming_clusters",
+];
+
+pub fn is_dump(document: &Node) -> bool {
+    document.list("configs").iter().any(|part| part.text_of("@type").is_some())
+}
+
+pub fn keep_what_is_in_use(node: &mut Node) {
+    NOT_IN_USE.iter().for_each(|name| node.remove(name));
+    node.children_mut().for_each(keep_what_is_in_use);
+}

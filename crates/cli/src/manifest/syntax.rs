@@ -1,0 +1,77 @@
+//! Names the cause of a syntax error, where a parser only says what it expected.
+
+use saphyr::ScanError;
+
+use super::find::place_in;
+
+pub const INVISIBLE: &str = "a no-break space or another invisible character: replace it with a plain space";
+
+/// Characters that come with text from a web page or a word processor.
+pub fn is_invisible(c: char) -> bool {
+    (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+}
+
+/// Whether the bytes are UTF-16 or UTF-32, by their byte order mark or by a zero in their first character.
+pub fn is_wide(bytes: &[u8]) -> bool {
+    matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..])
+}
+
+/// The line of the first byte that is not UTF-8.
+pub fn line_of_invalid_utf8(bytes: &[u8]) -> Option<usize> {
+    let valid = bytes.utf8_chunks().next().filter(|chunk| !chunk.invalid().is_empty())?.valid();
+    Some(valid.matches('\n').count() + 1)
+}
+
+/// Whether an object begins the text. Comments may stand before it, but those of YAML only if `hash_comments` is set.
+pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {
+    let mut rest = text;
+    loop {
+        rest = rest.trim_start_matches(|c: char| c.is_whitespace() || is_invisible(c));
+        let is_line_comment = rest.starts_with("//") || (hash_comments && rest.starts_with('#'));
+        let end = match () {
+            () if is_line_comment => "\n",
+            () if rest.starts_with("/*") => "*/",
+            () => return rest.is_empty() || rest.starts_with('{'),
+        };
+        rest = rest.split_once(end).map_or("", |(_, after)| after);
+    }
+}
+
+/// The cause of the loader's message about the syntax of `text`.
+pub fn json_cause(text: &str, message: &str) -> Option<&'static str> {
+    const WORDS: [&str; 6] = ["True", "False", "None", "TRUE", "FALSE", "NULL"];
+    let (line, column) = place_in(message)?;
+    let here = text.lines().nth(line.checked_sub(1)?)?.get(column.checked_sub(1)?..)?;
+    Some(match here.chars().next()? {
+        '/' | '#' => "JSON has no comments: remove it, or write the configuration as YAML",
+        _ if message.contains("trailing comma") => "remove the comma before the closing bracket",
+        '\'' => "JSON has double quotes only",
+        '“' | '”' | '„' | '‘' | '’' => "a typographic quote: JSON has straight double quotes only",
+        c if is_invisible(c) => INVISIBLE,
+        _ if WORDS.iter().any(|word| here.starts_with(word)) => {
+            "JSON writes true, false and null in lower case"
+        }
+        _ if message.contains("key must be a string") => "JSON has double quotes around each name",
+        _ => return None,
+    })
+}
+
+/// The line and the cause of an error in YAML, if a line up to the parser's position shows it.
+pub fn yaml_cause(text: &str, error: &ScanError) -> Option<String> {
+    // The parser can report a plain value where it begins, one line before the mistake.
+    text.lines().take(error.marker().line() + 1).zip(1..).find_map(|(line, number)| {
+        let content = line.trim_start_matches([' ', '\t']);
+        let is_near = number >= error.marker().line();
+        let cause = match () {
+            () if content.is_empty() || content.starts_with('#') => return None,
+            () if is_near && line.trim_start_matches(' ').starts_with('\t') => {
+                "a tab in the indentation: YAML is indented with spaces"
+            }
+            () if number + 1 < error.marker().line() && !content.starts_with("//") => return None,
+            () if content.starts_with("//") => "a comment in YAML begins with #, not with //",
+            () if content.split(" #").next()?.contains(is_invisible) => INVISIBLE,
+            () => return None,
+        };
+        Some(format!("line {number}: {cause}"))
+    })
+}

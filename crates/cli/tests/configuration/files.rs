@@ -1,0 +1,213 @@
+//! The command and the filter read files as people write them, or name the cause and the line.
+
+use serde_json::{Value, json};
+use testkit::{Envoy, Protocol, Request, ask, unique_key};
+
+use super::{Scratch, read};
+use crate::records::command::{Ended, run};
+
+const JSON: &str = r#"{
+  "store": { "shared_data": {} },
+  "rules": [
+    { "name": "no", "scope": [{ "header": "x-account-id" }], "namespace": "010", "trust_route_retries": true }
+  ]
+}
+"#;
+
+const YAML: &str = "# Payments
+store:
+  shared_data:
+rules:
+  - name: no
+    scope:
+      - header: x-account-id
+    namespace: 010
+    trust_route_retries: yes
+";
+
+fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
+    let scratch = Scratch::new();
+    let file = scratch.put(name, "");
+    std::fs::write(&file, content).unwrap();
+    run(&[command, &[&file]].concat())
+}
+
+fn validate(name: &str, content: impl AsRef<[u8]>) -> Ended {
+    on_file(&["validate"], name, content)
+}
+
+fn indented(text: &str) -> String {
+    text.lines().map(|line| format!("    {line}\n")).collect()
+}
+
+fn config_map(entry: &str, text: &str) -> String {
+    format!("kind: ConfigMap\ndata:\n  alerts: 'rules: []'\n  {entry}: |\n{}", indented(text))
+}
+
+/// An Envoy filter with this `configuration`, which begins in line 8.
+fn envoy_filter(kind: &str, value: &str) -> String {
+    format!(
+        "name: idempotency\ntyped_config:\n \"@type\": a/b.Wasm\n config:\n  configuration:\n   \
+         \"@type\": a/b.{kind}\n   value: {}\n{}  name: idempotency\n  failure_policy: FAIL_RELOAD\n  \
+         allow_on_headers_stop_iteration: yes\n",
+        if kind == "Struct" { "" } else { "|" },
+        indented(value)
+    )
+}
+
+#[test]
+fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
+    let given_to_the_filter = |name: &str, text: &str| {
+        validate(name, text).expect(0, "ok, rule no");
+        let snippet = on_file(&["envoy-snippet"], name, text).expect(0, "").out;
+        let json = &snippet[snippet.find("value: |").unwrap() + "value: |".len()..];
+        let mut plugin =
+            serde_json::Deserializer::from_str(json).into_iter::<Value>().next().unwrap().unwrap();
+        plugin.as_object_mut().unwrap().remove("$schema");
+        plugin
+    };
+    let expected: Value = serde_json::from_str(JSON).unwrap();
+    for (name, text) in [
+        ("plugin.json", format!("\u{feff}{}", JSON.replace('\n', "\r\n"))),
+        ("plugin.json", JSON.replacen('{', "{ \"$schema\": \"schema.json\",", 1)),
+        ("plugin.json", JSON.replace("  ", "\t")),
+        ("plugin.yaml", YAML.to_owned()),
+        ("plugin", format!("\u{feff}---\n{YAML}---\n").replace('\n', "\r\n")),
+        ("plugin.yml", YAML.replace(": ", ":\t")),
+        ("flow.yaml", JSON.replace('"', "")),
+        ("map.yaml", config_map("plugin.json", JSON)),
+        ("map.yaml", config_map("plugin.yaml", YAML)),
+        ("list.yaml", format!("kind: List\nitems:\n  -\n{}", indented(&config_map("plugin.yaml", YAML)))),
+    ] {
+        assert_eq!(given_to_the_filter(name, &text), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_mistake_has_its_line_in_every_form() {
+    let yaml = YAML.replace("namespace: 010", "lock_ttl: 1M");
+    let json = JSON.replace("\"namespace\": \"010\"", "\"lock_ttl\": \"1M\"");
+    let on_one_line = format!("kind: ConfigMap\ndata:\n  plugin.json: {}\n", json!(json));
+    for (text, line) in
+        [(&yaml, 8), (&config_map("a", &yaml), 12), (&config_map("a", &json), 8), (&on_one_line, 3)]
+    {
+        validate("file.yaml", text).expect(1, &format!("line {line}, ")).expect(1, "minutes or months");
+        on_file(&["envoy-snippet"], "file.yaml", text).expect(2, &format!("line {line}: rules[0].lock_ttl"));
+    }
+    let grouped = YAML.replace("namespace: 010", "max_request_body_bytes: 1.000");
+    validate("file.yaml", grouped).expect(1, "a fraction or thousands");
+    let grouped = JSON.replace("\"namespace\": \"010\"", "\"max_request_body_bytes\": 1.000");
+    validate("file.json", grouped).expect(0, "warning[ambiguous-number] line 4");
+}
+
+#[test]
+fn a_syntax_error_names_its_cause_and_its_line() {
+    let utf16 = |text: String| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    let latin1 =
+        |text: &str| text.bytes().map(|byte| if byte == b'x' { 0xe4 } else { byte }).collect::<Vec<_>>();
+    for (name, content, line, cause) in [
+        ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "JSON has no comments"),
+        ("a.json", format!("/* Pay\nments */\n{JSON}").into(), 1, "JSON has no comments"),
+        ("a.json", JSON.replace("true", "True").into(), 4, "in lower case"),
+        ("a.json", JSON.replace("\"store\"", "“store”").into(), 2, "typographic quote"),
+        ("a.json", JSON.replace("\"store\"", "store").into(), 2, "quotes around each name"),
+        ("a.json", JSON.replace("  \"rules", "\u{a0}\"rules").into(), 3, "no-break space"),
+        ("a.json", latin1(JSON), 4, "as UTF-8"),
+        ("a.json", utf16(JSON.to_owned()), 1, "UTF-16"),
+        ("a.yaml", utf16(format!("\u{feff}{YAML}")), 1, "UTF-16"),
+        ("a.yaml", latin1(YAML), 7, "as UTF-8"),
+        ("a.yaml", YAML.replace('#', "//").into(), 1, "begins with #"),
+        ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "a tab"),
+        ("a.yaml", YAML.replace("    scope", "\tscope").into(), 6, "a tab"),
+        ("a.yaml", YAML.replace("    namespace", "  \tnamespace").into(), 8, "a tab"),
+        ("a.yaml", YAML.replace("  shared", "\u{a0}\u{a0}shared").into(), 3, "no-break space"),
+        ("a.yaml", YAML.replace("- header", "-\u{a0}header").into(), 7, "no-break space"),
+        ("a.yaml", YAML.replace("namespace: ", "namespace:\u{a0}").into(), 8, "no-break space"),
+    ] {
+        for command in ["validate", "envoy-snippet"] {
+            let ended = on_file(&[command], name, &content);
+            let said = format!("{}{}", ended.out, ended.err);
+            let has_line = [':', ','].iter().any(|end| said.contains(&format!("line {line}{end}")));
+            assert!(ended.code != 0 && has_line && said.contains(cause), "{line}, {cause}: {said}");
+        }
+    }
+}
+
+#[test]
+fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
+    let plugin = |more: &str| {
+        format!("store: {{ shared_data: {{}} }}\nrules:\n- {{ scope: [{{ header: a }}], {more} }}")
+    };
+    let in_envoy = |more: &str| validate("envoy.yaml", envoy_filter("Struct", &plugin(more)));
+    let in_istio = |more: &str| {
+        let plugin = indented(&plugin(&format!("fingerprint: {{ body: no }}, {more}")));
+        validate("istio.yaml", format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"))
+    };
+    for read in [&in_envoy as &dyn Fn(&str) -> Ended, &in_istio] {
+        read("name: a, mode: off").expect(0, "ok, rule a");
+        read("name: a, mode: on").expect(1, "YAML reads on and yes as true");
+        read("name: off").expect(1, "put it in quotes");
+        read("name: 'off', trust_route_retries: yes").expect(0, "ok, rule off");
+    }
+    in_envoy("name: a, max_request_body_bytes: 1e6").expect(1, "got \"1e6\"");
+    in_istio("name: a, max_request_body_bytes: 1e6").expect(0, "");
+    validate("envoy.yaml", envoy_filter("StringValue", YAML)).expect(1, "this is YAML");
+    validate("plugin.json", YAML).expect(1, "this is YAML");
+    validate("plugin.json", format!("# Payments\n{JSON}")).expect(1, "JSON has no comments");
+}
+
+#[test]
+fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
+    let scratch = Scratch::new();
+    let check = |source: &str| {
+        let text = read("envoy/redis-tls.yaml").replace("environment_variable: REDIS_PASSWORD", source);
+        run(&["validate", &scratch.put("envoy.yaml", &text)])
+    };
+    for (content, code, says) in [
+        ("hunter2", 0, ""),
+        ("hunter2\n", 1, "password.txt ends with a newline"),
+        ("hunter2\r\n", 1, "error[redis-password]"),
+        ("\u{feff}hunter2", 1, "byte order mark"),
+    ] {
+        scratch.put("password.txt", content);
+        assert!(!check("filename: password.txt").expect(code, says).out.contains("hunter2"));
+    }
+    check("inline_bytes: aHVudGVyMgo=").expect(1, "the value ends with a newline");
+    check("filename: in-the-container.txt").expect(0, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_read() {
+    let plugin = json!({
+        "$schema": "schema.json",
+        "store": {"shared_data": {"max_bytes": "64MiB"}},
+        "defaults": {"scope": "shared", "record_ttl": "1d", "failed_ttl": "24h0m0s", "lock_ttl": "1m 30s"},
+        "statuses": {"mismatch": "412"},
+        "rules": [
+            {"name": "health", "match": {"path": {"exact": "/health"}}, "mode": false},
+            {"name": "payments", "match": {"methods": ["post"]}, "max_request_body_bytes": "1KB"},
+        ],
+    });
+    let route = |prefix: &str, metadata: Value| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin"}, "metadata": {"filter_metadata": metadata}});
+    // What kubectl makes of `{ off: true }`.
+    let routes = vec![route("/open", json!({"idempotency": {"false": true}})), route("/", json!({}))];
+    let builder = Envoy::builder().plugin(plugin).routes(routes);
+    let (envoy, origin) = builder.main(|main| main.filter_mut().plugin_as_struct = true).with_origin().await;
+    let send = async |path: &str, key: &str, body: &str| {
+        ask(&envoy, Protocol::Http1, &Request::post(path).key(key).body(body.to_owned())).await.status
+    };
+    for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
+        let key = unique_key();
+        assert_eq!([send(path, &key, "a").await, send(path, &key, "a").await], [200; 2], "{path}");
+        assert_eq!(origin.executions_of(&key), runs, "{path}");
+    }
+    let key = unique_key();
+    assert_eq!(send("/payments", &key, &"a".repeat(1001)).await, 413);
+    assert_eq!(send("/payments", &key, &"a".repeat(1000)).await, 200);
+    assert_eq!((send("/payments", &key, "b").await, origin.executions_of(&key)), (412, 1));
+
+    let dump = envoy.admin_get("/config_dump").await;
+    validate("dump.json", &dump).expect(0, "found 1 filter").expect(0, "ok, rules health, payments");
+    on_file(&["explain", "--path", "/p", "-H", "idempotency-key: a"], "dump.json", &dump)
+        .expect(0, "payments");
+}
