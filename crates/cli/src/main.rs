@@ -1,11 +1,14 @@
-//! The `idempotency` command: checks and explains configurations, and manages the records in Redis.
+//! The `idempotency` command: runs Envoy with the filter, checks and explains configurations, and manages the records in Redis.
 //!
 //! This crate only handles arguments and output. The library interprets settings, keys and records, so the command
 //! and the filter can't disagree.
 
+mod address;
 mod completions;
+mod envoy_parts;
 mod exit;
 mod explain;
+mod init;
 mod man;
 mod manifest;
 mod module;
@@ -22,7 +25,7 @@ use clap::{Parser, Subcommand};
 
 use crate::output::{Color, Output};
 
-/// Checks and explains configurations of the envoy-idempotency filter, and manages its records in Redis.
+/// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records in Redis.
 #[derive(Debug, Parser)]
 #[command(name = "idempotency", version, max_term_width = 100, after_help = exit::HELP)]
 struct Cli {
@@ -38,6 +41,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    Run(run::Args),
+    Init(init::Args),
     Validate(validate::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(snippet::Args),
@@ -56,6 +61,8 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let output = Output::new(cli.json, cli.color);
     let ended = match &cli.command {
+        Command::Run(args) => run::run(args, &output),
+        Command::Init(args) => init::run(args, &output),
         Command::Validate(args) => validate::run(args, &output),
         Command::EnvoySnippet(args) => snippet::run(args, &output),
         Command::Module(args) => module::run(args, &output),

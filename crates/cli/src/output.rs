@@ -61,13 +61,17 @@ impl Output {
         let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     }
 
+    /// Prints a line to standard error.
+    pub fn print_error(&self, line: &str) {
+        let _ = writeln!(AutoStream::new(io::stderr(), self.color), "{line}");
+    }
+
     /// Reports a failure and returns its exit code.
     pub fn failure(&self, failure: &Failure) -> Exit {
         if self.json {
             self.print_json(&serde_json::json!({ "error": failure.message }));
         } else {
-            let mut stderr = AutoStream::new(io::stderr(), self.color);
-            let _ = writeln!(stderr, "{ERROR}error:{ERROR:#} {failure}");
+            self.print_error(&format!("{ERROR}error:{ERROR:#} {failure}"));
         }
         failure.exit
     }

@@ -1,17 +1,17 @@
 //! `idempotency envoy-snippet`: the filter, the links and the clusters for a plugin configuration.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use envoy_configuration::{EXECUTION, GATEWAY, LINK, NATIVE, Parts, REDIS_CLUSTER, SNIPPET};
 use idempotency::config::{Config, StoreConfig};
 
+use crate::address::{Address, Protocol};
+use crate::envoy_parts::{self, Login};
 use crate::exit::{Exit, Failure};
 use crate::manifest::{self, Loaded};
 use crate::output::Output;
 use crate::validate::native::RedisUrl;
-use crate::validate::surroundings::variables;
 use crate::validate::{active, execution::timeout_of};
 
 /// Print the Envoy configuration that a plugin configuration needs.
@@ -34,16 +34,16 @@ pub struct Args {
     /// The kind of store; by default that of the configuration.
     #[arg(long, value_enum)]
     topology: Option<Topology>,
-    /// An address of Redis or of its HTTP gateway; several for a Redis Cluster.
+    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     redis: Vec<String>,
     /// Connect to Redis with TLS.
     #[arg(long)]
     tls: bool,
-    /// The certificate authorities that Envoy trusts for Redis.
+    /// The certificate authorities that Envoy trusts for Redis, and for an https:// service.
     #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
     ca: String,
-    /// A file that holds the password of Redis.
+    /// A file that holds the password of Redis, without a line break.
     #[arg(long, value_name = "FILE")]
     password_file: Option<String>,
     /// The user of Redis, together with --password-file.
@@ -62,7 +62,7 @@ pub struct Args {
     /// Print a complete bootstrap.
     #[arg(long)]
     whole: bool,
-    /// The address of the service, with --whole.
+    /// The address or URL of the service, with --whole.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8080")]
     upstream: String,
     /// The port for clients, with --whole.
@@ -138,17 +138,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let source = parts.text("module_file");
         parts.set("module_source", source);
     }
-    let variables = variables(&config);
-    if !variables.is_empty() {
-        let listed = format!("environment_variables: {{ host_env_keys: [{}] }}", variables.join(", "));
-        parts.set("environment", listed);
-    }
+    envoy_parts::set_environment(&mut parts, &config);
     if let (StoreConfig::Redis(redis), false) = (&config.store, is_native) {
-        // The timeout stays below half of the store's, or at a quarter if a shard may hang.
-        let share = if topology == Topology::RedisCluster { 0.25 } else { 0.4 };
-        parts.set("op_timeout", format!("{}s", redis.timeout.as_secs_f64() * share));
-        parts.set("link_name", &redis.cluster);
-        set_redis(&mut parts, args)?;
+        envoy_parts::set_link(&mut parts, redis, topology == Topology::RedisCluster);
+        set_redis(&mut parts, args, has_gateway)?;
     }
     if let (Some(cluster), Some(longest)) = (&config.execute_cluster, longest_execution) {
         parts.set("execution_name", cluster);
@@ -205,14 +198,9 @@ fn module(name: &str) -> String {
 
 /// Sets the additional parts that `--whole` needs.
 fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(), Failure> {
-    let (host, port) = host_and_port(&args.upstream)?;
-    parts.set("upstream_host", host).set("upstream_port", port.to_string());
-    parts.set("upstream_type", type_for([host]));
+    envoy_parts::set_upstream(parts, &Address::upstream(&args.upstream)?, &args.ca);
     parts.set("port", args.port.to_string()).set("admin_port", args.admin_port.to_string());
-    let largest = config.rules.iter().map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
-    if largest >= 2_097_152 {
-        parts.set("buffer_limit", largest.saturating_mul(2).to_string());
-    }
+    parts.set("buffer_limit", envoy_parts::buffer_limit(config).to_string());
     if !active(config).all(|rule| rule.trust_route_retries) {
         // A rule that distrusts retries would record a failure after one, even if nothing executed.
         parts.set("retries", "");
@@ -221,42 +209,38 @@ fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(
 }
 
 /// Sets the Redis cluster's addresses, password and TLS.
-fn set_redis(parts: &mut Parts, args: &Args) -> Result<(), Failure> {
-    let addresses: Vec<(&str, u16)> =
-        args.redis.iter().map(|address| host_and_port(address)).collect::<Result<_, _>>()?;
-    let (mut endpoints, mut names) = (Vec::new(), Vec::new());
-    for (host, port) in &addresses {
-        parts.set("redis_host", *host).set("redis_port", port.to_string());
-        parts.set("name_type", if is_address(host) { "IP_ADDRESS" } else { "DNS" });
-        endpoints.push(parts.text("redis_endpoint"));
-        names.push(parts.text("certified_name"));
+fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Failure> {
+    let protocol = if has_gateway { Protocol::Http } else { Protocol::Redis };
+    let addresses: Vec<Address> =
+        args.redis.iter().map(|text| Address::parse("--redis", text, protocol)).collect::<Result<_, _>>()?;
+    if addresses.iter().any(|address| address.password.is_some()) {
+        return Err(Failure::usage(
+            "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
+        ));
     }
-    parts.set("redis_endpoints", endpoints.join("\n")).set("certified_names", names.join("\n"));
-    parts.set("redis_type", type_for(addresses.iter().map(|(host, _)| *host)));
-    if let Some(file) = &args.password_file {
-        let user = args.user.as_ref().map(|user| format!("auth_username: {{ inline_string: {user:?} }}"));
-        parts.set("auth_username", user.unwrap_or_default());
-        parts.set("password", format!("filename: {file:?}"));
-        let auth = parts.text("auth");
-        parts.set("redis_auth", auth);
-    }
-    if args.tls {
-        let name = addresses.iter().map(|(host, _)| host).find(|host| !is_address(host));
-        parts.set("sni", name.map(|name| format!("sni: {name}")).unwrap_or_default());
-        parts.set("ca", format!("{:?}", args.ca));
-        let tls = parts.text("tls");
-        parts.set("redis_tls", tls);
-    }
+    let user = args.user.as_deref().or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
+    let login = match &args.password_file {
+        Some(file) => {
+            warn_of_line_break(file);
+            Some(Login { user, source: format!("filename: {file:?}") })
+        }
+        None if user.is_some() => return Err(Failure::usage("--redis has a user: add --password-file")),
+        None => None,
+    };
+    let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
+    envoy_parts::set_redis(parts, &addresses, login, is_tls.then_some(&args.ca));
     Ok(())
 }
 
-fn is_address(host: &str) -> bool {
-    host.parse::<IpAddr>().is_ok()
-}
-
-/// The type of a cluster with these hosts.
-fn type_for<'a>(hosts: impl IntoIterator<Item = &'a str>) -> &'static str {
-    if hosts.into_iter().all(is_address) { "STATIC" } else { "STRICT_DNS" }
+/// Envoy sends the whole file as the password, and has no setting to trim it.
+fn warn_of_line_break(file: &str) {
+    if Path::new(file).is_file() && std::fs::read(file).is_ok_and(|password| password.ends_with(b"\n")) {
+        let quoted = shlex::try_quote(file).unwrap_or(file.into());
+        eprintln!(
+            "warning: {file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
+             run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"
+        );
+    }
 }
 
 fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
@@ -278,12 +262,4 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
 fn longest_execution(config: &Config) -> Option<u64> {
     let longest = active(config).filter_map(timeout_of).max()?;
     u64::try_from(longest.as_millis().div_ceil(1000)).ok()
-}
-
-fn host_and_port(address: &str) -> Result<(&str, u16), Failure> {
-    address
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse().ok()?)))
-        .filter(|(host, _)| !host.is_empty() && !host.contains(char::is_whitespace))
-        .ok_or_else(|| Failure::usage(format!("{address:?}: expected HOST:PORT")))
 }

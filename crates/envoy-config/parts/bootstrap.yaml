@@ -9,7 +9,7 @@
 
 admin:
   address:
-    socket_address: { address: 127.0.0.1, port_value: {{admin_port}} }
+    {{admin_address}}
 
 # Limits the connections that clients can open.
 overload_manager:
@@ -47,6 +47,10 @@ static_resources:
 127.0.0.1
 --- # port
 10000
+--- # admin_address
+socket_address: { address: {{admin_host}}, port_value: {{admin_port}} }
+--- # admin_host
+127.0.0.1
 --- # admin_port
 9901
 --- # internal_listeners
@@ -61,6 +65,7 @@ name: ingress
 traffic_direction: INBOUND
 address:
   socket_address: { address: {{address}}, port_value: {{port}} }
+{{socket_options}}
 # The filter buffers the whole request body. Keep this above every max_request_body_bytes; otherwise Envoy
 # answers 413 first.
 per_connection_buffer_limit_bytes: {{buffer_limit}}
@@ -83,18 +88,23 @@ filter_chains:
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
           log_format:
-            # The last field is the filter's: outcome, rule, attempt, and the first 8 hex digits of the store key.
-            text_format_source:
-              inline_string: "[%START_TIME%] %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %FILTER_STATE(wasm.idempotency:PLAIN)%\n"
+            {{log_format}}
       http_filters:
       # Put authentication and authorization here, before idempotency: a replay must not outlive a revoked grant.
       # They also set or check the header that the scope below uses. This file has none, so callers can claim
       # any identity.
+      - {{filter_in_front}}
       - {{http_filter}}
       - name: envoy.filters.http.router
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
       {{routes}}
+--- # socket_options
+--- # log_format
+# The last field is the filter's: outcome, rule, attempt, and the first 8 hex digits of the store key.
+text_format_source:
+  inline_string: "[%START_TIME%] %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %FILTER_STATE(wasm.idempotency:PLAIN)%\n"
+--- # filter_in_front
 --- # buffer_limit
 2097152
 --- # idle
@@ -182,8 +192,16 @@ route_config:
     #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
     route:
       cluster: payments
-      timeout: 15s
+      {{route_timeout}}
+      {{host_rewrite}}
       {{retries}}
+--- # route_timeout
+timeout: 15s
+--- # host_rewrite
+--- # own_host
+# A service with TLS answers to the name in its certificate.
+host_rewrite_literal: {{upstream_authority}}
+append_x_forwarded_host: true
 --- # retries
 retry_policy:
   # The filter cannot see Envoy's own retries. These conditions only resend requests that never reached
@@ -192,14 +210,13 @@ retry_policy:
   num_retries: 1
 --- # payments
 name: payments
-type: {{upstream_type}}
-connect_timeout: 1s
+{{upstream_kind}}
 {{upstream_limits}}
 typed_extension_protocol_options:
   envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
     "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
     # Below the service's own: if the service closes a connection as a request arrives, the outcome is unknown.
-    common_http_protocol_options: { idle_timeout: 4s }
+    common_http_protocol_options: { idle_timeout: {{upstream_idle}} }
     explicit_http_config: { http_protocol_options: {} }
 load_assignment:
   cluster_name: payments
@@ -208,6 +225,30 @@ load_assignment:
     - endpoint:
         address:
           socket_address: { address: {{upstream_host}}, port_value: {{upstream_port}} }
+{{upstream_tls}}
+--- # upstream_kind
+type: {{upstream_type}}
+connect_timeout: 1s
+--- # upstream_idle
+4s
+--- # upstream_tls
+--- # verified_upstream
+transport_socket:
+  name: envoy.transport_sockets.tls
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+    {{upstream_sni}}
+    common_tls_context:
+      tls_params: { tls_minimum_protocol_version: TLSv1_2, tls_maximum_protocol_version: TLSv1_3 }
+      validation_context:
+        trusted_ca: { filename: {{upstream_ca}} }
+        # Without this, Envoy accepts any certificate of the CA.
+        match_typed_subject_alt_names:
+        - { san_type: {{upstream_name_type}}, matcher: { exact: {{upstream_host}} } }
+--- # many_requests
+circuit_breakers:
+  thresholds:
+  - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
 --- # upstream_limits
 --- # upstream_type
 STATIC

@@ -34,8 +34,7 @@ filter_chains:
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
           log_format:
-            text_format_source:
-              inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
+            {{execution_log_format}}
       http_filters:
       # Tells the filter how the execution ended. It stands first, so that it sees every response, and removes what
       # the service sends under these names. The filter removes the headers again.
@@ -64,6 +63,9 @@ filter_chains:
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
       {{execution_routes}}
+--- # execution_log_format
+text_format_source:
+  inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
 --- # execution_routes
 route_config:
   name: idempotency_execute
@@ -74,9 +76,7 @@ route_config:
 name: {{execution_name}}
 # Requests stay here for as long as the service works, so the default of 1,024 is low. limits.detached_bytes of the
 # filter limits them.
-circuit_breakers:
-  thresholds:
-  - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
+{{many_requests}}
 # HTTP/2 reports a truncated response at once; HTTP/1.1 only when the connection closes.
 typed_extension_protocol_options:
   envoy.extensions.upstreams.http.v3.HttpProtocolOptions:

@@ -110,14 +110,16 @@ transport_socket:
     "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
     {{sni}}
     common_tls_context:
-      tls_params: { tls_minimum_protocol_version: TLSv1_2 }
-      # For a client certificate (`tls-auth-clients yes`, Redis's default) add:
-      #   tls_certificates: [ { certificate_chain: { filename: ... }, private_key: { filename: ... } } ]
+      {{tls_options}}
       validation_context:
         # Debian's public CAs. For a private CA, use its file.
         trusted_ca: { filename: {{ca}} }
         match_typed_subject_alt_names:
         {{certified_names}}
+--- # tls_options
+tls_params: { tls_minimum_protocol_version: TLSv1_2 }
+# For a client certificate (`tls-auth-clients yes`, Redis's default) add:
+#   tls_certificates: [ { certificate_chain: { filename: ... }, private_key: { filename: ... } } ]
 --- # certified_names
 {{certified_name}}
 --- # certified_name

@@ -24,9 +24,7 @@
 --- # upstream_limits
 # One caller can have about 1,100 detached requests running on each worker. With the default of 1,024 for all workers,
 # it would keep the other callers from the service.
-circuit_breakers:
-  thresholds:
-  - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
+{{many_requests}}
 --- # routes
 route_config:
   name: ingress

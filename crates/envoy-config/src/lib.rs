@@ -18,6 +18,8 @@ pub const REDIS_CLUSTER: &str = include_str!("../shipped/redis-cluster.yaml");
 pub const NATIVE: &str = include_str!("../shipped/native.yaml");
 /// What `idempotency envoy-snippet` prints.
 pub const SNIPPET: &str = include_str!("../parts/snippet.yaml");
+/// What `idempotency run` gives to Envoy.
+pub const RUN: &str = include_str!("../parts/run.yaml");
 const LEAST_PRIVILEGE: &str = include_str!("../shipped/least-privilege.yaml");
 const DETACHED: &str = include_str!("../shipped/detached.yaml");
 const ISTIO: &str = include_str!("../shipped/istio.yaml");
@@ -95,6 +97,11 @@ impl Parts {
     pub fn set(&mut self, name: &'static str, text: impl Into<String>) -> &mut Self {
         self.values.insert(name, text.into());
         self
+    }
+
+    /// Puts the part `chosen`, with the texts that are set so far, in the place of the part `name`.
+    pub fn choose(&mut self, name: &'static str, chosen: &str) -> &mut Self {
+        self.set(name, self.text(chosen))
     }
 
     /// The part with all others in their places, indented as its place is. A line whose part is empty falls away.

@@ -9,7 +9,6 @@ pub mod progress;
 mod record;
 mod scan;
 mod seal;
-mod session;
 mod show;
 mod target;
 
@@ -17,3 +16,4 @@ pub mod forget;
 pub mod inspect;
 pub mod list;
 pub mod resolve;
+pub mod session;

@@ -15,12 +15,12 @@ use redis::{
 use crate::exit::Failure;
 
 /// The environment variable checked first for a password.
-const PASSWORD: &str = "REDIS_PASSWORD";
+pub const PASSWORD: &str = "REDIS_PASSWORD";
 /// The environment variable that replaces --redis.
-const URL: &str = "IDEMPOTENCY_REDIS_URL";
+pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
 
 /// The address of Redis and the credentials.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Redis")]
 #[group(skip)]
 pub struct Args {
@@ -30,22 +30,25 @@ pub struct Args {
     redis: String,
     /// Redis is a cluster, and the URL is that of any node.
     #[arg(long)]
-    cluster: bool,
+    pub cluster: bool,
     /// Trust only the certificate authorities in this PEM file.
     #[arg(long, value_name = "FILE")]
-    redis_ca: Option<PathBuf>,
+    pub redis_ca: Option<PathBuf>,
     /// The client certificate, as a PEM file.
     #[arg(long, value_name = "FILE", requires = "redis_client_key")]
-    redis_client_cert: Option<PathBuf>,
+    pub redis_client_cert: Option<PathBuf>,
     /// The private key of the client certificate, as a PEM file.
     #[arg(long, value_name = "FILE", requires = "redis_client_cert")]
-    redis_client_key: Option<PathBuf>,
+    pub redis_client_key: Option<PathBuf>,
     /// The name of the Redis ACL user.
     #[arg(long, value_name = "NAME")]
     redis_user: Option<String>,
     /// A file with the password, in place of REDIS_PASSWORD.
     #[arg(long, value_name = "FILE")]
     redis_password_file: Option<PathBuf>,
+    /// A password that the caller has already read.
+    #[arg(skip)]
+    password: Option<String>,
     /// How long to wait for a connection, and for each answer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_argument)]
     timeout: Duration,
@@ -145,6 +148,11 @@ impl<'a> Session<'a> {
 }
 
 impl Args {
+    /// The access for a subcommand that has options of its own.
+    pub fn new(url: String, user: Option<String>, password: Option<String>) -> Self {
+        Self { redis: url, redis_user: user, password, timeout: Duration::from_secs(5), ..Self::default() }
+    }
+
     fn info(&self) -> Result<ConnectionInfo, Failure> {
         // The message omits the URL, which may contain a password.
         let info = self.redis.as_str().into_connection_info().map_err(|error| {
@@ -161,7 +169,9 @@ impl Args {
         if let Some(user) = &self.redis_user {
             settings = settings.set_username(user);
         }
-        if let Some(file) = &self.redis_password_file {
+        if let Some(password) = &self.password {
+            settings = settings.set_password(password);
+        } else if let Some(file) = &self.redis_password_file {
             let password = String::from_utf8(read(file)?)
                 .map_err(|_| Failure::usage(format!("{}: the password is not UTF-8", file.display())))?;
             settings = settings.set_password(password.trim_end_matches(['\r', '\n']));

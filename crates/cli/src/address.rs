@@ -1,0 +1,114 @@
+//! The address of a service or of Redis, written as a URL or as HOST:PORT.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use percent_encoding::percent_decode_str;
+use url::Url;
+
+use crate::exit::Failure;
+
+/// What a server speaks, which decides the schemes and the default ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Http,
+    Redis,
+}
+
+/// A server. It is displayed as a URL without credentials, and has no `Debug` because of the password.
+#[derive(Clone)]
+pub struct Address {
+    protocol: Protocol,
+    pub is_tls: bool,
+    /// An IPv6 address has no brackets.
+    pub host: String,
+    pub port: u16,
+    pub user: Option<String>,
+    pub password: Option<String>,
+}
+
+impl Protocol {
+    /// The scheme and its default port.
+    const fn scheme(self, is_tls: bool) -> (&'static str, u16) {
+        match (self, is_tls) {
+            (Self::Http, false) => ("http", 80),
+            (Self::Http, true) => ("https", 443),
+            (Self::Redis, false) => ("redis", 6379),
+            (Self::Redis, true) => ("rediss", 6379),
+        }
+    }
+}
+
+impl Address {
+    /// Parses the value of `--upstream`.
+    pub fn upstream(text: &str) -> Result<Self, Failure> {
+        let address = Self::parse("--upstream", text, Protocol::Http)?;
+        if address.user.is_some() || address.password.is_some() {
+            return Err(Failure::usage(
+                "--upstream: leave out the user and the password: each client sends its own",
+            ));
+        }
+        Ok(address)
+    }
+
+    /// Parses the value of `option`. No message repeats the text, which may contain a password.
+    pub fn parse(option: &str, text: &str, protocol: Protocol) -> Result<Self, Failure> {
+        let wrong = |why: &str| Failure::usage(format!("{option}: {why}"));
+        let ((plain, _), (secure, _)) = (protocol.scheme(false), protocol.scheme(true));
+        let malformed = || wrong(&format!("expected HOST:PORT, {plain}://HOST:PORT or {secure}://HOST:PORT"));
+        if !text.contains("://") && !text.contains('@') {
+            let (host, port) = text.rsplit_once(':').ok_or_else(malformed)?;
+            let (host, port) = (host_of(host).ok_or_else(malformed)?, port.parse().map_err(|_| malformed())?);
+            return Ok(Self { protocol, is_tls: false, host, port, user: None, password: None });
+        }
+        let url = Url::parse(text).ok().filter(|url| [plain, secure].contains(&url.scheme()));
+        let url = url.ok_or_else(malformed)?;
+        match (protocol, url.path().trim_matches('/')) {
+            _ if url.query().is_some() || url.fragment().is_some() => {
+                return Err(wrong(
+                    "leave out the part from ? or # on; in a password, write them as %3F and %23",
+                ));
+            }
+            (_, "") | (Protocol::Redis, "0") => {}
+            (Protocol::Redis, _) => {
+                return Err(wrong("Envoy's Redis client can only use database 0: leave out the database"));
+            }
+            (Protocol::Http, _) => return Err(wrong("leave out the path: each request keeps its own")),
+        }
+        let is_tls = url.scheme() == secure;
+        let decode = |text: &str| {
+            Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
+        };
+        Ok(Self {
+            protocol,
+            is_tls,
+            host: url.host_str().and_then(host_of).ok_or_else(malformed)?,
+            port: url.port().unwrap_or(protocol.scheme(is_tls).1),
+            user: decode(url.username()),
+            password: url.password().and_then(decode),
+        })
+    }
+
+    pub fn is_ip(&self) -> bool {
+        self.host.parse::<IpAddr>().is_ok()
+    }
+
+    /// The host and the port as in a `Host` header, which omits the default port.
+    pub fn authority(&self) -> String {
+        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        let is_default = self.protocol == Protocol::Http && self.port == self.protocol.scheme(self.is_tls).1;
+        if is_default { host } else { format!("{host}:{}", self.port) }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.protocol.scheme(self.is_tls).0, self.authority())
+    }
+}
+
+fn host_of(text: &str) -> Option<String> {
+    let host = text.trim_matches(['[', ']']);
+    let is_name = !host.is_empty() && host.chars().all(|one| one.is_alphanumeric() || "-._".contains(one));
+    (is_name || host.parse::<IpAddr>().is_ok()).then(|| host.to_owned())
+}

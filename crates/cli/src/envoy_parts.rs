@@ -1,0 +1,92 @@
+//! Fills in the parts of Envoy's configuration that `envoy-snippet` and `run` have in common.
+
+use envoy_configuration::Parts;
+use idempotency::config::{Config, RedisConfig};
+
+use crate::address::Address;
+use crate::validate::surroundings::variables;
+
+/// The listener's buffer for a request, unless a rule needs more.
+const USUAL_BUFFER_BYTES: u64 = 2_097_152;
+
+/// How Envoy authenticates to Redis.
+pub struct Login<'a> {
+    pub user: Option<&'a str>,
+    /// The field of Envoy's `DataSource` that leads to the password.
+    pub source: String,
+}
+
+/// Sets the service's address. With TLS, its certificate must come from an authority in the file `ca`.
+pub fn set_upstream(parts: &mut Parts, upstream: &Address, ca: &str) {
+    parts.set("upstream_host", host(upstream)).set("upstream_port", upstream.port.to_string());
+    parts.set("upstream_type", cluster_type([upstream]));
+    if upstream.is_tls {
+        parts.set("upstream_sni", sni([upstream])).set("upstream_name_type", name_type(upstream));
+        parts.set("upstream_ca", format!("{ca:?}"));
+        parts.set("upstream_authority", format!("{:?}", upstream.authority()));
+        parts.choose("upstream_tls", "verified_upstream").choose("host_rewrite", "own_host");
+    }
+}
+
+/// Sets the addresses of Redis. With a file `ca`, Envoy uses TLS and trusts the authorities in it.
+pub fn set_redis(parts: &mut Parts, addresses: &[Address], login: Option<Login<'_>>, ca: Option<&str>) {
+    let (mut endpoints, mut names) = (Vec::new(), Vec::new());
+    for address in addresses {
+        parts.set("redis_host", host(address)).set("redis_port", address.port.to_string());
+        parts.set("name_type", name_type(address));
+        endpoints.push(parts.text("redis_endpoint"));
+        names.push(parts.text("certified_name"));
+    }
+    parts.set("redis_endpoints", endpoints.join("\n")).set("certified_names", names.join("\n"));
+    parts.set("redis_type", cluster_type(addresses));
+    if let Some(Login { user, source }) = login {
+        let user = user.map(|user| format!("auth_username: {{ inline_string: {user:?} }}"));
+        parts.set("auth_username", user.unwrap_or_default()).set("password", source);
+        parts.choose("redis_auth", "auth");
+    }
+    if let Some(ca) = ca {
+        parts.set("sni", sni(addresses)).set("ca", format!("{ca:?}")).choose("redis_tls", "tls");
+    }
+}
+
+/// Sets the name and the timeout of the link to Redis.
+pub fn set_link(parts: &mut Parts, redis: &RedisConfig, is_cluster: bool) {
+    // The timeout stays below half of the store's, or at a quarter if a shard may hang.
+    let share = if is_cluster { 0.25 } else { 0.4 };
+    parts.set("op_timeout", format!("{}s", redis.timeout.as_secs_f64() * share));
+    parts.set("link_name", &redis.cluster);
+}
+
+/// Gives the VM the environment variables that the filter reads.
+pub fn set_environment(parts: &mut Parts, config: &Config) {
+    let variables = variables(config);
+    if !variables.is_empty() {
+        let listed = format!("environment_variables: {{ host_env_keys: [{}] }}", variables.join(", "));
+        parts.set("environment", listed);
+    }
+}
+
+/// How many bytes of a request Envoy must be able to hold.
+pub fn buffer_limit(config: &Config) -> u64 {
+    let largest = config.rules.iter().map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
+    if largest >= USUAL_BUFFER_BYTES { largest.saturating_mul(2) } else { USUAL_BUFFER_BYTES }
+}
+
+/// The host as YAML, where the colons of an IPv6 address need quotes.
+fn host(address: &Address) -> String {
+    if address.host.contains(':') { format!("{:?}", address.host) } else { address.host.clone() }
+}
+
+fn cluster_type<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> &'static str {
+    if addresses.into_iter().all(Address::is_ip) { "STATIC" } else { "STRICT_DNS" }
+}
+
+fn name_type(address: &Address) -> &'static str {
+    if address.is_ip() { "IP_ADDRESS" } else { "DNS" }
+}
+
+/// An IP address is no server name (RFC 6066 section 3).
+fn sni<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
+    let named = addresses.into_iter().find(|address| !address.is_ip());
+    named.map(|address| format!("sni: {}", address.host)).unwrap_or_default()
+}

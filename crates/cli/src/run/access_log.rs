@@ -1,0 +1,79 @@
+//! Reads the entries of Envoy's access log, whose format is in `parts/run.yaml` of the crate `envoy-configuration`.
+
+use serde::{Deserialize, Serialize};
+
+/// An entry of either listener. That of the execution listener only tells how the service was reached.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    time: String,
+    method: Option<String>,
+    path: Option<String>,
+    status: Option<u16>,
+    duration_ms: Option<u64>,
+    /// The filter's own field, such as `replayed rule=payments attempt=0 key=eb19da02`.
+    idempotency: Option<String>,
+    flags: String,
+    details: Option<String>,
+    transport_failure: Option<String>,
+}
+
+/// A request that the filter has handled. It has no key, scope, query or body.
+#[derive(Debug, Serialize)]
+pub struct Request<'a> {
+    pub time: &'a str,
+    pub method: &'a str,
+    pub path: &'a str,
+    /// `None` if the client left before the response.
+    pub status: Option<u16>,
+    pub duration_ms: u64,
+    pub outcome: &'a str,
+    pub rule: Option<&'a str>,
+    pub attempt: Option<u32>,
+    /// The digits by which `inspect` finds the record.
+    pub record: Option<&'a str>,
+}
+
+/// How an attempt to reach the service ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    Answered,
+    NoConnection,
+    NoHandshake,
+    CertificateRefused,
+}
+
+impl Entry {
+    pub fn request(&self) -> Option<Request<'_>> {
+        let words = self.idempotency.as_deref()?.split(' ');
+        let field =
+            |name| words.clone().find_map(|word| word.strip_prefix(name)).filter(|value| *value != "-");
+        Some(Request {
+            time: &self.time,
+            method: self.method.as_deref()?,
+            path: self.path.as_deref()?,
+            status: self.status.filter(|status| *status != 0),
+            duration_ms: self.duration_ms.unwrap_or_default(),
+            outcome: words.clone().next()?,
+            rule: field("rule="),
+            attempt: field("attempt=").and_then(|attempt| attempt.parse().ok()),
+            record: field("key="),
+        })
+    }
+
+    /// `None` if the entry says nothing about it.
+    pub fn contact(&self) -> Option<Contact> {
+        let failure = self.transport_failure.as_deref().unwrap_or_default();
+        if self.details.as_deref() == Some("via_upstream") {
+            Some(Contact::Answered)
+        } else if !self.flags.split(',').any(|flag| ["UF", "UH"].contains(&flag)) {
+            None
+        } else if failure.contains("CERTIFICATE_VERIFY_FAILED") {
+            Some(Contact::CertificateRefused)
+        } else if failure.contains("SSL") {
+            Some(Contact::NoHandshake)
+        } else {
+            Some(Contact::NoConnection)
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The Envoy process, which never outlives the command, and the lines that it prints.
+
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal};
+
+use super::folder::{ADMIN_ADDRESS, BOOTSTRAP, Folder};
+use crate::exit::Failure;
+use crate::records::session::{PASSWORD, URL};
+
+/// How many lines may wait to be printed.
+const BACKLOG: usize = 4096;
+
+pub enum Line {
+    /// An entry of the access log.
+    Access(String),
+    /// A warning or an error of Envoy or the filter.
+    Log(String),
+}
+
+/// It is killed on drop.
+pub struct Envoy {
+    child: Child,
+    lines: Receiver<Line>,
+}
+
+impl Envoy {
+    /// Starts Envoy. Call it on the main thread: the kernel kills Envoy when the calling thread ends.
+    pub fn start(binary: &Path, folder: &Folder, redis_password: Option<&str>) -> Result<Self, Failure> {
+        // Unlike Envoy's own count, this one respects the limits of a container.
+        let workers = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut command = Command::new(binary);
+        command.arg("--config-path").arg(folder.path(BOOTSTRAP));
+        command.arg("--admin-address-path").arg(folder.path(ADMIN_ADDRESS));
+        command.args(["--concurrency", &workers.to_string(), "--disable-hot-restart"]);
+        command.args(["--drain-strategy", "immediate", "--file-flush-interval-msec", "50"]);
+        command.args([
+            "--log-level",
+            "error",
+            "--component-log-level",
+            "wasm:warn,config:warn",
+            "--log-format",
+            "%v",
+        ]);
+        command.env_remove(URL).envs(redis_password.map(|password| (PASSWORD, password)));
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        // The terminal sends Ctrl-C to a whole group, and Envoy would drop its requests at once.
+        command.process_group(0);
+        end_with_parent(&mut command);
+        let mut child = command.spawn().map_err(|error| {
+            Failure::usage(format!(
+                "can't start {} ({error}): set ENVOY_PATH to an Envoy 1.36 or newer",
+                binary.display()
+            ))
+        })?;
+        let (sender, lines) = mpsc::sync_channel(BACKLOG);
+        if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
+            forward(stdout, Line::Access, sender.clone());
+            forward(stderr, Line::Log, sender);
+        }
+        Ok(Self { child, lines })
+    }
+
+    /// Waits for the next line. `Disconnected` means that Envoy has closed its output, because it has ended.
+    pub fn next_line(&self, timeout: Duration) -> Result<Line, RecvTimeoutError> {
+        self.lines.recv_timeout(timeout)
+    }
+
+    /// Asks Envoy to write out its access log and end. It doesn't wait for requests.
+    pub fn terminate(&self) {
+        self.signal(Signal::TERM);
+    }
+
+    /// Ends Envoy, unless it has ended, and returns how it ended.
+    pub fn kill(&mut self) -> io::Result<ExitStatus> {
+        // The id of a process that was waited for may already be that of another.
+        if self.child.try_wait()?.is_none() {
+            self.signal(Signal::KILL);
+        }
+        self.child.wait()
+    }
+
+    /// Signals the group, in case the program is a script that starts Envoy.
+    fn signal(&self, signal: Signal) {
+        let _ = rustix::process::kill_process_group(Pid::from_child(&self.child), signal);
+    }
+}
+
+impl Drop for Envoy {
+    fn drop(&mut self) {
+        let _ = self.kill();
+    }
+}
+
+/// Has the kernel kill the child when this process ends, even by SIGKILL.
+#[cfg(target_os = "linux")]
+fn end_with_parent(command: &mut Command) {
+    let parent = rustix::process::getpid();
+    let arm = move || {
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        // The parent may have ended before that call.
+        if rustix::process::getppid() == Some(parent) {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::Interrupted.into())
+        }
+    };
+    // SAFETY: `arm` only makes two system calls, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(arm) };
+}
+
+/// Only Linux has a signal for the death of the parent.
+#[cfg(not(target_os = "linux"))]
+fn end_with_parent(_: &mut Command) {}
+
+fn forward(output: impl Read + Send + 'static, kind: fn(String) -> Line, sender: SyncSender<Line>) {
+    std::thread::spawn(move || {
+        let mut lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
+        lines.try_for_each(|line| sender.send(kind(String::from_utf8_lossy(&line).into_owned())))
+    });
+}

@@ -1,0 +1,164 @@
+//! The private folder with Envoy's configuration. No secret is written to it.
+
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use envoy_configuration::{EXECUTION, LINK, Parts, REDIS_CLUSTER, RUN};
+use idempotency::config::StoreConfig;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::Setup;
+use super::plugin::Plugin;
+use crate::envoy_parts::{self, Login};
+use crate::exit::Failure;
+use crate::records::session::PASSWORD;
+
+pub const BOOTSTRAP: &str = "envoy.yaml";
+pub const ADMIN_SOCKET: &str = "admin.sock";
+/// The file into which Envoy writes the address of its admin interface.
+pub const ADMIN_ADDRESS: &str = "admin-address";
+const MODULE: &str = "idempotency.wasm";
+const FILTER: &str = "filter.yaml";
+const ROUTES: &str = "routes.yaml";
+const EXECUTION_ROUTES: &str = "execution-routes.yaml";
+const ROOTS: &str = "roots.pem";
+/// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's take 30.
+const LONGEST_PARENT: usize = 64;
+
+/// It is removed on drop.
+pub struct Folder {
+    directory: TempDir,
+    parts: Parts,
+}
+
+impl Folder {
+    /// Writes everything that Envoy needs to start.
+    pub fn create(setup: &Setup<'_>, plugin: &Plugin) -> Result<Self, Failure> {
+        let parent = Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= LONGEST_PARENT);
+        let parent = parent.unwrap_or_else(|| "/tmp".into());
+        let mut builder = tempfile::Builder::new();
+        let directory =
+            builder.prefix("idempotency-").permissions(Permissions::from_mode(0o700)).tempdir_in(&parent);
+        let files: &[&str] = match &setup.redis {
+            None => &[EXECUTION, RUN],
+            Some(redis) if redis.is_cluster => &[EXECUTION, LINK, RUN, REDIS_CLUSTER],
+            Some(_) => &[EXECUTION, LINK, RUN],
+        };
+        let directory = directory.map_err(|error| unwritable(&parent, &error))?;
+        let mut folder = Self { directory, parts: Parts::new(files) };
+        folder.parts = folder.fill(setup, plugin)?;
+        folder.write(MODULE, crate::module::BYTES)?;
+        folder.write(BOOTSTRAP, folder.parts.text("file"))?;
+        folder.write_filter(plugin, 0)?;
+        folder.write_routes(plugin)?;
+        Ok(folder)
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Gives Envoy a filter. Each `version` must be used once.
+    pub fn write_filter(&self, plugin: &Plugin, version: usize) -> Result<(), Failure> {
+        // Envoy reuses the filter of a text that it still knows, and can then end that filter's executions early. The
+        // spaces make the text a new one when a change is undone.
+        let json = plugin.json.replacen('{', &format!("{{{:version$}", ""), 1);
+        self.write(FILTER, self.parts.clone().set("plugin", json).text("filter_file"))
+    }
+
+    /// Gives Envoy the routes of both listeners, with the time limits of this configuration.
+    pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Failure> {
+        let mut parts = self.parts.clone();
+        parts.set("execution_idle", seconds(plugin.patience())).set("timeout", seconds(plugin.timeout));
+        self.write(ROUTES, parts.set("routes_name", "ingress").text("routes_file"))?;
+        // The route times out just before the filter would, and so tells it how the execution ended.
+        let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
+        let margin = (longest / 10).min(Duration::from_millis(100));
+        parts.set("timeout", seconds(longest - margin)).choose("route_timeout", "execution_timeout");
+        self.write(EXECUTION_ROUTES, parts.set("routes_name", "execution").text("routes_file"))
+    }
+
+    /// Returns the parts with everything that stays the same while Envoy runs.
+    fn fill(&self, setup: &Setup<'_>, plugin: &Plugin) -> Result<Parts, Failure> {
+        let (args, mut parts) = (setup.args, self.parts.clone());
+        for (part, name) in [
+            ("module", MODULE),
+            ("filter_path", FILTER),
+            ("routes_path", ROUTES),
+            ("execution_routes_path", EXECUTION_ROUTES),
+            ("admin_path", ADMIN_SOCKET),
+        ] {
+            parts.set(part, quoted(&self.path(name)));
+        }
+        parts.set("address", json!(args.listen.ip()).to_string()).set("port", args.listen.port().to_string());
+        match args.admin {
+            Some(admin) => parts
+                .set("admin_host", json!(admin.ip()).to_string())
+                .set("admin_port", admin.port().to_string()),
+            None => parts.choose("admin_address", "admin_socket"),
+        };
+        parts.set("execution_idle", seconds(plugin.patience()));
+        parts.set("buffer_limit", envoy_parts::buffer_limit(&plugin.config).to_string());
+        envoy_parts::set_environment(&mut parts, &plugin.config);
+
+        let roots = self.path(ROOTS);
+        let redis_needs_roots = |redis: &super::Redis| redis.address.is_tls && args.redis.redis_ca.is_none();
+        if setup.upstream.is_tls || setup.redis.as_ref().is_some_and(redis_needs_roots) {
+            self.write(ROOTS, system_roots()?)?;
+        }
+        envoy_parts::set_upstream(&mut parts, &setup.upstream, &roots.to_string_lossy());
+        if let (Some(redis), StoreConfig::Redis(store)) = (&setup.redis, &plugin.config.store) {
+            if let (Some(chain), Some(key)) = (&args.redis.redis_client_cert, &args.redis.redis_client_key) {
+                parts.set("client_chain", quoted(chain)).set("client_key", quoted(key));
+                parts.choose("client_certificate", "own_certificate");
+            }
+            let (user, source) = (redis.address.user.as_deref(), format!("environment_variable: {PASSWORD}"));
+            let login = redis.password().map(|_| Login { user, source });
+            let ca = args.redis.redis_ca.as_ref().unwrap_or(&roots).to_string_lossy();
+            let ca = redis.address.is_tls.then_some(&*ca);
+            envoy_parts::set_redis(&mut parts, std::slice::from_ref(&redis.address), login, ca);
+            envoy_parts::set_link(&mut parts, store, redis.is_cluster);
+        }
+        Ok(parts)
+    }
+
+    /// Moves the file into its place, which is what makes Envoy read it again.
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<(), Failure> {
+        let draft = self.path("draft");
+        let written = std::fs::write(&draft, content).and_then(|()| std::fs::rename(&draft, self.path(name)));
+        written.map_err(|error| unwritable(self.directory.path(), &error))
+    }
+}
+
+/// The authorities that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
+fn system_roots() -> Result<String, Failure> {
+    let roots = rustls_native_certs::load_native_certs().certs;
+    if roots.is_empty() {
+        return Err(Failure::usage(
+            "no certificate authority was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
+        ));
+    }
+    let pem = |der: &[u8]| {
+        // 48 bytes make a line of 64 characters (RFC 7468 section 2).
+        let lines: Vec<String> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    };
+    Ok(roots.iter().map(|root| pem(root)).collect())
+}
+
+fn quoted(path: &Path) -> String {
+    json!(path.to_string_lossy()).to_string()
+}
+
+fn seconds(duration: Duration) -> String {
+    format!("{}.{:03}s", duration.as_secs(), duration.subsec_millis())
+}
+
+fn unwritable(folder: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("can't write to {} ({error}): name another folder in TMPDIR", folder.display()))
+}

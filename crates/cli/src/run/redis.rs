@@ -1,0 +1,132 @@
+//! The options for Redis, and what the command learns from Redis before Envoy starts.
+
+use std::path::{Path, PathBuf};
+
+use crate::address::{Address, Protocol};
+use crate::exit::Failure;
+use crate::records::session::{self, Node, PASSWORD, Session, URL};
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Redis")]
+#[group(skip)]
+pub struct Args {
+    /// Keep the records in Redis, where they survive a restart: redis://USER@HOST:PORT, or rediss:// for TLS. For a cluster,
+    /// name any node. The password is in REDIS_PASSWORD or a file [env: IDEMPOTENCY_REDIS_URL].
+    #[arg(long, value_name = "URL")]
+    redis: Option<String>,
+    /// The name of the Redis ACL user.
+    #[arg(long, value_name = "NAME")]
+    redis_user: Option<String>,
+    /// A file with the password, in place of REDIS_PASSWORD.
+    #[arg(long, value_name = "FILE", alias = "password-file")]
+    redis_password_file: Option<PathBuf>,
+    /// Trust only the certificate authorities in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub redis_ca: Option<PathBuf>,
+    /// The client certificate, as a PEM file.
+    #[arg(long, value_name = "FILE", requires = "redis_client_key")]
+    pub redis_client_cert: Option<PathBuf>,
+    /// The private key of the client certificate, as a PEM file.
+    #[arg(long, value_name = "FILE", requires = "redis_client_cert")]
+    pub redis_client_key: Option<PathBuf>,
+    /// Redis is a cluster. This is only needed if its user may not call INFO.
+    #[arg(long)]
+    cluster: bool,
+}
+
+/// A Redis that has accepted the credentials.
+pub struct Redis {
+    /// It has the user and the password, wherever they came from.
+    pub address: Address,
+    pub is_cluster: bool,
+    /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
+    pub max_bytes: Option<u64>,
+}
+
+impl Args {
+    /// Checks that the filter can work with Redis. `None` if no Redis is named.
+    pub fn connect(&self) -> Result<Option<Redis>, Failure> {
+        let Some(address) = self.address()? else { return Ok(None) };
+        let mut access =
+            session::Args::new(address.to_string(), address.user.clone(), address.password.clone());
+        access.redis_ca.clone_from(&self.redis_ca);
+        access.redis_client_cert.clone_from(&self.redis_client_cert);
+        access.redis_client_key.clone_from(&self.redis_client_key);
+        let is_cluster = {
+            let mut session = Session::open(&access)?;
+            let seed = session.node_of("")?;
+            seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0))?;
+            self.cluster || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1")
+        };
+        access.cluster = is_cluster;
+        let mut limits = Vec::new();
+        for node in &mut Session::open(&access)?.into_nodes()? {
+            if info(node, "replication", "role").is_some_and(|role| role == "slave") {
+                let name = node.name();
+                return Err(Failure::store(format!(
+                    "Redis at {name} is a replica: give the primary's address"
+                )));
+            }
+            limits.push(info(node, "memory", "maxmemory").and_then(|bytes| bytes.parse::<u64>().ok()));
+        }
+        // Keys spread evenly, so the smallest shard fills first.
+        let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
+        let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
+        Ok(Some(Redis { address, is_cluster, max_bytes }))
+    }
+
+    fn address(&self) -> Result<Option<Address>, Failure> {
+        let mut address = if let Some(url) = &self.redis {
+            let address = Address::parse("--redis", url, Protocol::Redis)?;
+            if address.password.is_some() {
+                return Err(Failure::usage(format!(
+                    "--redis has a password, which every user can read in the list of processes: put it into {PASSWORD}, \
+                     or into a file for --redis-password-file"
+                )));
+            }
+            address
+        } else if let Some(url) = variable(URL) {
+            Address::parse(URL, &url, Protocol::Redis)?
+        } else {
+            let files = [&self.redis_password_file, &self.redis_ca, &self.redis_client_cert];
+            if self.cluster || self.redis_user.is_some() || files.iter().any(|file| file.is_some()) {
+                return Err(Failure::usage("the options for Redis need its address: add --redis URL"));
+            }
+            return Ok(None);
+        };
+        let from_file = self.redis_password_file.as_deref().map(read_password).transpose()?;
+        address.password = from_file.or_else(|| variable(PASSWORD)).or(address.password);
+        address.user = self.redis_user.clone().or(address.user);
+        if address.password.is_none() && address.user.as_ref().is_some_and(|user| user != "default") {
+            return Err(Failure::usage(format!(
+                "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
+            )));
+        }
+        Ok(Some(address))
+    }
+}
+
+impl Redis {
+    pub fn password(&self) -> Option<&str> {
+        self.address.password.as_deref()
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Reads a password without the line break that `echo` and editors add.
+fn read_password(path: &Path) -> Result<String, Failure> {
+    let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
+    match std::fs::read_to_string(path).map_err(|error| wrong(&error))?.trim_end_matches(['\r', '\n']) {
+        "" => Err(wrong(&"the file is empty: write the password of Redis into it")),
+        password => Ok(password.to_owned()),
+    }
+}
+
+/// A field of INFO; `None` also if the user lacks the permission.
+fn info(node: &mut Node, section: &str, field: &str) -> Option<String> {
+    let text: String = node.query(redis::cmd("INFO").arg(section)).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned)
+}

@@ -1,0 +1,259 @@
+//! Everything that `run` prints: lines for people, or one JSON object for each event.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use idempotency::config::{
+    Config, KeyFormat, KeySyntax, Mode, OnAbandoned, Rule, Scope, ScopePart, StoreConfig,
+};
+use serde_json::{Value, json};
+
+use super::access_log::{Contact, Request};
+use super::{Setup, network};
+use crate::address::Address;
+use crate::exit::{Exit, Failure};
+use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
+use crate::validate::{active, execution::timeout_of};
+
+/// What a record with a response of 1 KiB takes in Redis: see docs/scale.md.
+const REDIS_RECORD_BYTES: f64 = 2300.0;
+const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
+
+pub struct Report<'a> {
+    output: &'a Output,
+    /// The latest contact with the service, so that an outage is reported once.
+    contact: Contact,
+}
+
+impl<'a> Report<'a> {
+    pub const fn new(output: &'a Output) -> Self {
+        Self { output, contact: Contact::Answered }
+    }
+
+    pub fn listening(
+        &self,
+        setup: &Setup<'_>,
+        config: &Config,
+        listen: SocketAddr,
+        admin: Option<SocketAddr>,
+    ) {
+        let (url, upstream) = (format!("http://{listen}"), setup.upstream.to_string());
+        let admin = admin.map(|admin| format!("http://{admin}"));
+        let curl = enforced(config).next().map(|rule| curl(rule, listen));
+        let (rate, capacity) = capacity(setup, config);
+        let mut notes = vec![store(setup)];
+        notes.extend(capacity.into_iter().chain(after_a_crash(config)).chain(after_a_disconnect(config)));
+
+        let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
+        let admin_note = admin.as_ref().map(|admin| format!("Envoy's admin interface is at {admin}"));
+        for note in admin_note.iter().chain(&notes) {
+            let _ = write!(text, "\n  {note}");
+        }
+        if let Some(curl) = &curl {
+            let _ = write!(text, "\nsend this twice:\n  {STRONG}{curl}{STRONG:#}");
+        }
+        let fields = json!({
+            "url": url,
+            "admin": admin,
+            "upstream": upstream,
+            "store": if setup.redis.is_some() { "redis" } else { "embedded" },
+            "sustained_keys_per_second": rate,
+            "curl": curl,
+            "notes": notes,
+        });
+        self.event("listening", fields, &text);
+    }
+
+    pub fn request(&self, request: &Request<'_>) {
+        let Request { time, method, path, status, duration_ms, outcome, .. } = request;
+        let status = status.map_or_else(|| "---".to_owned(), |status| status.to_string());
+        let mut text = format!(
+            "{DIM}{time}{DIM:#} {method} {} {status} {STRONG}{outcome}{STRONG:#}",
+            path.escape_debug()
+        );
+        if *outcome == "executing" {
+            text.push_str(" (the client left, and the request goes on)");
+        }
+        let _ = write!(text, " {DIM}{duration_ms}ms");
+        let attempt = request.attempt.filter(|attempt| *attempt > 1).map(|attempt| attempt.to_string());
+        for (name, value) in
+            [("rule", request.rule), ("attempt", attempt.as_deref()), ("record", request.record)]
+        {
+            if let Some(value) = value {
+                let _ = write!(text, " {name}={value}");
+            }
+        }
+        self.event("request", json!(request), &format!("{text}{DIM:#}"));
+    }
+
+    /// Warns when the service can no longer be reached.
+    pub fn contact(&mut self, upstream: &Address, contact: Contact) {
+        if std::mem::replace(&mut self.contact, contact) == contact {
+            return;
+        }
+        self.warning(&match contact {
+            Contact::Answered => return,
+            Contact::NoConnection => {
+                format!("can't reach {upstream}, so requests get 503: start the service, or correct --upstream")
+            }
+            Contact::NoHandshake => format!(
+                "the TLS handshake with {upstream} fails, so requests get 503: if the service has no TLS, use http:// in --upstream"
+            ),
+            Contact::CertificateRefused => format!(
+                "the certificate of {upstream} is not trusted, so requests get 503: use the name that it has in --upstream, and \
+                 put the file of a private authority into SSL_CERT_FILE"
+            ),
+        });
+    }
+
+    pub fn reloaded(&self, file: &str) {
+        self.event(
+            "reloaded",
+            json!({ "file": file }),
+            &format!("{GOOD}applied{GOOD:#} the change of {file}"),
+        );
+    }
+
+    pub fn not_reloaded(&self, failure: &Failure) {
+        let text = format!("{ERROR}error:{ERROR:#} {failure}\nthe previous configuration stays in use");
+        self.problem("reload_failed", json!({ "error": failure.message }), &text);
+    }
+
+    pub fn stopping(&self) {
+        self.event(
+            "stopping",
+            json!({}),
+            "stopping when the running requests have finished; Ctrl-C stops at once",
+        );
+    }
+
+    pub fn stopped(&self) {
+        self.event("stopped", json!({}), "stopped");
+    }
+
+    pub fn warning(&self, message: &str) {
+        self.problem(
+            "warning",
+            json!({ "message": message }),
+            &format!("{WARNING}warning:{WARNING:#} {message}"),
+        );
+    }
+
+    /// Reports the failure that ends the command, and returns its exit code.
+    pub fn failure(&self, failure: &Failure) -> Exit {
+        self.problem(
+            "error",
+            json!({ "error": failure.message }),
+            &format!("{ERROR}error:{ERROR:#} {failure}"),
+        );
+        failure.exit
+    }
+
+    fn event(&self, name: &str, mut fields: Value, text: &str) {
+        if let (true, Value::Object(members)) = (self.output.json, &mut fields) {
+            members.insert("event".to_owned(), json!(name));
+            self.output.print_json_line(&fields);
+        } else {
+            self.output.print(&format!("{text}\n"));
+        }
+    }
+
+    /// An event whose text belongs on standard error.
+    fn problem(&self, name: &str, fields: Value, text: &str) {
+        if self.output.json { self.event(name, fields, text) } else { self.output.print_error(text) }
+    }
+}
+
+fn enforced(config: &Config) -> impl Iterator<Item = &Rule> {
+    active(config).filter(|rule| rule.mode == Mode::Enforce)
+}
+
+/// A request that the rule covers.
+fn curl(rule: &Rule, listen: SocketAddr) -> String {
+    let method =
+        rule.matcher.methods.iter().find(|method| *method == "POST").or(rule.matcher.methods.first());
+    let path = rule.matcher.path.beginning().trim_start_matches('/');
+    let url = format!("http://{}/{path}", network::reachable(listen));
+    let key_header = if rule.header == "idempotency-key" { "Idempotency-Key" } else { &rule.header };
+    let key =
+        if rule.key.format == KeyFormat::Uuid { "8e03978e-40d5-43e8-bc93-6894a57f9324" } else { "order-1" };
+    let quote = if rule.key.syntax == KeySyntax::Strict { "\"" } else { "" };
+    let mut headers = vec![format!("{key_header}: {quote}{key}{quote}")];
+    if let Scope::Parts(parts) = &rule.scope {
+        for part in parts {
+            if let ScopePart::Header(name) = part {
+                headers.push(format!("{name}: alice"));
+            } else if *part == ScopePart::Authorization {
+                headers.push("Authorization: Bearer TOKEN".to_owned());
+            }
+        }
+    }
+    let mut words = vec!["curl", "-i", "-X", method.map_or("POST", String::as_str), &url];
+    words.extend(headers.iter().flat_map(|header| ["-H", header]));
+    shlex::try_join(words).unwrap_or_default()
+}
+
+fn store(setup: &Setup<'_>) -> String {
+    match &setup.redis {
+        Some(redis) if redis.is_cluster => format!("records are in the Redis Cluster at {}", redis.address),
+        Some(redis) => format!("records are in Redis at {}", redis.address),
+        None => {
+            "records are in memory, so a retry after a restart runs again; --redis URL keeps them".to_owned()
+        }
+    }
+}
+
+/// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
+fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>) {
+    let sentence = |rate: f64, note: &str| format!("the store sustains {rate:.1} new keys per second {note}");
+    let (Some(redis), StoreConfig::Redis(store)) = (&setup.redis, &config.store) else {
+        let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
+        return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));
+    };
+    let Some(record_ttl) = active(config).map(|rule| rule.record_ttl).max() else { return (None, None) };
+    let rate_of = |records: f64| records / record_ttl.as_secs_f64();
+    let limits = [
+        (
+            redis.max_bytes.map(|bytes| bytes as f64 / REDIS_RECORD_BYTES),
+            "with responses of 1 KiB (maxmemory of Redis)",
+        ),
+        (
+            store.max_bytes.map(|bytes| bytes as f64 / 1024.0),
+            "with responses of 1 KiB (store.redis.max_bytes)",
+        ),
+        (store.max_records.map(f64::from), "(store.redis.max_records)"),
+    ];
+    let known = limits.into_iter().filter_map(|(records, note)| Some((rate_of(records?), note)));
+    if let Some((rate, note)) = known.min_by(|one, other| one.0.total_cmp(&other.0)) {
+        return (Some(rate), Some(sentence(rate, note)));
+    }
+    let rate = f64::from(crate::init::RATE);
+    let needed = rate / rate_of(GIBIBYTE / REDIS_RECORD_BYTES);
+    let note = format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
+    (None, Some(sentence(rate, &note)))
+}
+
+fn after_a_crash(config: &Config) -> Option<String> {
+    let taking_over = enforced(config).filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
+    let Some(lease) = taking_over.map(|rule| rule.lock_ttl).min() else {
+        let note = "on_abandoned is retain: if Envoy crashes during a request, its retries get 424 while its record is kept";
+        return enforced(config).next().map(|_| note.to_owned());
+    };
+    Some(format!(
+        "on_abandoned is takeover: if Envoy crashes during a request, a retry after {} runs it again; with retain \
+         (--on-abandoned retain) it gets 424",
+        humantime::format_duration(lease)
+    ))
+}
+
+fn after_a_disconnect(config: &Config) -> Option<String> {
+    let inline: Vec<&str> =
+        enforced(config).filter(|rule| timeout_of(rule).is_none()).map(|rule| rule.name.as_str()).collect();
+    (!inline.is_empty()).then(|| {
+        format!(
+            "execution is inline ({}): a client that times out cancels its request, and only `execution: detached` gives its \
+             retry the response",
+            inline.join(", ")
+        )
+    })
+}

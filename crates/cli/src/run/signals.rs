@@ -1,0 +1,37 @@
+//! Turns the signals that ask for a stop into a flag.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::exit::Failure;
+
+pub struct Signals(Arc<AtomicBool>);
+
+impl Signals {
+    pub fn register() -> Result<Self, Failure> {
+        let flag = Arc::new(AtomicBool::new(false));
+        // Under `nohup`, a closed terminal must not stop the command.
+        let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
+        for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
+            signal_hook::flag::register(signal, Arc::clone(&flag))
+                .map_err(|error| Failure::usage(format!("can't handle signals: {error}")))?;
+        }
+        Ok(Self(flag))
+    }
+
+    /// Whether a signal has arrived since the last call.
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Ordering::SeqCst)
+    }
+}
+
+fn is_ignored(signal: libc::c_int) -> bool {
+    // SAFETY: all zeros are a valid `sigaction`, and without a new action the call only writes the current one into it.
+    unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal, std::ptr::null(), &raw mut current) == 0
+            && current.sa_sigaction == libc::SIG_IGN
+    }
+}

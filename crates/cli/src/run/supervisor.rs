@@ -1,0 +1,301 @@
+//! Accompanies the running Envoy: waits for its start, passes on changes of the configuration, and drains it.
+
+#![allow(clippy::disallowed_methods, reason = "a real process runs in real time")]
+
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use idempotency::config::Config;
+
+use super::access_log::{Contact, Entry};
+use super::admin::Admin;
+use super::envoy::{Envoy, Line};
+use super::folder::Folder;
+use super::plugin::Plugin;
+use super::report::Report;
+use super::signals::Signals;
+use super::watch::Watch;
+use super::{Setup, change, network};
+use crate::exit::{Exit, Failure};
+use crate::manifest::File;
+
+/// The time between two looks at the signals, the file or Envoy's statistics.
+const TICK: Duration = Duration::from_millis(100);
+/// How long Envoy may take to start, or to answer a change.
+const PATIENCE: Duration = Duration::from_secs(60);
+const FILTER_STATS: &str = "^extension_config_discovery.http_filter.idempotency.";
+const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
+/// Requests at either listener, claims, and results that the store has not accepted.
+const WORK_STATS: &str =
+    r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox)$";
+
+pub struct Supervisor<'a, 'output> {
+    setup: &'a Setup<'a>,
+    folder: &'a Folder,
+    report: &'a mut Report<'output>,
+    envoy: Envoy,
+    admin: Admin,
+    signals: Signals,
+    /// The configuration with which Envoy started.
+    first: Config,
+    plugin: Plugin,
+    /// How many filters Envoy was given after the first.
+    version: usize,
+    /// The longest time that a request may take, under any configuration so far.
+    longest: Duration,
+    /// While Envoy loads a configuration, its log is kept here, as the reason of a failure.
+    held_log: Option<Vec<String>>,
+}
+
+/// Why a wait ended without its result.
+enum Interruption {
+    Signal,
+    Deadline,
+    EnvoyEnded,
+}
+
+impl<'a, 'output> Supervisor<'a, 'output> {
+    pub fn new(
+        setup: &'a Setup<'a>,
+        plugin: Plugin,
+        envoy: Envoy,
+        folder: &'a Folder,
+        signals: Signals,
+        report: &'a mut Report<'output>,
+    ) -> Self {
+        let (admin, first, longest) = (Admin::of(folder), plugin.config.clone(), plugin.patience());
+        Self {
+            setup,
+            folder,
+            report,
+            envoy,
+            admin,
+            signals,
+            first,
+            plugin,
+            version: 0,
+            longest,
+            held_log: Some(Vec::new()),
+        }
+    }
+
+    /// Returns when Envoy has ended.
+    pub fn run(mut self, watch: Option<Watch>) -> Result<Exit, Failure> {
+        match self.start().and_then(|()| self.serve(watch)) {
+            Ok(()) | Err(Interruption::Signal) => self.stop(),
+            Err(Interruption::Deadline) => Err(Failure::usage(format!(
+                "Envoy did not start within {} s{}",
+                PATIENCE.as_secs(),
+                self.reason()
+            ))),
+            Err(Interruption::EnvoyEnded) => Err(self.ended()),
+        }
+    }
+
+    fn start(&mut self) -> Result<(), Interruption> {
+        let is_reachable = network::reach(&self.setup.upstream).is_ok();
+        let listen = self.wait(Some(PATIENCE), Admin::listening)?;
+        if self.setup.redis.is_some() {
+            // Envoy doesn't wait for the slots of a Redis Cluster.
+            self.wait(Some(PATIENCE), |admin| {
+                admin
+                    .stats("^cluster.redis.membership_total$")
+                    .filter(|stats| stats.sum("membership_total") > 0)
+            })?;
+        }
+        let admin = self.admin.address();
+        self.report.listening(self.setup, &self.plugin.config, listen, admin);
+        self.report_warnings(&[]);
+        if admin.is_some_and(|admin| !admin.ip().is_loopback()) {
+            self.report
+                .warning("everybody who reaches --admin can stop Envoy: keep that address away from clients");
+        }
+        if !is_reachable && network::reach(&self.setup.upstream).is_err() {
+            self.report.contact(&self.setup.upstream, Contact::NoConnection);
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, mut watch: Option<Watch>) -> Result<(), Interruption> {
+        loop {
+            let changed = self.wait(None, |_| watch.as_mut()?.look())?;
+            let loaded = changed.and_then(|file| Ok((self.prepare(&file)?, file.name)));
+            match loaded {
+                Ok((plugin, name)) => self.apply(plugin, &name)?,
+                Err(failure) => self.report.not_reloaded(&failure),
+            }
+        }
+    }
+
+    /// Loads a changed file, unless the running Envoy can't take it.
+    fn prepare(&self, file: &File) -> Result<Plugin, Failure> {
+        let plugin = Plugin::load(file, self.setup)?;
+        change::refusal(&self.first, &plugin.config)
+            .map_or(Ok(plugin), |why| Err(Failure::refused(format!("{}: {why}", file.name))))
+    }
+
+    fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
+        self.longest = self.longest.max(plugin.patience());
+        self.held_log = Some(Vec::new());
+        let pushed = match self.push(&plugin) {
+            Err(Interruption::Deadline) => Err(Failure::usage("Envoy did not answer")),
+            pushed => pushed?,
+        };
+        if let Err(failure) = pushed {
+            let message = format!("{name}: {failure}{}", self.reason());
+            self.report.not_reloaded(&Failure { message, ..failure });
+            return Ok(());
+        }
+        let old = std::mem::replace(&mut self.plugin, plugin);
+        self.report.reloaded(name);
+        for consequence in change::consequences(&old.config, &self.plugin.config) {
+            self.report.warning(&consequence);
+        }
+        self.report_warnings(&old.warnings);
+        Ok(())
+    }
+
+    /// Gives Envoy the filter and then its routes, and waits until it uses them.
+    fn push(&mut self, plugin: &Plugin) -> Result<Result<(), Failure>, Interruption> {
+        let answers = |admin: &Admin| {
+            let stats = admin.stats(FILTER_STATS)?;
+            Some((stats.sum(".config_reload"), stats.sum(".update_rejected") + stats.sum(".update_failure")))
+        };
+        let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
+        let (before, routes_before) =
+            self.wait(Some(PATIENCE), |admin| answers(admin).zip(route_updates(admin)))?;
+        self.version += 1;
+        if let Err(failure) = self.folder.write_filter(plugin, self.version) {
+            return Ok(Err(failure));
+        }
+        let after = self.wait(Some(PATIENCE), |admin| answers(admin).filter(|now| *now != before))?;
+        if after.1 > before.1 {
+            // The reason is in the log, which arrives by another way.
+            self.relay(TICK)?;
+            return Ok(Err(Failure::usage("Envoy rejected it")));
+        }
+        if let Err(failure) = self.folder.write_routes(plugin) {
+            self.report.warning(&format!("the time limits stay as they were: {failure}"));
+            return Ok(Ok(()));
+        }
+        self.wait(Some(PATIENCE), |admin| route_updates(admin).filter(|now| *now >= routes_before + 2))?;
+        Ok(Ok(()))
+    }
+
+    /// Lets the running requests finish and be stored, and ends Envoy.
+    fn stop(mut self) -> Result<Exit, Failure> {
+        self.held_log = None;
+        let mut is_closed = self.admin.close_for_clients().is_some();
+        // A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
+        let _ = self.relay(TICK);
+        self.signals.take();
+        self.report.stopping();
+        // Two looks in a row, because the workers learn a moment later that they must refuse requests.
+        let mut was_idle = false;
+        let drained = self.wait(Some(self.longest), |admin| {
+            is_closed = is_closed || admin.close_for_clients().is_some();
+            let is_idle = is_closed && admin.stats(WORK_STATS).is_some_and(|stats| stats.sum("") == 0);
+            (std::mem::replace(&mut was_idle, is_idle) && is_idle).then_some(())
+        });
+        let unfinished = match drained {
+            Ok(()) => 0,
+            Err(Interruption::EnvoyEnded) => return Err(self.ended()),
+            Err(Interruption::Signal | Interruption::Deadline) => self
+                .admin
+                .stats(WORK_STATS)
+                .map_or(0, |stats| stats.sum(".in_flight").max(stats.sum(".outbox"))),
+        };
+        self.envoy.terminate();
+        let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
+        if unfinished > 0 {
+            return Err(Failure::findings(format!(
+                "stopped before the results of all requests were stored: {unfinished} may have run, and count as after a crash"
+            )));
+        }
+        self.report.stopped();
+        Ok(Exit::Ok)
+    }
+
+    /// Calls `probe` once a tick until it has a result, and prints Envoy's lines in the meantime.
+    fn wait<T>(
+        &mut self,
+        limit: Option<Duration>,
+        mut probe: impl FnMut(&Admin) -> Option<T>,
+    ) -> Result<T, Interruption> {
+        let start = Instant::now();
+        loop {
+            if self.signals.take() {
+                return Err(Interruption::Signal);
+            }
+            if let Some(result) = probe(&self.admin) {
+                return Ok(result);
+            }
+            if limit.is_some_and(|limit| start.elapsed() > limit) {
+                return Err(Interruption::Deadline);
+            }
+            self.relay(TICK)?;
+        }
+    }
+
+    /// Prints Envoy's lines for this long.
+    fn relay(&mut self, duration: Duration) -> Result<(), Interruption> {
+        let start = Instant::now();
+        while let Some(left) = duration.checked_sub(start.elapsed()) {
+            match self.envoy.next_line(left) {
+                Ok(Line::Access(line)) => self.report_access(&line),
+                Ok(Line::Log(line)) => self.report_log(&line),
+                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Disconnected) => return Err(Interruption::EnvoyEnded),
+            }
+        }
+        Ok(())
+    }
+
+    fn report_access(&mut self, line: &str) {
+        let Ok(entry) = serde_json::from_str::<Entry>(line) else { return };
+        if let Some(request) = entry.request() {
+            self.report.request(&request);
+        }
+        if let Some(contact) = entry.contact() {
+            self.report.contact(&self.setup.upstream, contact);
+        }
+    }
+
+    fn report_log(&mut self, line: &str) {
+        // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
+        let message =
+            line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": ")).map_or(line, |(_, own)| own);
+        if message.trim().is_empty() || self.plugin.warnings.iter().any(|warning| warning == message) {
+            return;
+        }
+        match &mut self.held_log {
+            Some(held) if held.iter().any(|earlier| earlier == message) => {}
+            Some(held) => held.push(message.to_owned()),
+            None => self.report.warning(message),
+        }
+    }
+
+    /// Prints the warnings about the configuration in use, except for those that are `known`.
+    fn report_warnings(&mut self, known: &[String]) {
+        for warning in self.plugin.warnings.iter().filter(|warning| !known.contains(warning)) {
+            self.report.warning(warning);
+        }
+        for line in self.held_log.take().unwrap_or_default() {
+            self.report_log(&line);
+        }
+    }
+
+    /// What Envoy logged while it loaded a configuration, as the end of a message.
+    fn reason(&mut self) -> String {
+        self.held_log.take().unwrap_or_default().iter().flat_map(|line| ["\n  ", line]).collect()
+    }
+
+    fn ended(&mut self) -> Failure {
+        let status = self.envoy.kill().map_or_else(|error| error.to_string(), |status| status.to_string());
+        if self.held_log.is_some() && self.version == 0 {
+            let advice = "it must be version 1.36 or newer, with V8; ENVOY_PATH names another";
+            return Failure::usage(format!("Envoy did not start ({status}); {advice}{}", self.reason()));
+        }
+        Failure::findings(format!("Envoy has ended ({status}): start the command again{}", self.reason()))
+    }
+}
