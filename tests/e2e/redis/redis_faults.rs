@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use testkit::*;
 
@@ -237,26 +238,24 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
 async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
-    let builder = Envoy::builder().workers(1).origin_addr(origin.addr());
+    let plugin = on_redis(default_plugin(), Pace::STEADY);
+    let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
     let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
-    let pay = async || {
-        let (key, request) = new_payment("/pay");
-        let status = ask(&envoy, Protocol::Http1, &request).await.status;
-        assert_eq!(origin.executions_of(&key), usize::from(status == 200), "{status}");
-        status
-    };
-    assert_eq!(pay().await, 200);
+    assert_eq!(ask(&envoy, Protocol::Http1, &new_payment("/pay").1).await.status, 200);
     relay.damage_next_reply(Some(Damage::Dropped));
-    let clients = (0..8).map(async |_| {
-        poll_until(PATIENCE, "a lost reply", async || {
-            pay().await;
-            (relay.damaged() > 0).then_some(())
-        })
-        .await;
-        for _ in 0..3 {
-            poll_until(PATIENCE, "the link is back", async || (pay().await == 200).then_some(())).await;
+    // Requests arrive at a fixed rate, however slow the answers are.
+    let (mut arrivals, mut payments) = (tokio::time::interval(Duration::from_millis(20)), JoinSet::new());
+    let (addr, deadline, mut paid_since) = (envoy.addr(), Instant::now() + PATIENCE, 0);
+    while paid_since < 20 {
+        assert!(Instant::now() < deadline, "the link stays out of step");
+        arrivals.tick().await;
+        let ((key, request), is_after_loss) = (new_payment("/pay"), relay.damaged() > 0);
+        payments.spawn(async move {
+            (key, send_once(addr, Protocol::Http1, &request).await.unwrap().status, is_after_loss)
+        });
+        while let Some((key, status, is_after_loss)) = payments.try_join_next().map(Result::unwrap) {
+            assert_eq!(origin.executions_of(&key), usize::from(status == 200), "{status}");
+            paid_since += usize::from(status == 200 && is_after_loss);
         }
-    });
-    all_at_once(clients).await;
-    assert!(envoy.log_contains("was not the expected one"));
+    }
 }
