@@ -178,9 +178,12 @@ fn compare_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut
 }
 
 fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Option<Rule> {
-    let execution = match shared.execution.known()? {
-        (ExecutionKind::Inline, _) => Execution::Inline,
-        (ExecutionKind::Detached, _) => Execution::Detached { timeout: shared.execute_timeout.value()? },
+    let (kind, _) = shared.execution.known()?;
+    let execution = match kind {
+        ExecutionKind::Inline => Execution::Inline,
+        ExecutionKind::Detached | ExecutionKind::DetachedDirect => {
+            Execution::Detached { timeout: shared.execute_timeout.value()? }
+        }
     };
     let on_abandoned = match (shared.on_abandoned.known()?, execution) {
         // If the client has left, the record is the only trace of the execution.
@@ -242,6 +245,7 @@ fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Option<Rule> {
         wait_timeout: shared.wait_timeout.value()?,
         trust_route_retries: shared.trust_route_retries.value()?,
         execution,
+        is_direct: matches!(kind, ExecutionKind::DetachedDirect),
         commit: shared.commit.value()?,
         replay_header: shared.replay_header.value()?,
         drop_response_headers: shared.drop_response_headers.value()?,
@@ -261,8 +265,12 @@ fn check_path(path: &PathSettings) -> Option<PathMatcher> {
     exact.or(prefix).or_else(|| path.regex.value().map(PathMatcher::Regex))
 }
 
-/// Whether the rule is detached, directly or through `defaults`.
+/// Whether the rule is detached in either way, by its own setting or through `defaults`.
 pub(super) fn is_detached(rule: &SharedSettings) -> bool {
+    matches!(rule.execution.known(), Some((ExecutionKind::Detached | ExecutionKind::DetachedDirect, _)))
+}
+
+fn needs_listener(rule: &SharedSettings) -> bool {
     matches!(rule.execution.known(), Some((ExecutionKind::Detached, _)))
 }
 
@@ -274,10 +282,11 @@ fn check_detached(
     problems: &mut Problems,
 ) {
     let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
-    if let (false, Some((_, at))) = (any_detached, cluster.given()) {
+    let has_listener = rules.iter().any(|rule| needs_listener(&rule.shared));
+    if let (false, Some((_, at))) = (has_listener, cluster.given()) {
         problems.warn(at, "has no effect without execution \"detached\"");
     }
-    if any_detached && cluster.is_absent() {
+    if has_listener && cluster.is_absent() {
         problems.refuse(
             "execute_cluster",
             "missing, expected the Envoy cluster of the execution listener, since a rule's execution is \"detached\"",

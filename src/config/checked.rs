@@ -150,6 +150,8 @@ pub struct Rule {
     pub trust_route_retries: bool,
     /// `execution` and `execute_timeout`.
     pub execution: Execution,
+    /// `execution` is `"detached_direct"`: the callout goes to the route's cluster, not to the execution listener.
+    pub is_direct: bool,
     pub commit: Commit,
     /// As written.
     pub replay_header: String,

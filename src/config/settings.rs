@@ -125,6 +125,8 @@ words! {
         Inline = "inline",
         /// The filter, so that the request runs to its end, see [Detached execution](detached.md).
         Detached = "detached",
+        /// The filter, straight to the route's cluster and without an execution listener, see [Direct execution](detached.md#direct-execution).
+        DetachedDirect = "detached_direct",
     }
 
     /// When the client gets the end of a response.

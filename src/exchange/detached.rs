@@ -3,7 +3,7 @@
 //!
 //! The request goes to the execution listener, an internal listener of the same Envoy with the same routes. That
 //! listener reports the outcome in headers ([`DETAILS_HEADER`] and the others), which this module removes. A response
-//! without them was generated before the listener.
+//! without them was generated before the listener. A direct rule sends the request to its route's cluster instead.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use super::lease::{self, Lease};
 use super::request::Request;
 use super::reservation::ExecutionMemory;
 use super::saving::Delivery;
-use super::{ATTEMPT_HEADER, Effect, ExchangeEnv, State, StepContext, Warning};
+use super::target::Report;
+use super::{ATTEMPT_HEADER, Effect, ExchangeEnv, State, StepContext, Target, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
 pub use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
-use crate::http::header_names::{NOT_EXECUTED, is_listed};
+use crate::http::header_names::{NOT_EXECUTED, ORIGINAL_DST_HEADER, is_listed};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::QuotaError;
 use crate::record::Reason;
-use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::response::capture::{Capture, Captured, Purpose, ResponseHead};
 use crate::response::outcome::{
     ExecutionFacts, Outcome, ResponseSource, TELLTALE_BYTES, execution_source, is_sent_elsewhere,
@@ -58,7 +58,7 @@ pub enum ExecutionAnswer<'a> {
 pub enum NotDispatched {
     /// The held request could not be read.
     Unreadable,
-    /// `execute_cluster` names no cluster.
+    /// No cluster has that name.
     UnknownCluster,
     /// The cluster has no healthy endpoint.
     Unreachable,
@@ -83,7 +83,7 @@ pub(super) struct Executing {
 impl Request {
     /// Runs a request whose claim is held.
     pub fn execute(
-        self,
+        mut self,
         claim: ClaimRef,
         protected: bool,
         asked_at: Timestamp,
@@ -92,10 +92,10 @@ impl Request {
         let Execution::Detached { timeout } = self.rule.execution else {
             return self.forward(claim, protected, asked_at, cx);
         };
-        if self.is_inline_only {
+        let Some(target) = self.target.take() else {
             cx.count(Counter::DetachedInline);
             return self.forward(claim, protected, asked_at, cx);
-        }
+        };
         let body_bytes = self.held.bytes();
         let ExchangeEnv { detached, reserve, .. } = &*cx.env;
         let response_bytes = self.rule.max_response_body_bytes;
@@ -119,7 +119,7 @@ impl Request {
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
         let before = if protected { lease::end(asked_at, &self.rule) } else { cx.now.after(timeout) };
-        cx.push(Effect::Execute { timeout, before, attempt: claim.attempt, protected, body_bytes });
+        cx.push(Effect::Execute { target, timeout, before, attempt: claim.attempt, protected, body_bytes });
         State::Executing(Box::new(Executing {
             request_origin: self.origin,
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
@@ -152,7 +152,7 @@ impl Executing {
         }
         let (outcome, response, reply) = match answer {
             ExecutionAnswer::NotDispatched(why) => {
-                cx.push(Effect::Warn(Warning::of(why)));
+                cx.push(Effect::Warn(Warning::of(why, &lease.rule)));
                 cx.count(Counter::ExecutionUnavailable);
                 (
                     Outcome::NotSent,
@@ -173,11 +173,7 @@ impl Executing {
                 cx.env.learn_time(&lease.rule, cx.now.since(started));
                 let (outcome, response) =
                     judge(&mut lease, headers, body.as_deref(), has_trailers, request_origin.as_deref(), cx);
-                (
-                    outcome,
-                    response,
-                    reply_for(outcome, headers, body, protected, (&lease.client_key, &lease.claim.key), cx),
-                )
+                (outcome, response, reply_for(outcome, headers, body, protected, &lease, cx))
             }
         };
         let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);
@@ -196,29 +192,30 @@ fn judge(
     cx: &mut StepContext<'_>,
 ) -> (Outcome, Option<Captured>) {
     let status = status_of(headers);
-    let known = |name| headers.first(name).filter(|value| !matches!(*value, b"" | b"-"));
+    let report = Report::of(&lease.rule, headers);
     let facts = ExecutionFacts {
-        code_details: known(DETAILS_HEADER),
-        // A missing report of the listener doesn't prove that nothing ran.
-        attempts: known(DETAILS_HEADER).map(|_| {
-            known(ATTEMPTS_HEADER)
-                .and_then(|value| std::str::from_utf8(value).ok())
-                .and_then(|value| value.parse().ok())
-                .unwrap_or(u64::MAX)
-        }),
+        code_details: report.map(|report| report.code_details),
+        // A missing count doesn't prove that nothing ran.
+        attempts: report.map(|report| report.attempts.unwrap_or(u64::MAX)),
         status,
         body: body.unwrap_or_default(),
     };
     lease.note_attempts(facts.attempts);
-    if known(REDIRECTED_HEADER).is_some() {
+    if Report::is_redirected(&lease.rule, headers) {
         lease.ran_before = Some(Reason::Redirected);
     }
     let source = execution_source(&facts, lease.rule.trust_route_retries);
-    let warning = match (facts.code_details, source) {
-        (Some(_), ResponseSource::NotSent) if is_refused_by_a_hop(headers) => Some(Warning::ExecutionLoops),
-        (None, ResponseSource::NotSent) => Some(Warning::ExecutionUnreachable),
-        (None, ResponseSource::Failed(Reason::Replaced)) => Some(Warning::ExecutionDetailsMissing),
-        (Some(_), _) if known(ATTEMPTS_HEADER).is_none() => Some(Warning::ExecutionDetailsMissing),
+    let warning = match (report, source) {
+        (Some(report), ResponseSource::NotSent) if report.is_refusal_of_a_hop() => {
+            Some(Warning::ExecutionLoops)
+        }
+        (None, ResponseSource::NotSent) => Some(Warning::of(NotDispatched::Unreachable, &lease.rule)),
+        (None, ResponseSource::Failed(Reason::Replaced)) if lease.rule.is_direct => {
+            Some(Warning::ServiceTimeMissing)
+        }
+        (None, ResponseSource::Failed(Reason::Replaced)) | (Some(Report { attempts: None, .. }), _) => {
+            Some(Warning::ExecutionDetailsMissing)
+        }
         (Some(_) | None, _) => None,
     };
     if let Some(warning) = warning {
@@ -263,17 +260,18 @@ fn reply_for(
     headers: &HeaderBlock,
     body: Option<Vec<u8>>,
     protected: bool,
-    key: (&IdempotencyKey, &StoreKey),
+    lease: &Lease,
     cx: &mut StepContext<'_>,
 ) -> LocalReply {
-    let was_made_on_the_way = headers.first(DETAILS_HEADER).is_none();
+    let key = (&lease.client_key, &lease.claim.key);
+    let report = Report::of(&lease.rule, headers);
     match outcome {
-        Outcome::NotSent if was_made_on_the_way || is_refused_by_a_hop(headers) || body.is_none() => {
+        Outcome::NotSent if report.is_none_or(Report::is_refusal_of_a_hop) || body.is_none() => {
             cx.count(Counter::ExecutionUnavailable);
             cx.problem(Problem::ExecutionUnavailable, Some(key))
         }
         // Envoy aborted the callout and generated this response.
-        Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if was_made_on_the_way => {
+        Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if report.is_none() => {
             cx.problem(Problem::NoAnswer { reason }, Some(key))
         }
         Outcome::Completed
@@ -290,13 +288,14 @@ fn reply_for(
     }
 }
 
-/// Returns the headers for the execution listener, or `None` if they lack `:path` or are not UTF-8.
+/// Returns the headers for the callout, or `None` if they lack `:path` or are not UTF-8.
 ///
 /// Drops hop-by-hop headers (RFC 9110 section 7.6.1). The callout sets `content-length` if there is a body;
 /// otherwise the client's is kept. `attempt` is set from the second attempt on.
 #[must_use]
 pub fn execution_lines<'a>(
     headers: &'a HeaderBlock,
+    target: &Target,
     attempt: Option<&'a str>,
     protected: bool,
     has_body: bool,
@@ -306,7 +305,9 @@ pub fn execution_lines<'a>(
     let mut lines = Vec::with_capacity(headers.len());
     for (name, value) in headers.iter() {
         let empty_length = name == b"content-length" && !has_body;
-        if hop_by_hop.has(name) || (is_listed(&NOT_EXECUTED, name) && !empty_length) {
+        // The execution listener has the route, which may remove or set this header. A direct callout has none.
+        let selects_host = *target != Target::Listener && name == ORIGINAL_DST_HEADER.as_bytes();
+        if hop_by_hop.has(name) || selects_host || (is_listed(&NOT_EXECUTED, name) && !empty_length) {
             continue;
         }
         lines.push((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?));
@@ -354,11 +355,6 @@ fn status_of(headers: &HeaderBlock) -> u16 {
         .unwrap_or(502)
 }
 
-/// Whether this filter also runs in the execution listener and replied there, probably to this request's own claim.
-fn is_refused_by_a_hop(headers: &HeaderBlock) -> bool {
-    headers.first(DETAILS_HEADER).is_some_and(|details| details.starts_with(b"idempotency_"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -369,7 +365,8 @@ mod tests {
             let attempt = (attempt > 1).then(|| attempt.to_string());
             let pseudo = [(":method", "POST"), (":path", "/pay"), (":authority", "a.example")];
             let block = HeaderBlock::from_pairs(pseudo.iter().chain(headers).copied());
-            let lines = execution_lines(&block, attempt.as_deref(), protected, has_body).unwrap();
+            let lines =
+                execution_lines(&block, &Target::Listener, attempt.as_deref(), protected, has_body).unwrap();
             lines
                 .into_iter()
                 .skip(3)
@@ -406,9 +403,12 @@ mod tests {
 
     #[test]
     fn a_map_that_is_no_request_or_no_text_is_not_sent() {
-        assert!(execution_lines(&HeaderBlock::from_pairs([("x", "1")]), None, true, true).is_none());
+        assert!(
+            execution_lines(&HeaderBlock::from_pairs([("x", "1")]), &Target::Listener, None, true, true)
+                .is_none()
+        );
         let lines: [(&[u8], &[u8]); 2] = [(b":path", b"/"), (b"x", b"caf\xe9")];
         let block = HeaderBlock::parse(crate::http::headers::serialize_pairs(&lines)).unwrap();
-        assert!(execution_lines(&block, None, true, true).is_none());
+        assert!(execution_lines(&block, &Target::Listener, None, true, true).is_none());
     }
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Handover, NotDispatched, StoreAnswer};
+use super::{Handover, NotDispatched, StoreAnswer, Target};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
@@ -22,8 +22,9 @@ pub enum Effect {
         /// Supplies the retry deadline and the lease TTL.
         rule: Rc<Rule>,
     },
-    /// Send the held request to the execution listener, and answer with [`super::Event::Executed`].
+    /// Send the held request in a callout, and answer with [`super::Event::Executed`].
     Execute {
+        target: Target,
         /// How long the upstream may take.
         timeout: Duration,
         /// The deadline for sending the request.
@@ -97,6 +98,10 @@ pub enum Warning {
     ExecuteClusterUnknown,
     /// `execute_cluster` is unreachable.
     ExecutionUnreachable,
+    /// The cluster of a direct execution is unreachable.
+    RouteClusterUnreachable,
+    /// The response of a direct execution is neither an upstream's nor a known one of Envoy.
+    ServiceTimeMissing,
     /// The execution listener has this filter in it.
     ExecutionLoops,
     /// The execution listener does not say how an execution ended.
@@ -114,9 +119,12 @@ pub const ROUTE_MISCONFIGURED: &str = "requests are refused, because their route
 
 impl Warning {
     #[must_use]
-    pub const fn of(why: NotDispatched) -> Self {
+    pub const fn of(why: NotDispatched, rule: &Rule) -> Self {
         match why {
             NotDispatched::Unreadable => Self::RequestUnreadable,
+            NotDispatched::UnknownCluster | NotDispatched::Unreachable if rule.is_direct => {
+                Self::RouteClusterUnreachable
+            }
             NotDispatched::UnknownCluster => Self::ExecuteClusterUnknown,
             NotDispatched::Unreachable => Self::ExecutionUnreachable,
             NotDispatched::TooLate => Self::ExecutionTooLate,
@@ -153,6 +161,14 @@ impl Warning {
             Self::ExecutionUnreachable => {
                 "execute_cluster can't be reached: is the execution listener there, and do its cluster's circuit \
                  breakers leave room? Detached requests are refused before they run"
+            }
+            Self::RouteClusterUnreachable => {
+                "the cluster of a route can't be reached: is the service up, and do the cluster's circuit breakers leave \
+                 room? Requests of rules with execution detached_direct are refused before they run"
+            }
+            Self::ServiceTimeMissing => {
+                "an execution was answered without the header x-envoy-upstream-service-time, and counts as unknown: a \
+                 filter of the cluster answered, or the bootstrap has a header_prefix, which detached_direct can't use"
             }
             Self::ExecutionLoops => {
                 "the execution listener leads back into this filter: remove the filter from its chain. Detached \

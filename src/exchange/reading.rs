@@ -7,17 +7,16 @@ use super::claiming::ask;
 use super::identify::{Identity, Unclaimed, Unread, identify, too_large};
 use super::request::{HeadersToStrip, Request};
 use super::shadow::Shadow;
-use super::{Body, Effect, State, StepContext, Warning};
+use super::{Body, Effect, State, StepContext, Target, Warning};
 use crate::clock::Timestamp;
-use crate::config::{Execution, Mode, Rule};
-use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::config::{Mode, Rule};
+use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::Owner;
 use crate::request::fingerprint::FingerprintHasher;
 use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
-use crate::response::reply::fit_a_reply;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
 const LONGEST_ORIGIN: usize = 1024;
@@ -72,7 +71,7 @@ pub(super) fn on_head(
         marks: HeadersToStrip::of_covered(&rule, head.headers),
         held: cx.env.held.begin(key.caller()),
         is_body_open: false,
-        is_inline_only: matches!(rule.execution, Execution::Detached { .. }) && !fits_a_callout(head.headers),
+        target: Target::of(&rule, head),
         rule,
     };
     if end || !hasher.takes_body() {
@@ -158,7 +157,8 @@ impl Reading {
 
     pub fn on_trailers(mut self: Box<Self>, body: &[u8], cx: &mut StepContext<'_>) -> State {
         self.hasher.update_body(body);
-        self.request.is_inline_only = true;
+        // No callout carries trailers.
+        self.request.target = None;
         claim(self.request, self.unread, self.hasher, cx)
     }
 
@@ -172,9 +172,4 @@ impl Reading {
         }
         cx.refuse(Problem::BodyTimeout, Counter::RejectedBodyTimeout, Some(&self.request.rule))
     }
-}
-
-/// Whether the headers are UTF-8 and within the host's limits.
-fn fits_a_callout(headers: &HeaderBlock) -> bool {
-    headers.iter().all(|(_, value)| std::str::from_utf8(value).is_ok()) && fit_a_reply(headers.iter())
 }

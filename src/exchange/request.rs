@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{Effect, StepContext};
+use super::{Effect, StepContext, Target};
 use crate::config::Rule;
 use crate::http::header_names::{COPIES, REMOVED};
 use crate::http::headers::HeaderBlock;
@@ -24,8 +24,8 @@ pub(super) struct Request {
     pub held: Reservation,
     /// Part of the body is buffered, and more is expected.
     pub is_body_open: bool,
-    /// The request has trailers or headers that a callout can't carry.
-    pub is_inline_only: bool,
+    /// Where a detached execution goes. `None` if the request runs inline.
+    pub target: Option<Target>,
 }
 
 /// Request headers to strip before forwarding.

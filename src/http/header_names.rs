@@ -14,6 +14,10 @@ pub const DETAILS_HEADER: &str = "x-idempotency-execution-details";
 pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 /// `%REQ(x-envoy-original-url)%` of the execution listener: present after an internal redirect.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
+/// Envoy's router adds it to every response of an upstream, and to none of its own.
+pub const SERVICE_TIME_HEADER: &str = "x-envoy-upstream-service-time";
+/// Selects the host of an `ORIGINAL_DST` cluster.
+pub const ORIGINAL_DST_HEADER: &str = "x-envoy-original-dst-host";
 
 /// How the filter treats a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,9 +115,9 @@ pub const TABLE: &[Row] = &[
         &[NotExecuted, Copies],
         "Envoy, `source/common/router/retry_state_impl.cc`",
     ),
-    // This header selects a host and causes no retries.
+    // This header causes no retries. Only a direct execution drops it.
     row(
-        &["x-envoy-original-dst-host"],
+        &[ORIGINAL_DST_HEADER],
         &[],
         "Envoy, `source/extensions/clusters/original_dst/original_dst_cluster.cc`",
     ),

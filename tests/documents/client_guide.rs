@@ -77,8 +77,9 @@ fn the_guides_name_the_filters_headers_and_no_others() {
     let rule = config::load(minimal).unwrap().rules.remove(0);
     let mut required: BTreeSet<String> =
         [rule.header.to_lowercase(), rule.replay_header.to_lowercase()].into();
-    // Only the filter sees the execution listener's headers.
-    let to_clients = |name: &String| name != to_services && !name.starts_with("x-idempotency-execution-");
+    // The headers of Envoy and of the execution listener are not the filter's.
+    let others = ["x-envoy-", "x-idempotency-execution-"];
+    let to_clients = |name: &String| name != to_services && !others.iter().any(|it| name.starts_with(it));
     required.extend(sent.into_iter().filter(to_clients));
     for guide in GUIDES {
         let told: BTreeSet<String> =

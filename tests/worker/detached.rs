@@ -1,5 +1,6 @@
 //! Detached execution: the worker sends the request itself, and the exchange outlives its client.
 
+use idempotency::http::header_names::COPIES;
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::{Value, json};
@@ -12,30 +13,49 @@ use crate::{SECOND, configuration};
 const DETAILS: &str = "x-idempotency-execution-details";
 const ATTEMPTS: &str = "x-idempotency-execution-attempts";
 const REDIRECTED: &str = "x-idempotency-execution-redirected";
+const SERVICE_TIME: &str = "x-envoy-upstream-service-time";
 
-fn detached(top: &Value, rule: &Value) -> Value {
-    let mut whole = configuration(top, rule);
-    whole["execute_cluster"] = json!("execute");
-    for (name, value) in [("execution", "detached"), ("execute_timeout", "10s"), ("lock_ttl", "3s")] {
-        whole["rules"][0][name] = json!(value);
+/// A kind of detached execution.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Listener,
+    Direct,
+}
+
+const KINDS: [Kind; 2] = [Kind::Listener, Kind::Direct];
+
+impl Kind {
+    fn configuration(self, top: &Value, rule: &Value) -> Value {
+        let mut whole = configuration(top, rule);
+        // A direct rule must ignore it.
+        whole["execute_cluster"] = json!("execute");
+        let execution = if self == Self::Direct { "detached_direct" } else { "detached" };
+        for (name, value) in [("execution", execution), ("execute_timeout", "10s"), ("lock_ttl", "3s")] {
+            whole["rules"][0][name] = json!(value);
+        }
+        whole
     }
-    whole
-}
 
-fn proxy() -> Proxy {
-    with_limit(json!({}), json!({}))
-}
+    fn cluster(self) -> &'static str {
+        if self == Self::Direct { "service" } else { "execute" }
+    }
 
-fn with_limit(limits: Value, rule: Value) -> Proxy {
-    Proxy::new(&Memory::default(), &detached(&json!({"limits": limits}), &rule))
-}
+    fn proxy(self) -> Proxy {
+        self.with_limit(json!({}), json!({}))
+    }
 
-fn with_remote_store(rule: Value) -> (Proxy, ReferenceStore) {
-    (Proxy::with_remote_store(&Memory::default(), &detached(&json!({}), &rule)), ReferenceStore::default())
+    fn with_limit(self, limits: Value, rule: Value) -> Proxy {
+        Proxy::new(&Memory::default(), &self.configuration(&json!({"limits": limits}), &rule))
+    }
+
+    fn with_remote_store(self, rule: Value) -> (Proxy, ReferenceStore) {
+        let configuration = self.configuration(&json!({}), &rule);
+        (Proxy::with_remote_store(&Memory::default(), &configuration), ReferenceStore::default())
+    }
 }
 
 trait Executions {
-    /// Completes the oldest execution, with the execution listener's headers.
+    /// Completes the oldest execution, with the headers that Envoy adds on its way.
     fn finish_execution(&mut self, status: &str, body: impl AsRef<[u8]>);
 
     /// Counts the detached executions, and asserts that no stream was forwarded.
@@ -44,7 +64,10 @@ trait Executions {
 
 impl Executions for Proxy {
     fn finish_execution(&mut self, status: &str, body: impl AsRef<[u8]>) {
-        let lines = [(":status", status), (DETAILS, "via_upstream"), (ATTEMPTS, "1"), ("location", "/pay/1")];
+        let mut lines = vec![(":status", status), (SERVICE_TIME, "3"), ("location", "/pay/1")];
+        if self.host().callouts[0].cluster == Kind::Listener.cluster() {
+            lines.extend([(DETAILS, "via_upstream"), (ATTEMPTS, "1")]);
+        }
         self.answer_callout(&lines, body);
     }
 
@@ -56,95 +79,105 @@ impl Executions for Proxy {
 
 #[test]
 fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
-    let mut proxy = proxy();
-    let id = proxy.post("k", "amount=1");
-    let sent = proxy.host().callouts[0].clone();
-    assert_eq!((sent.cluster.as_str(), sent.body.as_slice()), ("execute", b"amount=1".as_slice()));
-    assert_eq!(sent.lines.first("x-account-id"), Some(b"alice".as_slice()));
-    assert_eq!((proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()), ("held", "409 in-flight"));
-    proxy.finish_execution("201", "made");
-    assert_eq!(proxy.outcome(id), "201 made");
-    assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
-    assert_eq!(proxy.retry("amount=2"), "422 mismatch");
-    assert_eq!((proxy.runs(), proxy.count(Counter::Detached), proxy.count(Counter::Executed)), (1, 1, 1));
-    assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.count(Counter::UnexpectedEvents)), (0, 0));
-    assert_eq!(proxy.worker.exchanges(), 0);
-}
-
-/// Envoy's local reply (an idle timeout) does not count as the upstream's response.
-#[test]
-fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
-    for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (mut proxy, mut store) = with_remote_store(json!({}));
-        let id = proxy.claim_from(&mut store, "amount=1");
-        if is_saving {
-            proxy.finish_execution("201", "made");
-        }
-        if is_answered {
-            proxy.respond_as(id, ("stream_idle_timeout", None), 408);
-        } else {
-            proxy.disconnect(id);
-        }
-        if !is_saving {
-            proxy.finish_execution("201", "made");
-        }
-        proxy.answer_from(&mut store);
-        let retry = proxy.claim_from(&mut store, "amount=1");
-        assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 1));
-        assert_eq!(proxy.count(Counter::FinishedWithoutClient), u64::from(!is_saving));
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.post("k", "amount=1");
+        let sent = proxy.host().callouts[0].clone();
+        assert_eq!((sent.cluster.as_str(), sent.body.as_slice()), (kind.cluster(), b"amount=1".as_slice()));
+        assert_eq!(sent.lines.first("x-account-id"), Some(b"alice".as_slice()));
+        assert_eq!((proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()), ("held", "409 in-flight"));
+        proxy.finish_execution("201", "made");
+        assert_eq!(proxy.outcome(id), "201 made");
+        assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
+        assert_eq!(proxy.retry("amount=2"), "422 mismatch");
+        assert_eq!((proxy.runs(), proxy.count(Counter::Detached), proxy.count(Counter::Executed)), (1, 1, 1));
         assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.count(Counter::UnexpectedEvents)), (0, 0));
         assert_eq!(proxy.worker.exchanges(), 0);
     }
 }
 
+/// Envoy's local reply (an idle timeout) does not count as the upstream's response.
+#[test]
+fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
+    for kind in KINDS {
+        for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (mut proxy, mut store) = kind.with_remote_store(json!({}));
+            let id = proxy.claim_from(&mut store, "amount=1");
+            if is_saving {
+                proxy.finish_execution("201", "made");
+            }
+            if is_answered {
+                proxy.respond_as(id, ("stream_idle_timeout", None), 408);
+            } else {
+                proxy.disconnect(id);
+            }
+            if !is_saving {
+                proxy.finish_execution("201", "made");
+            }
+            proxy.answer_from(&mut store);
+            let retry = proxy.claim_from(&mut store, "amount=1");
+            assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 1));
+            assert_eq!(proxy.count(Counter::FinishedWithoutClient), u64::from(!is_saving));
+            assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.count(Counter::UnexpectedEvents)), (0, 0));
+            assert_eq!(proxy.worker.exchanges(), 0);
+        }
+    }
+}
+
 #[test]
 fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
-    let mut proxy = proxy();
-    let id = proxy.post("k", "amount=1");
-    proxy.disconnect(id);
-    // Envoy never reports the callout's result.
-    proxy.host().callouts.clear();
-    for _ in 0..9 {
-        proxy.pass(SECOND);
-        assert_eq!(proxy.retry("amount=1"), "409 in-flight");
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.post("k", "amount=1");
+        proxy.disconnect(id);
+        // Envoy never reports the callout's result.
+        proxy.host().callouts.clear();
+        for _ in 0..9 {
+            proxy.pass(SECOND);
+            assert_eq!(proxy.retry("amount=1"), "409 in-flight");
+        }
+        proxy.pass(SECOND * 5);
+        assert_eq!(
+            (proxy.retry("amount=1").as_str(), proxy.runs()),
+            ("424 abandoned", 1),
+            "a detached rule retains"
+        );
     }
-    proxy.pass(SECOND * 5);
-    assert_eq!(
-        (proxy.retry("amount=1").as_str(), proxy.runs()),
-        ("424 abandoned", 1),
-        "a detached rule retains"
-    );
 }
 
 /// Without a takeover, the late response is stored.
 #[test]
 fn a_late_answer_settles_an_abandoned_record() {
-    let mut proxy = proxy();
-    proxy.post("k", "amount=1");
-    let mut other = proxy.another();
-    other.pass(SECOND * 60);
-    assert_eq!(other.retry("amount=1"), "424 abandoned");
-    proxy.finish_execution("201", "made");
-    assert_eq!((other.retry("amount=1").as_str(), other.runs()), ("replayed 201 made", 0));
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        proxy.post("k", "amount=1");
+        let mut other = proxy.another();
+        other.pass(SECOND * 60);
+        assert_eq!(other.retry("amount=1"), "424 abandoned");
+        proxy.finish_execution("201", "made");
+        assert_eq!((other.retry("amount=1").as_str(), other.runs()), ("replayed 201 made", 0));
+    }
 }
 
 #[test]
 fn after_a_takeover_the_first_answer_is_stale() {
-    let mut proxy = with_limit(json!({}), json!({"on_abandoned": "takeover"}));
-    proxy.post("k", "amount=1");
-    let mut other = proxy.another();
-    other.pass(SECOND * 60);
-    other.post("k", "amount=1");
-    assert_eq!(other.host().callouts[0].lines.first("x-idempotency-attempt"), Some(b"2".as_slice()));
-    proxy.finish_execution("201", "first");
-    assert_eq!(proxy.count(Counter::StaleWrites), 1);
-    other.finish_execution("201", "second");
-    assert_eq!(proxy.retry("amount=1"), "replayed 201 second");
+    for kind in KINDS {
+        let mut proxy = kind.with_limit(json!({}), json!({"on_abandoned": "takeover"}));
+        proxy.post("k", "amount=1");
+        let mut other = proxy.another();
+        other.pass(SECOND * 60);
+        other.post("k", "amount=1");
+        assert_eq!(other.host().callouts[0].lines.first("x-idempotency-attempt"), Some(b"2".as_slice()));
+        proxy.finish_execution("201", "first");
+        assert_eq!(proxy.count(Counter::StaleWrites), 1);
+        other.finish_execution("201", "second");
+        assert_eq!(proxy.retry("amount=1"), "replayed 201 second");
+    }
 }
 
 /// Returns the outcomes of a request and its retry. `held` means a second execution.
-fn ends(lines: &[(&str, &str)], body: &str) -> (String, String, Proxy) {
-    let mut proxy = proxy();
+fn ends(kind: Kind, lines: &[(&str, &str)], body: &str) -> (String, String, Proxy) {
+    let mut proxy = kind.proxy();
     let id = proxy.post("k", "amount=1");
     proxy.answer_callout(lines, body);
     let retry = proxy.retry("amount=1");
@@ -175,134 +208,152 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         ("idempotency_replayed", "0", "201", "-", "replayed 201 body"),
     ] {
         let lines = [(":status", status), (DETAILS, details), (ATTEMPTS, attempts), (REDIRECTED, redirected)];
-        let (outcome, next, mut proxy) = ends(&lines, "body");
+        let (outcome, next, mut proxy) = ends(Kind::Listener, &lines, "body");
         let case = format!("{details} {attempts} {status} {redirected}");
         assert_eq!((outcome, next.as_str()), (format!("{status} body"), retry), "{case}");
         assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{case}");
     }
     // A second instance of the filter refused, so nothing ran and the client may retry.
     for details in ["idempotency_in_flight", "idempotency_store_unavailable", "idempotency_mismatch"] {
-        let (outcome, next, _) = ends(&[(":status", "409"), (DETAILS, details), (ATTEMPTS, "0")], "{}");
+        let (outcome, next, _) =
+            ends(Kind::Listener, &[(":status", "409"), (DETAILS, details), (ATTEMPTS, "0")], "{}");
         assert_eq!((outcome.as_str(), next.as_str()), ("503 execution-unavailable", "held"), "{details}");
     }
 }
 
-/// A response without details did not come from a correctly configured execution listener.
+/// Such a response comes neither from a correctly configured execution listener nor straight from a service.
 #[test]
 fn an_answer_without_details_proves_only_a_missing_connection() {
-    let connect =
-        "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
-    let reset =
-        "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
-    for (status, body, outcome, retry) in [
-        ("503", connect, "503 execution-unavailable", "held"),
-        ("503", "no healthy upstream", "503 execution-unavailable", "held"),
-        ("503", reset, "502 failed", "424 failed"),
-        ("503", "busy", "503 busy", "424 failed"),
-        ("504", "upstream request timeout", "504 failed", "424 failed"),
-        ("504", "slow", "504 slow", "424 failed"),
-        ("200", "made", "200 made", "424 failed"),
-        ("404", connect, &format!("404 {connect}"), "424 failed"),
-    ] {
-        let (told, next, mut proxy) = ends(&[(":status", status)], body);
-        assert_eq!((told.as_str(), next.as_str()), (outcome, retry), "{status} {body}");
-        assert_eq!(proxy.count(Counter::ExecutionUnavailable), u64::from(retry == "held"), "{status} {body}");
+    for kind in KINDS {
+        let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
+        let reset =
+            "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
+        for (status, body, outcome, retry) in [
+            ("503", connect, "503 execution-unavailable", "held"),
+            ("503", "no healthy upstream", "503 execution-unavailable", "held"),
+            ("503", reset, "502 failed", "424 failed"),
+            ("503", "busy", "503 busy", "424 failed"),
+            ("504", "upstream request timeout", "504 failed", "424 failed"),
+            ("504", "slow", "504 slow", "424 failed"),
+            ("200", "made", "200 made", "424 failed"),
+            ("404", connect, &format!("404 {connect}"), "424 failed"),
+        ] {
+            let (told, next, mut proxy) = ends(kind, &[(":status", status)], body);
+            assert_eq!((told.as_str(), next.as_str()), (outcome, retry), "{status} {body}");
+            assert_eq!(
+                proxy.count(Counter::ExecutionUnavailable),
+                u64::from(retry == "held"),
+                "{status} {body}"
+            );
+        }
     }
 }
 
 #[test]
 fn no_answer_is_a_time_out_or_a_reset_by_the_time_it_took() {
-    for (is_reset, outcome, reason) in [(true, "502 failed", "reset"), (false, "504 failed", "timeout")] {
-        let mut proxy = proxy();
-        let id = proxy.post("k", "amount=1");
-        proxy.pass(SECOND);
-        if is_reset {
-            let callout = proxy.host().callouts[0].id;
-            proxy.end_callout(callout, None);
-        } else {
-            proxy.pass(SECOND * 9);
+    for kind in KINDS {
+        for (is_reset, outcome, reason) in [(true, "502 failed", "reset"), (false, "504 failed", "timeout")] {
+            let mut proxy = kind.proxy();
+            let id = proxy.post("k", "amount=1");
+            proxy.pass(SECOND);
+            if is_reset {
+                let callout = proxy.host().callouts[0].id;
+                proxy.end_callout(callout, None);
+            } else {
+                proxy.pass(SECOND * 9);
+            }
+            assert_eq!(proxy.outcome(id), outcome);
+            let retry = proxy.post("k", "amount=1");
+            assert_eq!(proxy.outcome(retry), "424 failed");
+            let problem: Value = serde_json::from_slice(&proxy.received[&retry].body).unwrap();
+            assert_eq!(problem["reason"], reason);
         }
-        assert_eq!(proxy.outcome(id), outcome);
-        let retry = proxy.post("k", "amount=1");
-        assert_eq!(proxy.outcome(retry), "424 failed");
-        let problem: Value = serde_json::from_slice(&proxy.received[&retry].body).unwrap();
-        assert_eq!(problem["reason"], reason);
     }
 }
 
 #[test]
 fn what_never_left_is_free_again() {
-    for refused in [
-        Call::Body,
-        Call::Headers,
-        Call::Callout(CalloutError::UnknownCluster),
-        Call::Callout(CalloutError::Unreachable),
-    ] {
-        let (mut proxy, mut store) = with_remote_store(json!({}));
-        let id = proxy.post("k", "amount=1");
-        proxy.host().refused = vec![refused];
-        proxy.answer_from(&mut store);
-        proxy.answer_from(&mut store);
-        assert_eq!(
-            (proxy.outcome(id).as_str(), store.0.len()),
-            ("503 execution-unavailable", 0),
-            "{refused:?}"
-        );
-        assert_eq!((proxy.host().warnings.len(), proxy.runs()), (1, 0), "{refused:?}");
+    for kind in KINDS {
+        for refused in [
+            Call::Body,
+            Call::Headers,
+            Call::Callout(CalloutError::UnknownCluster),
+            Call::Callout(CalloutError::Unreachable),
+        ] {
+            let (mut proxy, mut store) = kind.with_remote_store(json!({}));
+            let id = proxy.post("k", "amount=1");
+            proxy.host().refused = vec![refused];
+            proxy.answer_from(&mut store);
+            proxy.answer_from(&mut store);
+            assert_eq!(
+                (proxy.outcome(id).as_str(), store.0.len()),
+                ("503 execution-unavailable", 0),
+                "{refused:?}"
+            );
+            assert_eq!((proxy.host().warnings.len(), proxy.runs()), (1, 0), "{refused:?}");
+        }
     }
 }
 
 #[test]
 fn what_had_not_left_when_its_worker_ended_is_free_again() {
-    let mut proxy = proxy();
-    proxy.host().refused = vec![Call::Wake];
-    let id = proxy.post("k", "amount=1");
-    proxy.disconnect(id);
-    proxy.end();
-    let mut next = proxy.another();
-    next.post("k", "amount=1");
-    assert_eq!((proxy.runs(), next.runs()), (0, 1));
-    assert_eq!(next.host().callouts[0].lines.first("x-idempotency-attempt"), None);
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        proxy.host().refused = vec![Call::Wake];
+        let id = proxy.post("k", "amount=1");
+        proxy.disconnect(id);
+        proxy.end();
+        let mut next = proxy.another();
+        next.post("k", "amount=1");
+        assert_eq!((proxy.runs(), next.runs()), (0, 1));
+        assert_eq!(next.host().callouts[0].lines.first("x-idempotency-attempt"), None);
+    }
 }
 
 #[test]
 fn without_room_nothing_runs_and_the_claim_is_given_back() {
-    let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
-    let mut proxy = with_limit(json!({"detached_bytes": 4000}), rule);
-    proxy.post("k", "amount=1");
-    assert_eq!(proxy.gauge(Gauge::DetachedBytes), 2008);
-    let other = proxy.post("other", "amount=1");
-    assert_eq!((proxy.outcome(other).as_str(), proxy.runs()), ("503 execution-unavailable", 1));
-    proxy.finish_execution("200", "made");
-    proxy.pass(SECOND);
-    let other = proxy.post("other", "amount=1");
-    assert_eq!((proxy.outcome(other).as_str(), proxy.runs()), ("held", 2));
+    for kind in KINDS {
+        let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
+        let mut proxy = kind.with_limit(json!({"detached_bytes": 4000}), rule);
+        proxy.post("k", "amount=1");
+        assert_eq!(proxy.gauge(Gauge::DetachedBytes), 2008);
+        let other = proxy.post("other", "amount=1");
+        assert_eq!((proxy.outcome(other).as_str(), proxy.runs()), ("503 execution-unavailable", 1));
+        proxy.finish_execution("200", "made");
+        proxy.pass(SECOND);
+        let other = proxy.post("other", "amount=1");
+        assert_eq!((proxy.outcome(other).as_str(), proxy.runs()), ("held", 2));
+    }
 }
 
 #[test]
 fn an_execution_without_a_body_takes_room() {
-    let rule = json!({"max_request_body_bytes": 0, "max_response_body_bytes": 0});
-    let mut proxy = with_limit(json!({"detached_bytes": 2047}), rule);
-    for (key, outcome) in [("one", "held"), ("two", "503 execution-unavailable")] {
-        let id = proxy.post(key, "");
-        assert_eq!(proxy.outcome(id), outcome);
+    for kind in KINDS {
+        let rule = json!({"max_request_body_bytes": 0, "max_response_body_bytes": 0});
+        let mut proxy = kind.with_limit(json!({"detached_bytes": 2047}), rule);
+        for (key, outcome) in [("one", "held"), ("two", "503 execution-unavailable")] {
+            let id = proxy.post(key, "");
+            assert_eq!(proxy.outcome(id), outcome);
+        }
     }
 }
 
 /// Response memory is reserved up front, and a larger response needs another grant.
 #[test]
 fn an_answer_beyond_its_room_is_not_read_and_leaves_a_tombstone() {
-    for (length, is_read) in [(2900, true), (3000, false)] {
-        let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
-        let mut proxy = with_limit(json!({"detached_bytes": 3000}), rule);
-        let id = proxy.post("k", "amount=1");
-        proxy.finish_execution("201", "x".repeat(length));
-        let retry = proxy.post("k", "amount=1");
-        assert_eq!(proxy.received[&id].body.len() == length, is_read);
-        assert_eq!(proxy.outcome(id) == "409 response-not-kept", !is_read);
-        assert_eq!(proxy.outcome(retry), "409 response-not-kept");
-        for id in [id, retry] {
-            assert_eq!(proxy.received[&id].line("location"), Some("/pay/1"));
+    for kind in KINDS {
+        for (length, is_read) in [(2900, true), (3000, false)] {
+            let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
+            let mut proxy = kind.with_limit(json!({"detached_bytes": 3000}), rule);
+            let id = proxy.post("k", "amount=1");
+            proxy.finish_execution("201", "x".repeat(length));
+            let retry = proxy.post("k", "amount=1");
+            assert_eq!(proxy.received[&id].body.len() == length, is_read);
+            assert_eq!(proxy.outcome(id) == "409 response-not-kept", !is_read);
+            assert_eq!(proxy.outcome(retry), "409 response-not-kept");
+            for id in [id, retry] {
+                assert_eq!(proxy.received[&id].line("location"), Some("/pay/1"));
+            }
         }
     }
 }
@@ -310,148 +361,175 @@ fn an_answer_beyond_its_room_is_not_read_and_leaves_a_tombstone() {
 /// An unread 503 may come from a proxy after the request ran.
 #[test]
 fn a_release_status_whose_body_was_not_read_frees_nothing() {
-    let mut proxy = proxy();
-    let id = proxy.post("k", "amount=1");
-    proxy.host().refused = vec![Call::AnswerBody];
-    proxy.finish_execution("503", "busy");
-    assert_eq!(
-        (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
-        ("409 response-not-kept", "424 failed")
-    );
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.post("k", "amount=1");
+        proxy.host().refused = vec![Call::AnswerBody];
+        proxy.finish_execution("503", "busy");
+        assert_eq!(
+            (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
+            ("409 response-not-kept", "424 failed")
+        );
+    }
 }
 
 /// The execution listener's headers are internal, and no setting preserves them.
 #[test]
 fn neither_the_answer_nor_a_replay_carries_the_listeners_details() {
-    let mut proxy = with_limit(json!({}), json!({"keep_response_headers": [DETAILS, "location"]}));
-    let id = proxy.post("k", "amount=1");
-    proxy.finish_execution("201", "made");
-    let retry = proxy.post("k", "amount=1");
-    for id in [id, retry] {
-        let response = &proxy.received[&id];
-        assert_eq!(response.line("location"), Some("/pay/1"));
-        for name in [DETAILS, ATTEMPTS, REDIRECTED] {
-            assert_eq!(response.line(name), None, "{name}");
+    for kind in KINDS {
+        let mut proxy = kind.with_limit(json!({}), json!({"keep_response_headers": [DETAILS, "location"]}));
+        let id = proxy.post("k", "amount=1");
+        proxy.finish_execution("201", "made");
+        let retry = proxy.post("k", "amount=1");
+        for id in [id, retry] {
+            let response = &proxy.received[&id];
+            assert_eq!(response.line("location"), Some("/pay/1"));
+            for name in [DETAILS, ATTEMPTS, REDIRECTED] {
+                assert_eq!(response.line(name), None, "{name}");
+            }
         }
     }
 }
 
 #[test]
 fn trailers_leave_a_tombstone_and_the_client_its_answer() {
-    let mut proxy = proxy();
-    let id = proxy.post("k", "amount=1");
-    let answer = Answer::new(&[(":status", "200"), (DETAILS, "via_upstream"), (ATTEMPTS, "1")], "made");
-    let callout = proxy.host().callouts[0].id;
-    proxy.end_callout(callout, Some(answer.with_trailers(&[("x-sum", "1")])));
-    assert_eq!(
-        (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
-        ("200 made", "409 response-not-kept")
-    );
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.post("k", "amount=1");
+        let answer = Answer::new(
+            &[(":status", "200"), (SERVICE_TIME, "3"), (DETAILS, "via_upstream"), (ATTEMPTS, "1")],
+            "made",
+        );
+        let callout = proxy.host().callouts[0].id;
+        proxy.end_callout(callout, Some(answer.with_trailers(&[("x-sum", "1")])));
+        assert_eq!(
+            (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
+            ("200 made", "409 response-not-kept")
+        );
+    }
 }
 
 /// No callout carries trailers.
 #[test]
 fn a_request_with_trailers_is_executed_inline() {
-    let mut proxy = proxy();
-    let id = proxy.begin(&Request::post("k", ""));
-    proxy.request_body(id, "amount=1", false);
-    proxy.request_trailers(id, &[("x-sum", "1")]);
-    assert_eq!(proxy.executions, [id]);
-    assert_eq!((proxy.host().callouts_sent, proxy.count(Counter::DetachedInline)), (0, 1));
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.begin(&Request::post("k", ""));
+        proxy.request_body(id, "amount=1", false);
+        proxy.request_trailers(id, &[("x-sum", "1")]);
+        assert_eq!(proxy.executions, [id]);
+        assert_eq!((proxy.host().callouts_sent, proxy.count(Counter::DetachedInline)), (0, 1));
+    }
 }
 
 /// An earlier decompressor adds trailers.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {
-    let mut proxy = proxy();
-    let id = proxy.begin(&Request::post("k", ""));
-    proxy.request_body(id, "amount=1", false);
-    proxy.request_trailers(id, &[("x-envoy-decompressor-gzip-compressed-bytes", "28")]);
-    assert_eq!((proxy.runs(), proxy.count(Counter::DetachedInline)), (1, 0));
-    proxy.disconnect(id);
-    proxy.finish_execution("201", "made");
-    assert_eq!((proxy.retry("amount=1").as_str(), proxy.runs()), ("replayed 201 made", 1));
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.begin(&Request::post("k", ""));
+        proxy.request_body(id, "amount=1", false);
+        proxy.request_trailers(id, &[("x-envoy-decompressor-gzip-compressed-bytes", "28")]);
+        assert_eq!((proxy.runs(), proxy.count(Counter::DetachedInline)), (1, 0));
+        proxy.disconnect(id);
+        proxy.finish_execution("201", "made");
+        assert_eq!((proxy.retry("amount=1").as_str(), proxy.runs()), ("replayed 201 made", 1));
+    }
 }
 
 #[test]
 fn a_307_of_a_detached_execution_leaves_the_key_to_the_redirected_request() {
-    let mut proxy = proxy();
-    let first = proxy.post("k", "amount=1");
-    proxy.finish_execution("307", "there");
-    assert_eq!(proxy.outcome(first), "307 there");
-    let redirected = Request::post("k", "amount=1").with(":path", "/pay/");
-    proxy.send(&redirected);
-    proxy.finish_execution("201", "made");
-    let retry = proxy.send(&redirected);
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 2));
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let first = proxy.post("k", "amount=1");
+        proxy.finish_execution("307", "there");
+        assert_eq!(proxy.outcome(first), "307 there");
+        let redirected = Request::post("k", "amount=1").with(":path", "/pay/");
+        proxy.send(&redirected);
+        proxy.finish_execution("201", "made");
+        let retry = proxy.send(&redirected);
+        assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 2));
+    }
 }
 
 /// A failed write goes to the outbox and frees nothing; the client has its answer.
 #[test]
 fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
-    let mut proxy = proxy();
-    let id = proxy.post("k", "amount=1");
-    proxy.shared_data().die_at(0);
-    proxy.finish_execution("201", "made");
-    assert_eq!(proxy.outcome(id), "201 made");
-    proxy.shared_data().reset();
-    assert_eq!(proxy.retry("amount=1"), "409 in-flight");
-    proxy.pass(SECOND);
-    assert_eq!((proxy.retry("amount=1").as_str(), proxy.runs()), ("replayed 201 made", 1));
+    for kind in KINDS {
+        let mut proxy = kind.proxy();
+        let id = proxy.post("k", "amount=1");
+        proxy.shared_data().die_at(0);
+        proxy.finish_execution("201", "made");
+        assert_eq!(proxy.outcome(id), "201 made");
+        proxy.shared_data().reset();
+        assert_eq!(proxy.retry("amount=1"), "409 in-flight");
+        proxy.pass(SECOND);
+        assert_eq!((proxy.retry("amount=1").as_str(), proxy.runs()), ("replayed 201 made", 1));
+    }
 }
 
 #[test]
 fn the_client_need_not_wait_for_the_record() {
-    let (mut proxy, mut store) = with_remote_store(json!({"commit": "after_response"}));
-    let id = proxy.claim_from(&mut store, "amount=1");
-    proxy.finish_execution("201", "made");
-    assert_eq!(proxy.outcome(id), "201 made");
-    proxy.answer_from(&mut store);
-    let retry = proxy.claim_from(&mut store, "amount=1");
-    assert_eq!(
-        (proxy.outcome(retry).as_str(), proxy.count(Counter::UnexpectedEvents)),
-        ("replayed 201 made", 0)
-    );
+    for kind in KINDS {
+        let (mut proxy, mut store) = kind.with_remote_store(json!({"commit": "after_response"}));
+        let id = proxy.claim_from(&mut store, "amount=1");
+        proxy.finish_execution("201", "made");
+        assert_eq!(proxy.outcome(id), "201 made");
+        proxy.answer_from(&mut store);
+        let retry = proxy.claim_from(&mut store, "amount=1");
+        assert_eq!(
+            (proxy.outcome(retry).as_str(), proxy.count(Counter::UnexpectedEvents)),
+            ("replayed 201 made", 0)
+        );
+    }
 }
 
 #[test]
 fn an_unprotected_execution_is_marked_and_still_kept() {
-    let mut proxy =
-        Proxy::new(&Memory::default(), &detached(&json!({"on_store_error": "allow"}), &json!({})));
-    proxy.shared_data().die_at(0);
-    let id = proxy.post("k", "amount=1");
-    assert_eq!(proxy.host().callouts[0].lines.first("idempotency-protection"), Some(b"none".as_slice()));
-    proxy.shared_data().reset();
-    proxy.finish_execution("201", "made");
-    assert_eq!(proxy.received[&id].line("idempotency-protection"), Some("none"));
-    assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
+    for kind in KINDS {
+        let mut proxy = Proxy::new(
+            &Memory::default(),
+            &kind.configuration(&json!({"on_store_error": "allow"}), &json!({})),
+        );
+        proxy.shared_data().die_at(0);
+        let id = proxy.post("k", "amount=1");
+        assert_eq!(proxy.host().callouts[0].lines.first("idempotency-protection"), Some(b"none".as_slice()));
+        proxy.shared_data().reset();
+        proxy.finish_execution("201", "made");
+        assert_eq!(proxy.received[&id].line("idempotency-protection"), Some("none"));
+        assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
+    }
 }
 
 #[test]
 fn a_client_that_leaves_before_the_claim_is_answered_runs_nothing() {
-    let (mut proxy, mut store) = with_remote_store(json!({}));
-    let id = proxy.post("k", "amount=1");
-    proxy.disconnect(id);
-    proxy.answer_from(&mut store);
-    proxy.pass(SECOND);
-    proxy.answer_from(&mut store);
-    assert_eq!((proxy.runs(), store.0.len()), (0, 0));
+    for kind in KINDS {
+        let (mut proxy, mut store) = kind.with_remote_store(json!({}));
+        let id = proxy.post("k", "amount=1");
+        proxy.disconnect(id);
+        proxy.answer_from(&mut store);
+        proxy.pass(SECOND);
+        proxy.answer_from(&mut store);
+        assert_eq!((proxy.runs(), store.0.len()), (0, 0));
+    }
 }
 
 /// The store hangs while the configuration is replaced.
 #[test]
 fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
-    let (mut old, mut store) = with_remote_store(json!({}));
-    let id = old.claim_from(&mut store, "amount=1");
-    old.disconnect(id);
-    old.pass(SECOND * 2);
-    assert!(old.next_request().is_some(), "a renewal");
-    old.end();
-    let mut new = old.another();
-    new.pass(SECOND * 2);
-    new.answer_from(&mut store);
-    let retry = new.claim_from(&mut store, "amount=1");
-    assert_eq!((new.outcome(retry).as_str(), new.runs()), ("424 failed", 0));
+    for kind in KINDS {
+        let (mut old, mut store) = kind.with_remote_store(json!({}));
+        let id = old.claim_from(&mut store, "amount=1");
+        old.disconnect(id);
+        old.pass(SECOND * 2);
+        assert!(old.next_request().is_some(), "a renewal");
+        old.end();
+        let mut new = old.another();
+        new.pass(SECOND * 2);
+        new.answer_from(&mut store);
+        let retry = new.claim_from(&mut store, "amount=1");
+        assert_eq!((new.outcome(retry).as_str(), new.runs()), ("424 failed", 0));
+    }
 }
 
 /// All responses arrive before the store has taken the first.
@@ -486,30 +564,85 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
 /// The worker holds a large body once, in the write.
 #[test]
 fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
-    let sealing = json!({"protect": {
+    for kind in KINDS {
+        let sealing = json!({"protect": {
         "keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
-    let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
-    let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
-    for top in [json!({}), sealing, small, json!({"limits": {"captured_bytes": 1}})] {
-        let mut proxy = Proxy::with_remote_store(&Memory::default(), &detached(&top, &json!({})));
-        let mut store = ReferenceStore::default();
-        for number in 0..8 {
-            let id = proxy.post(&format!("k{number}"), "amount=1");
-            proxy.answer_from(&mut store);
-            proxy.finish_execution("201", &body);
-            if number == 7 {
-                let write = proxy.next_request().unwrap();
-                proxy.answer(write.ticket, idempotency::store::redis::Answer::NotSent);
-            } else {
+        let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
+        let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
+        for top in [json!({}), sealing, small, json!({"limits": {"captured_bytes": 1}})] {
+            let mut proxy =
+                Proxy::with_remote_store(&Memory::default(), &kind.configuration(&top, &json!({})));
+            let mut store = ReferenceStore::default();
+            for number in 0..8 {
+                let id = proxy.post(&format!("k{number}"), "amount=1");
                 proxy.answer_from(&mut store);
+                proxy.finish_execution("201", &body);
+                if number == 7 {
+                    let write = proxy.next_request().unwrap();
+                    proxy.answer(write.ticket, idempotency::store::redis::Answer::NotSent);
+                } else {
+                    proxy.answer_from(&mut store);
+                }
+                assert!(proxy.received[&id].body == body, "{top} {number}");
+                if number == 0 {
+                    let retry = proxy.post("k0", "amount=1");
+                    proxy.answer_from(&mut store);
+                    assert!(proxy.received[&retry].body == body, "{top}");
+                }
             }
-            assert!(proxy.received[&id].body == body, "{top} {number}");
-            if number == 0 {
-                let retry = proxy.post("k0", "amount=1");
-                proxy.answer_from(&mut store);
-                assert!(proxy.received[&retry].body == body, "{top}");
-            }
+            assert_eq!(proxy.runs(), 8);
         }
-        assert_eq!(proxy.runs(), 8);
     }
+}
+
+/// The service, or an Envoy in front of it, may send anything that this Envoy says about a request that never left.
+#[test]
+fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
+    let text =
+        |reason| format!("upstream connect error or disconnect/reset before headers. reset reason: {reason}");
+    let (refused, reset) = (text("remote connection failure"), text("connection termination"));
+    for (status, details, body, retry) in [
+        ("201", "route_not_found", "made", "replayed 201 made"),
+        ("201", "idempotency_in_flight", "made", "replayed 201 made"),
+        ("500", "no_healthy_upstream", "no healthy upstream", "424 failed"),
+        ("500", "no_healthy_upstream", &refused, "424 failed"),
+        ("503", "via_upstream", &reset, "424 failed"),
+        ("504", "-", "upstream request timeout", "424 failed"),
+        ("503", "-", "busy", "held"),
+    ] {
+        let report = [(DETAILS, details), (ATTEMPTS, "0"), (REDIRECTED, "/first")];
+        let lines = [&[(":status", status), (SERVICE_TIME, "3")], &report[..]].concat();
+        let (told, next, mut proxy) = ends(Kind::Direct, &lines, body);
+        assert_eq!((told, next.as_str()), (format!("{status} {body}"), retry), "{details}");
+        assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{status} {body}");
+        assert_eq!(proxy.count(Counter::ReleasedNotSent), 0, "{status} {body}");
+    }
+    // Where the rule keeps a 503, only this Envoy's own frees the key.
+    for (mark, retry) in [(SERVICE_TIME, "424 failed"), ("x-other", "held")] {
+        let mut proxy = Kind::Direct.with_limit(json!({}), json!({"release_statuses": [429]}));
+        proxy.post("k", "amount=1");
+        proxy.answer_callout(&[(":status", "503"), (mark, "3")], &refused);
+        assert_eq!(proxy.retry("amount=1"), retry);
+    }
+}
+
+#[test]
+fn no_header_of_the_client_steers_a_direct_execution() {
+    let mut proxy = Kind::Direct.with_limit(json!({}), json!({"trust_route_retries": true}));
+    let steering = [&COPIES[..], &["x-envoy-original-dst-host", "x-envoy-upstream-rq-timeout-ms"]].concat();
+    let request = Request::post("k", "amount=1").attribute("xds/cluster_name", "outbound|80||pay");
+    proxy.send(&steering.iter().fold(request, |request, name| request.and(name, "1")));
+    let sent = &proxy.host().callouts[0];
+    assert_eq!(sent.cluster, "outbound|80||pay");
+    assert!(!sent.lines.iter().any(|(name, _)| name.starts_with(b"x-envoy-")), "{:?}", sent.lines);
+}
+
+#[test]
+fn a_direct_request_without_a_cluster_is_left_to_envoy() {
+    let mut proxy = Kind::Direct.proxy();
+    let id = proxy.send(&Request::post("k", "amount=1").attribute("xds/cluster_name", ""));
+    assert_eq!(proxy.executions, [id]);
+    assert_eq!((proxy.host().callouts_sent, proxy.count(Counter::DetachedInline)), (0, 1));
+    proxy.respond_as(id, ("route_not_found", None), 404);
+    assert_eq!((proxy.retry("amount=1").as_str(), proxy.host().callouts_sent), ("held", 1));
 }

@@ -12,7 +12,10 @@ use crate::exit::{Exit, Failure};
 use crate::manifest::{self, Loaded};
 use crate::output::Output;
 use crate::validate::native::RedisUrl;
-use crate::validate::{active, execution::timeout_of};
+use crate::validate::{
+    active,
+    execution::{through_listener, timeout_of},
+};
 
 /// Print the Envoy configuration that a plugin configuration needs.
 ///
@@ -121,7 +124,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         files.push(GATEWAY);
     }
     let longest_execution = longest_execution(&config);
-    if longest_execution.is_some() {
+    let has_listener = through_listener(&config).next().is_some();
+    if has_listener {
         files.push(EXECUTION);
     }
     let needs_listeners = !files.is_empty();
@@ -147,13 +151,22 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         parts.set("execution_name", cluster);
         parts.set("execution_idle", format!("{}s", longest.saturating_add(10).max(20)));
     }
+    if let Some(longest) = longest_execution.filter(|_| active(&config).any(|rule| rule.is_direct)) {
+        parts.set("direct_idle", format!("{}s", longest.saturating_add(10).max(20)));
+        parts.choose("idle", "idle_of_direct").choose("upstream_filters", "upstream_filters_of_direct");
+        if !args.whole {
+            eprintln!(
+                "warning: detached_direct also needs a change of the service's cluster: --whole shows it"
+            );
+        }
+    }
     if args.skip_uncovered {
         skip_other_paths(&mut parts, &config);
     }
     set_surroundings(&mut parts, args, &config)?;
     let text = parts.text(match (args.whole, needs_listeners) {
         (true, _) => "file",
-        (false, _) if has_gateway && longest_execution.is_none() => "snippet_gateway",
+        (false, _) if has_gateway && !has_listener => "snippet_gateway",
         (false, true) => "snippet",
         (false, false) => "snippet_filter",
     });

@@ -218,6 +218,7 @@ typed_extension_protocol_options:
     # Below the service's own: if the service closes a connection as a request arrives, the outcome is unknown.
     common_http_protocol_options: { idle_timeout: {{upstream_idle}} }
     explicit_http_config: { http_protocol_options: {} }
+    {{upstream_filters}}
 load_assignment:
   cluster_name: payments
   endpoints:
@@ -249,6 +250,24 @@ transport_socket:
 circuit_breakers:
   thresholds:
   - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
+--- # upstream_filters
+--- # upstream_filters_of_direct
+# Envoy marks the requests of a detached_direct rule as internal, whoever sent them.
+http_filters:
+- name: not_internal
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+    mutations:
+      request_mutations:
+      - remove: x-envoy-internal
+- name: envoy.filters.http.upstream_codec
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec
+--- # idle_of_direct
+# Ends requests that hang, such as those of a crashed Wasm VM. Keep it above every execute_timeout.
+stream_idle_timeout: {{direct_idle}}
+--- # direct_idle
+40s
 --- # upstream_limits
 --- # upstream_type
 STATIC

@@ -81,6 +81,8 @@ dns_lookup_family: ALL
 connect_timeout: 5s
 --- # upstream_idle
 1s
+--- # upstream_filters
+{{upstream_filters_of_direct}}
 --- # upstream_limits
 {{many_requests}}
 --- # redis_kind

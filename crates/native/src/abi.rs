@@ -195,6 +195,9 @@ callbacks! {
     unsafe fn http_filter_continue_decoding(filter: Filter);
     unsafe fn http_filter_continue_encoding(filter: Filter);
     unsafe fn http_filter_get_worker_index(filter: Filter) -> u32;
+
+    // Cluster callbacks.
+    unsafe fn http_get_cluster_name(filter: Filter, name: *mut Buffer) -> bool;
 }
 
 /// Defines a metric.

@@ -16,6 +16,15 @@ pub fn with_execution(builder: Builder, routes: &[Value]) -> Builder {
     with_changed_execution(builder, routes, |_, _| {})
 }
 
+/// Lets the cluster `origin` remove `x-envoy-internal`, as a direct rule needs it.
+pub fn with_direct_execution(builder: Builder) -> Builder {
+    let cluster =
+        value_of(&Parts::new(&[]).choose("upstream_filters", "upstream_filters_of_direct").text("payments"));
+    builder.cluster_patch(
+        json!({"typed_extension_protocol_options": cluster["typed_extension_protocol_options"]}),
+    )
+}
+
 /// Like `with_execution`, but `change` edits the `listener` and `cluster` parts.
 pub fn with_changed_execution(
     builder: Builder,

@@ -47,7 +47,8 @@ pub use deployment::{
 pub use envoy::{Envoy, FilterSpec, ListenerSpec, Wasm};
 pub use envoy_configuration as configuration;
 pub use execution::{
-    default_routes, execution_cluster, execution_listener, with_changed_execution, with_execution,
+    default_routes, execution_cluster, execution_listener, with_changed_execution, with_direct_execution,
+    with_execution,
 };
 pub use gateway::{TOKEN, Upstash, Webdis, with_gateway};
 pub use link::{Pace, linked_to_cluster, with_changed_link, with_direct_link, with_link};

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use testkit::*;
 
 const CLUSTER: &str = "idempotency-execute";
+const DIRECT_HOST: &str = "direct.example.com";
 
 /// Builds a configuration with one patched detached rule.
 pub fn detached_plugin(patch: Value) -> Value {
@@ -15,8 +16,56 @@ pub fn detached_plugin(patch: Value) -> Value {
     plugin
 }
 
+/// Adds a direct twin of the first rule, for the requests that [`Kind::Direct`] makes.
+pub fn with_direct_rule(mut plugin: Value) -> Value {
+    let mut rule = plugin["rules"][0].clone();
+    deep_merge(
+        &mut rule,
+        &json!({"name": "direct", "match": {"hosts": [DIRECT_HOST]}, "execution": "detached_direct"}),
+    );
+    plugin["rules"].as_array_mut().unwrap().insert(0, rule);
+    plugin
+}
+
+/// A kind of detached execution. Both run on one Envoy, which tells them apart by the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Listener,
+    Direct,
+}
+
+impl Kind {
+    const BOTH: [Self; 2] = [Self::Listener, Self::Direct];
+
+    pub fn with_each_protocol() -> impl Iterator<Item = (Self, Protocol)> {
+        Self::BOTH.into_iter().flat_map(|kind| Protocol::BOTH.map(|proto| (kind, proto)))
+    }
+
+    pub fn of(self, request: Request) -> Request {
+        if self == Self::Direct { request.authority(DIRECT_HOST) } else { request }
+    }
+
+    fn payment(self, path: &str) -> (String, Request) {
+        let (key, request) = new_payment(path);
+        (key, self.of(request))
+    }
+
+    /// A client has left, and its execution waits at the barrier.
+    async fn leave(self, envoy: &Envoy, origin: &Origin, proto: Protocol) -> (String, Request, Barrier) {
+        let (key, barrier) = (unique_key(), Barrier::new());
+        let path = format!("/held/{key}");
+        origin.on(&path, Behaviour::first_waits(&barrier));
+        let request = self.of(Request::post(&path).key(&key).body("amount=1"));
+        let pending = begin(envoy, proto, &request).await;
+        barrier.wait_arrived(1, PATIENCE).await;
+        pending.abort();
+        envoy.wait_access_log(|line| line.contains(&key) && line.contains(" executing "), PATIENCE).await;
+        (key, request, barrier)
+    }
+}
+
 fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
-    let builder = Envoy::builder().workers(4).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder().workers(4).plugin(with_direct_rule(plugin)).origin_addr(origin.addr());
     with_execution(builder, &default_routes())
 }
 
@@ -47,25 +96,27 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         }),
     );
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
-        for proto in Protocol::BOTH {
-            let what = format!("{store} {proto:?}");
+        for (kind, proto) in Kind::with_each_protocol() {
+            let what = format!("{store} {kind:?} {proto:?}");
             let key = unique_key();
-            let first = ask(&envoy, proto, &Request::payment(&key)).await;
+            let request = kind.of(Request::payment(&key));
+            let first = ask(&envoy, proto, &request).await;
             assert_eq!((first.status, first.header("x-made")), (201, Some("1")), "{what}: {first:?}");
             assert!(first.header_lines("idempotent-replayed").is_empty(), "{what}");
-            let again = ask(&envoy, proto, &Request::payment(&key)).await;
+            let again = ask(&envoy, proto, &request).await;
             assert_eq!((again.status, &again.body, again.is_replay()), (201, &first.body, true), "{what}");
             let mut lines = first.headers.iter().chain(&again.headers);
             assert!(
                 !lines.any(|(name, _)| name.starts_with(b"x-idempotency")),
                 "{what}: {first:?} {again:?}"
             );
-            let other = ask(&envoy, proto, &Request::payment(&key).body("amount=2")).await;
+            let other = ask(&envoy, proto, &request.body("amount=2")).await;
             assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
-        assert_eq!(envoy.metric("detached").await, 2, "{store}");
-        assert_eq!(envoy.metric("executed").await, 2, "{store}");
+        assert_eq!(envoy.metric("detached").await, 4, "{store}");
+        assert_eq!(envoy.metric("executed").await, 4, "{store}");
+        assert_eq!(envoy.stat(&format!("cluster.{CLUSTER}.upstream_rq_total")).await, 2, "{store}");
         assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
         let line = envoy.wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE).await;
         // Envoy accepts details only for local replies.
@@ -81,10 +132,10 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
     let origin = Origin::start().await;
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
         let mut gone = 0;
-        for proto in Protocol::BOTH {
-            let what = format!("{store} {proto:?}");
+        for (kind, proto) in Kind::with_each_protocol() {
+            let what = format!("{store} {kind:?} {proto:?}");
             // Before: half of the body was sent, nothing is claimed, and the retry is the first execution.
-            let (key, request) = new_payment("/before");
+            let (key, request) = kind.payment("/before");
             Client::connect(envoy.addr(), proto).await.leave_within_the_body(&request).await.unwrap();
             envoy.wait_access_log(|line| line.contains("/before") && line.starts_with("0 "), PATIENCE).await;
             let first = ask_until_decided(&envoy, proto, &request).await.0;
@@ -92,7 +143,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // During: the upstream works on, duplicates are in flight, and then there is a replay.
-            let (key, request, barrier) = leave_during_execution(&envoy, &origin, proto).await;
+            let (key, request, barrier) = kind.leave(&envoy, &origin, proto).await;
             assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
             barrier.open();
             let replay = ask_until_decided(&envoy, proto, &request).await.0;
@@ -104,7 +155,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
             // After: the client stops reading after the response headers.
             let key = unique_key();
             origin.respond("/after", Reply::status(200).chunk(vec![b'x'; 200_000]));
-            let request = Request::post("/after").key(&key).body("amount=1");
+            let request = kind.of(Request::post("/after").key(&key).body("amount=1"));
             let mut pending = begin(&envoy, proto, &request).await;
             assert_eq!(pending.head().await.unwrap().status, 200, "{what}");
             pending.abort();
@@ -128,10 +179,7 @@ pub async fn leave_during_execution(
     origin: &Origin,
     proto: Protocol,
 ) -> (String, Request, Barrier) {
-    let Running { key, request, pending, barrier } = Running::start(envoy, origin, proto, "/held").await;
-    pending.abort();
-    envoy.wait_access_log(|line| line.contains(&key) && line.contains(" executing "), PATIENCE).await;
-    (key, request, barrier)
+    Kind::Listener.leave(envoy, origin, proto).await
 }
 
 /// When 2,000 clients disconnect at once, the executions that fit run once, and no claim or memory leaks.
@@ -220,9 +268,11 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
         for (store, mut envoy, _redis) in
             on_each_store(&origin, json!({}), |builder| builder.drain_time_s(drain_time_s)).await
         {
-            let what = format!("{store}, drain {drain_time_s} s");
-            let (key, request, barrier) = leave_during_execution(&envoy, &origin, Protocol::Http1).await;
-            let mut changed = detached_plugin(json!({"replay_header": "x-replayed"}));
+            let mut running = Vec::new();
+            for kind in Kind::BOTH {
+                running.push((kind, kind.leave(&envoy, &origin, Protocol::Http1).await));
+            }
+            let mut changed = with_direct_rule(detached_plugin(json!({"replay_header": "x-replayed"})));
             if store == "redis" {
                 changed = on_redis(changed, Pace::PATIENT);
             }
@@ -230,21 +280,24 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
             if !ends_in_time {
                 envoy.wait_drained(PATIENCE).await;
             }
-            if ends_in_time || !native::is_asked_for(0) {
-                barrier.open();
-                let replay = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
-                assert_eq!(
-                    (replay.status, replay.header("x-replayed")),
-                    (200, Some("true")),
-                    "{what}: {replay:?}"
-                );
-            } else {
-                let failed = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
-                assert_eq!(failed.kind(), refusal(424, "failed"), "{what}");
-                assert_eq!(failed.json()["reason"], "reset", "{what}");
-                barrier.open();
+            for (kind, (key, request, barrier)) in running {
+                let what = format!("{store} {kind:?}, drain {drain_time_s} s");
+                if ends_in_time || !native::is_asked_for(0) {
+                    barrier.open();
+                    let replay = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
+                    assert_eq!(
+                        (replay.status, replay.header("x-replayed")),
+                        (200, Some("true")),
+                        "{what}: {replay:?}"
+                    );
+                } else {
+                    let failed = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
+                    assert_eq!(failed.kind(), refusal(424, "failed"), "{what}");
+                    assert_eq!(failed.json()["reason"], "reset", "{what}");
+                    barrier.open();
+                }
+                assert_eq!(origin.executions(|seen| seen.key() == Some(key.as_bytes())), 1, "{what}");
             }
-            assert_eq!(origin.executions(|seen| seen.key() == Some(key.as_bytes())), 1, "{what}");
         }
     }
 }
@@ -261,17 +314,22 @@ async fn a_drained_envoy_ends_what_it_executes() {
         .start()
         .await;
     let other = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT).start().await;
-    let (key, request, barrier) = leave_during_execution(&drained, &origin, Protocol::Http1).await;
+    let mut running = Vec::new();
+    for kind in Kind::BOTH {
+        running.push(kind.leave(&drained, &origin, Protocol::Http1).await);
+    }
     drained.admin_post("/drain_listeners?inboundonly").await;
     eventually("nothing new is taken", async || {
         Client::try_connect(drained.addr(), Protocol::Http1).await.is_err()
     })
     .await;
-    assert_eq!(ask(&other, Protocol::Http1, &request).await.kind(), refusal(409, "in-flight"));
-    barrier.open();
-    let replay = ask_until_decided(&other, Protocol::Http1, &request).await.0;
-    assert_eq!((replay.status, replay.is_replay()), (200, true), "{replay:?}");
-    assert_eq!(origin.executions_of(&key), 1);
+    for (key, request, barrier) in running {
+        assert_eq!(ask(&other, Protocol::Http1, &request).await.kind(), refusal(409, "in-flight"));
+        barrier.open();
+        let replay = ask_until_decided(&other, Protocol::Http1, &request).await.0;
+        assert_eq!((replay.status, replay.is_replay()), (200, true), "{replay:?}");
+        assert_eq!(origin.executions_of(&key), 1);
+    }
 }
 
 /// Mistakes in the execution listener refuse requests before they run, and the log names each.
@@ -320,13 +378,20 @@ async fn a_large_answer_is_delivered_and_not_kept() {
     let body: Vec<u8> = (0..5 * 1024 * 1024_u32).map(|index| (index % 251) as u8).collect();
     origin.respond("/large", Reply::status(201).header("location", "/pay/1").chunk(body.clone()));
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
-        let (key, request) = new_payment("/large");
-        let first = ask(&envoy, Protocol::Http1, &request).await;
-        assert_eq!((first.status, first.body == body), (201, true), "{store}: {} bytes", first.body.len());
-        let retry = ask(&envoy, Protocol::Http1, &request).await;
-        assert_eq!(retry.kind(), refusal(409, "response-not-kept"), "{store}");
-        assert_eq!(retry.header("location"), Some("/pay/1"), "{store}");
-        assert_eq!(origin.executions_of(&key), 1, "{store}");
+        for kind in Kind::BOTH {
+            let (key, request) = kind.payment("/large");
+            let first = ask(&envoy, Protocol::Http1, &request).await;
+            assert_eq!(
+                (first.status, first.body == body),
+                (201, true),
+                "{store}: {} bytes",
+                first.body.len()
+            );
+            let retry = ask(&envoy, Protocol::Http1, &request).await;
+            assert_eq!(retry.kind(), refusal(409, "response-not-kept"), "{store}");
+            assert_eq!(retry.header("location"), Some("/pay/1"), "{store}");
+            assert_eq!(origin.executions_of(&key), 1, "{store} {kind:?}");
+        }
         envoy.settled().await;
     }
 }
@@ -337,7 +402,10 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
     let origin = RawOrigin::start(RawReply::hang()).await;
     let rule = json!({"execute_timeout": "1s"});
     let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
-    let builder = Envoy::builder().workers(2).plugin(detached_plugin(rule)).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(with_direct_rule(detached_plugin(rule)))
+        .origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
     for (reply, status, reason) in [
         (RawReply::hang(), 504, "timeout"),
@@ -347,9 +415,12 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
     ] {
         let what = format!("{reply:?}");
         origin.set(reply);
-        for client_stays in [true, false] {
+        for (kind, client_stays) in Kind::BOTH.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
+            let what = format!("{kind:?} {what}");
+            // Only the execution listener responds with Envoy's own 503.
+            let status = if kind == Kind::Direct && status == 503 { 502 } else { status };
             let key = unique_key();
-            let request = Request::payment(&key);
+            let request = kind.of(Request::payment(&key));
             let pending = begin(&envoy, Protocol::Http1, &request).await;
             eventually("the execution", async || origin.executions_of(&key) == 1).await;
             if client_stays {

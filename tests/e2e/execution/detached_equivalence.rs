@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::detached::detached_plugin;
+use super::detached::{Kind, detached_plugin, with_direct_rule};
 use testkit::*;
 
 /// What the upstream sees differently, and why.
@@ -24,6 +24,11 @@ const RESPONSE_DIFFERENCES: [(&str, &str); 6] = [
     ("x-envoy-upstream-service-time", "a measurement"),
     ("x-idempotency-refused-key", "each way is tried with a key of its own"),
 ];
+
+/// The cases that depend on the route's timeout or retries, or get the filter's answer in place of Envoy's.
+const NOT_DIRECT: [&str; 3] = ["/hang", "/retried", "/refused"];
+/// What the route adds, and a direct execution skips.
+const OF_THE_ROUTE: [&str; 2] = ["x-route", "x-from-route"];
 
 struct Case {
     name: &'static str,
@@ -122,11 +127,16 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn by_name(lines: &[(Vec<u8>, Vec<u8>)], differences: &[(&str, &str)]) -> BTreeMap<String, Vec<String>> {
+fn by_name(
+    lines: &[(Vec<u8>, Vec<u8>)],
+    differences: &[(&str, &str)],
+    kind: Kind,
+) -> BTreeMap<String, Vec<String>> {
     let mut map = BTreeMap::<String, Vec<String>>::new();
     for (name, value) in lines {
         let name = String::from_utf8_lossy(name).to_lowercase();
-        if !differences.iter().any(|(listed, _)| *listed == name) {
+        let is_skipped = kind == Kind::Direct && OF_THE_ROUTE.contains(&name.as_str());
+        if !is_skipped && !differences.iter().any(|(listed, _)| *listed == name) {
             map.entry(name).or_default().push(String::from_utf8_lossy(value).into_owned());
         }
     }
@@ -172,7 +182,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
     inline["rules"][0]["execution"] = json!("inline");
     let builder = Envoy::builder()
         .workers(4)
-        .plugin(detached_plugin(rule))
+        .plugin(with_direct_rule(detached_plugin(rule)))
         .origin_addr(origin.addr())
         .routes(routes.clone())
         .extra_cluster(envoy::config::cluster("refused", refused.addr(), false))
@@ -183,15 +193,17 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             per_connection_buffer_limit_bytes: Some(4 << 20),
             ..ListenerSpec::new("inline", Some(FilterSpec::new("idempotency_inline", inline)))
         });
-    let envoy = with_execution(builder, &routes).start().await;
+    let envoy = with_execution(with_direct_execution(builder), &routes).start().await;
 
-    for proto in [Protocol::Http1, Protocol::Http2] {
-        for case in cases() {
-            let what = format!("{} ({}) over {proto:?}", case.name, case.request.path);
+    for (kind, proto) in Kind::with_each_protocol() {
+        let applies =
+            |case: &Case| kind == Kind::Listener || !NOT_DIRECT.contains(&case.request.path.as_str());
+        for case in cases().into_iter().filter(applies) {
+            let what = format!("{} ({}), {kind:?} over {proto:?}", case.name, case.request.path);
             let mut sides = Vec::new();
             for listener in ["inline", "main"] {
                 let key = unique_key();
-                let request = case.request.clone().key(&key);
+                let request = kind.of(case.request.clone().key(&key));
                 let answer = send_once(envoy.addr_of(listener), proto, &request).await.unwrap();
                 assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
                 eventually(&what, async || origin.executions_of(&key) == case.executions).await;
@@ -202,7 +214,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             }
             let [(inline_key, inline, inline_seen, inline_retry), (key, detached, seen, retry)] =
                 <[_; 2]>::try_from(sides).ok().unwrap();
-            let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES);
+            let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
             assert_eq!(lines(&inline), lines(&detached), "{what}");
             assert!(inline.body == detached.body, "{what}: the body");
             // Retries also get the same response.
@@ -224,7 +236,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                             .filter(|(name, _)| !native::is_asked_for(0) || name != b"x-forwarded-for")
                             .cloned()
                             .collect();
-                        by_name(&lines, &REQUEST_DIFFERENCES)
+                        by_name(&lines, &REQUEST_DIFFERENCES, kind)
                     };
                     assert_eq!(lines(&inline, &inline_key), lines(&detached, &key), "{what}");
                 }
@@ -233,6 +245,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
         }
     }
     hanging.open();
-    assert!(envoy.metric("detached").await >= 60);
-    assert_eq!(envoy.metric("detached_inline").await, 0);
+    assert!(envoy.metric("detached").await >= 120);
+    // The two cases without a cluster, each with its retry, on both protocols.
+    assert_eq!(envoy.metric("detached_inline").await, 8);
 }

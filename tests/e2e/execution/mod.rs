@@ -2,3 +2,4 @@
 
 pub mod detached;
 pub mod detached_equivalence;
+mod direct;

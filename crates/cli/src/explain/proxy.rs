@@ -113,6 +113,10 @@ impl Host for Proxy<'_> {
     fn attribute(&self, _: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
         let route = match path {
             ["xds", "route_metadata", "filter_metadata", "idempotency", field @ ..] => field,
+            // The command has no route table, so it assumes a route that leads to a service.
+            ["xds", "cluster_name"] => {
+                return Ok(self.request.attributes.attribute(path).or_else(|| Some(b"service".to_vec())));
+            }
             _ => return Ok(self.request.attributes.attribute(path)),
         };
         Ok(match (&self.request.route, route) {

@@ -184,6 +184,9 @@ impl Covered {
             terms: Terms {
                 execution: match rule.execution {
                     Execution::Inline => "inline".to_owned(),
+                    Execution::Detached { timeout } if rule.is_direct => {
+                        format!("detached_direct, to the route's cluster, for at most {}", shown(timeout))
+                    }
                     Execution::Detached { timeout } => format!("detached, for at most {}", shown(timeout)),
                 },
                 lock_ttl: shown(rule.lock_ttl),

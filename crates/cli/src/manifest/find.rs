@@ -21,6 +21,8 @@ pub struct Manifest {
     pub has_internal_listener_extension: bool,
     /// The bootstrap's extensions, where the file has any.
     pub extensions: Option<Placed>,
+    /// The bootstrap's replacement for `x-envoy` in the names of headers.
+    pub header_prefix: Option<Placed>,
     /// The file is self-contained, so a resource that it lacks does not exist.
     pub is_closed: bool,
     /// The positions at which chains load a filter by ECDS.
@@ -325,6 +327,9 @@ impl Manifest {
     fn document(&mut self, document: &Node, path: &str) {
         let placed = || Placed { path: path.to_owned(), node: document.clone() };
         let kind = document.text_of("kind");
+        if let Some(prefix) = document.get("header_prefix").filter(|it| it.text() != Some("x-envoy")) {
+            self.header_prefix = Some(Placed { path: format!("{path}header_prefix"), node: prefix.clone() });
+        }
         if kind.is_some() {
             self.resources.push(placed());
         }

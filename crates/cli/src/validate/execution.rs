@@ -29,12 +29,17 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some((chain, longest)) = main.zip(waits.max()) {
         check_idle(chain, ("wait_timeout", longest), "the client gets 408 while it waits", report);
     }
-    let longest = active(config).filter_map(timeout_of).max();
+    if let Some((chain, longest)) = main.zip(active(config).filter_map(timeout_of).max()) {
+        check_idle(
+            chain,
+            ("execute_timeout", longest),
+            "the client then gets 408 while its execution goes on",
+            report,
+        );
+    }
+    let longest = through_listener(config).filter_map(timeout_of).max();
     let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else { return };
     let longest = ("execute_timeout", longest);
-    if let Some(chain) = main {
-        check_idle(chain, longest, "the client then gets 408 while its execution goes on", report);
-    }
     let here = (filter.path.as_str(), filter.plugin.line_at("execute_cluster"));
     let Some(cluster) = manifest.cluster(name) else {
         let meant = did_you_mean(name, manifest.clusters.iter().map(Placed::name));
@@ -52,7 +57,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     check_chain(manifest, chain, report);
     if let Some(table) = manifest.routes_of(chain) {
-        let detached = active(config).filter_map(|rule| Some((rule, timeout_of(rule)?)));
+        let detached = through_listener(config).filter_map(|rule| Some((rule, timeout_of(rule)?)));
         detached.for_each(|(rule, timeout)| check_route_timeouts(&table, rule, timeout, report));
     }
     check_idle(chain, longest, "Envoy then cancels the execution", report);
@@ -97,6 +102,11 @@ fn listener_behind<'a>(
         report.missing(manifest, "execute-listener", at, format!("{name} leads to {what}"), SEE);
     }
     found
+}
+
+/// The active rules that need the execution listener.
+pub fn through_listener(config: &Config) -> impl Iterator<Item = &Rule> {
+    active(config).filter(|rule| timeout_of(rule).is_some() && !rule.is_direct)
 }
 
 /// How long a detached execution of a rule may take.

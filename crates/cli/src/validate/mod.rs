@@ -1,5 +1,6 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
+mod direct;
 pub mod execution;
 mod link;
 mod matcher;
@@ -204,6 +205,7 @@ fn check(file: &File) -> Result<Report, Failure> {
                 link::check(&manifest, filter, redis, &mut report);
             }
             execution::check(&manifest, filter, &config, &mut report);
+            direct::check(&manifest, filter, &config, &mut report);
             native::check(&manifest, filter, &config, &mut report);
             loaded.push((filter, config));
         }

@@ -1,9 +1,9 @@
 //! Checks the requirements of the native module.
 
-use idempotency::config::{Config, Execution, StoreConfig};
+use idempotency::config::{Config, StoreConfig};
 use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
 
-use super::{Report, active, internal_target};
+use super::{Report, internal_target};
 use crate::exit::Failure;
 use crate::manifest::{Filter, Manifest, Node};
 
@@ -31,7 +31,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         }
     }
     check_claims(manifest, filter, config, report);
-    let detached = active(config).any(|rule| matches!(rule.execution, Execution::Detached { .. }));
+    let detached = super::execution::through_listener(config).next().is_some();
     let cluster = config.execute_cluster.as_deref().filter(|_| detached);
     if let Some(cluster) = cluster.and_then(|name| manifest.cluster(name))
         && let Some((_, line)) = internal_target(&cluster.node)

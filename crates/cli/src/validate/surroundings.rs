@@ -245,7 +245,8 @@ fn check_capabilities(filter: &Filter, config: &Config, report: &mut Report) {
     let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
         .filter(|name| allowed.get(name).is_none())
         .partition(|name| FOR_DETACHED.contains(name));
-    if !optional.is_empty() && config.execute_cluster.is_some() {
+    if !optional.is_empty() && (config.execute_cluster.is_some() || active(config).any(|rule| rule.is_direct))
+    {
         report.warn(
             "capabilities",
             (&filter.path, allowed.line),

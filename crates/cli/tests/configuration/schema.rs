@@ -41,6 +41,7 @@ const BEYOND_A_SCHEMA: &[&str] = &[
     "defaults_do_not_fit_rule",
     "detached_body",
     "detached_room",
+    "direct_without_timeout",
     "duplicate_member",
     "duplicate_rules",
     "execution_detached",

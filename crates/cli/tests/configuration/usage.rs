@@ -67,7 +67,7 @@ fn every_exit_code_and_every_finding_is_in_the_page() {
         assert!(page.contains(&format!("| {code} |")), "exit code {code}");
     }
     let mut sources = String::new();
-    for file in ["mod", "surroundings", "order", "link", "execution", "routes", "rules", "mesh"] {
+    for file in ["mod", "surroundings", "order", "link", "execution", "direct", "routes", "rules", "mesh"] {
         sources.push_str(&super::read(format!("crates/cli/src/validate/{file}.rs")));
     }
     let mut codes = std::collections::BTreeSet::new();

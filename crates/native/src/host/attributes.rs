@@ -34,6 +34,8 @@ impl Envoy {
                 let lines: Vec<_> = headers.lines(name).collect();
                 (!lines.is_empty()).then(|| lines.join(&b","[..]))
             }
+            // SAFETY: the stream is open, and `name` is writable.
+            ["xds", "cluster_name"] => value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) }),
             // The worker requests the whole value only to see whether it exists.
             ["xds", "route_metadata", "filter_metadata", _] => {
                 // SAFETY: the stream is open.

@@ -123,6 +123,10 @@ callbacks! {
         *value = Buffer::of(if is_answered { "via_upstream" } else { "downstream_remote_disconnect" });
         attribute == abi::RESPONSE_CODE_DETAILS
     }
+    fn http_get_cluster_name(_: &Http, name: &mut Buffer) -> bool {
+        *name = Buffer::of("service");
+        true
+    }
     fn http_filter_get_attribute_int(_: &Http, attribute: u32, value: &mut u64) -> bool {
         *value = u64::from(attribute == abi::UPSTREAM_REQUEST_ATTEMPT_COUNT);
         true

@@ -91,7 +91,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Builds alice's `POST /pay`. Without a body, it ends at the headers.
+    /// Builds alice's `POST /pay`, which is routed to the cluster `service`. Without a body, it ends at the headers.
     pub fn post(key: &str, body: impl AsRef<[u8]>) -> Self {
         let lines = [
             (":method", "POST"),
@@ -103,7 +103,7 @@ impl Request {
         Self {
             lines: lines.map(|(name, value)| (name.to_owned(), value.into())).into(),
             body: body.as_ref().to_vec(),
-            attributes: BTreeMap::new(),
+            attributes: [("xds/cluster_name".to_owned(), b"service".to_vec())].into(),
             offered: None,
         }
     }

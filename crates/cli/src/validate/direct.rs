@@ -1,0 +1,321 @@
+//! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
+
+use idempotency::config::{Config, Rule};
+
+use super::{Report, active, http_options, routes};
+use crate::manifest::{Chain, Filter, Host, Manifest, Node};
+
+const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
+const REMOVE_INTERNAL: &str =
+    "remove the header in the cluster's http_filters, as docs/detached.md#direct-execution shows";
+
+/// Settings of a route's action, or of a weighted cluster, that change the request or where it goes.
+const ACTIONS: [&str; 13] = [
+    "prefix_rewrite",
+    "regex_rewrite",
+    "path_rewrite",
+    "path_rewrite_policy",
+    "host_rewrite",
+    "host_rewrite_literal",
+    "host_rewrite_header",
+    "host_rewrite_path_regex",
+    "auto_host_rewrite",
+    "append_x_forwarded_host",
+    "internal_redirect_policy",
+    "metadata_match",
+    "hash_policy",
+];
+/// Settings of a route configuration, a virtual host, a route or a weighted cluster.
+const HEADER_CHANGES: [&str; 4] = [
+    "request_headers_to_add",
+    "request_headers_to_remove",
+    "response_headers_to_add",
+    "response_headers_to_remove",
+];
+/// Settings by which a request chooses among clusters.
+const CLUSTER_CHOICES: [&str; 4] =
+    ["cluster_header", "header_name", "cluster_specifier_plugin", "inline_cluster_specifier_plugin"];
+/// Extensions of a cluster that take the host from the request. Envoy hashes the `Host` header of a Wasm callout.
+const HOST_CHOICES: [&str; 5] =
+    ["original_dst", "dynamic_forward_proxy", "override_host", "ring_hash", "maglev"];
+/// Filters whose code can change the route.
+const PROGRAMS: [&str; 5] = ["Lua", "Wasm", "ExternalProcessor", "DynamicModuleFilter", "GrpcJsonTranscoder"];
+
+pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    let is_direct = |rule: &&Rule| rule.is_direct;
+    let rules: Vec<_> = active(config).filter(is_direct).collect();
+    let Some(first) = rules.first() else { return };
+    let index = config.rules.iter().position(|rule| rule.name == first.name).unwrap_or_default();
+    let at = (filter.path.as_str(), filter.plugin.setting_line(index, "execution"));
+    if filter.is_native {
+        report.warn(
+            "direct-caller",
+            at,
+            "Envoy appends its own address to x-forwarded-for of a native module's requests, and no setting prevents that",
+            "let the service read the caller from x-envoy-external-address, or use the Wasm module",
+        );
+    }
+    if let Some(prefix) = &manifest.header_prefix {
+        report.error(
+            "direct-prefix",
+            (&prefix.path, prefix.node.line),
+            "with a header_prefix, the filter recognises neither the service's responses nor the headers that ask for retries",
+            "remove it, or use another execution",
+        );
+    }
+    let mut check = Check { manifest, rules, report };
+    let chain = filter.chain.and_then(|(chain, place)| Some((manifest.chains.get(chain)?, place)));
+    if let Some((chain, place)) = chain {
+        check.later_filters(chain, place);
+        check.earlier_filters(filter, chain, place);
+    }
+    if let Some(table) = chain.and_then(|(chain, _)| manifest.routes_of(chain)) {
+        check.table(&table.node, &table.path);
+        return;
+    }
+    check.separate_routes();
+    let what = if filter.host == Host::None {
+        "this is a plugin configuration"
+    } else {
+        "Envoy's routes are not in this file"
+    };
+    report.warn(
+        "direct-unchecked",
+        at,
+        format!(
+            "{what}, so detached_direct is not fully checked: it skips rewrites, header changes and later filters, and \
+             the service gets x-envoy-internal: true unless its cluster removes that"
+        ),
+        "validate the whole configuration of Envoy, or check it against docs/detached.md#direct-execution",
+    );
+}
+
+struct Check<'a> {
+    manifest: &'a Manifest,
+    /// The direct rules.
+    rules: Vec<&'a Rule>,
+    report: &'a mut Report,
+}
+
+impl Check<'_> {
+    fn later_filters(&mut self, chain: &Chain, place: usize) {
+        for (kind, line) in chain.kinds().iter().skip(place + 1).filter(|(kind, _)| !is_router(kind)) {
+            self.report.error(
+                "direct-filters",
+                (&chain.path, *line),
+                format!("{kind} is behind the filter: a direct execution reaches the service without passing it"),
+                "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener",
+            );
+        }
+        let router = chain.manager.list("http_filters").last().and_then(settings_of);
+        if let Some(router) = router {
+            self.skipped(router, &["upstream_http_filters"], &chain.path);
+        }
+    }
+
+    /// Envoy chooses the route anew only when a filter asks for it, and a Wasm module can't ask. A matcher and
+    /// `HeaderMutation` do, to find their settings for the route.
+    fn earlier_filters(&mut self, filter: &Filter, chain: &Chain, place: usize) {
+        if filter.is_native || filter.matcher.is_some() {
+            return;
+        }
+        let (kinds, filters) = (chain.kinds(), chain.manager.list("http_filters"));
+        let earlier = kinds.iter().zip(filters).take(place).rev();
+        for ((kind, line), node) in earlier.take_while(|((kind, _), _)| kind != "HeaderMutation") {
+            if PROGRAMS.contains(&kind.as_str()) || clears_route(node) {
+                self.report.error(
+                    "direct-route",
+                    (&chain.path, *line),
+                    format!("{kind} can change the route, and the Wasm module would still see the cluster of the first one"),
+                    "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter",
+                );
+            }
+        }
+    }
+
+    /// Checks a route configuration or a virtual host. Returns whether a direct execution can take one of its routes.
+    fn table(&mut self, table: &Node, path: &str) -> bool {
+        let mut is_used = false;
+        for (index, host) in table.list("virtual_hosts").iter().enumerate() {
+            is_used |= self.table(host, &format!("{path}.virtual_hosts[{index}]"));
+        }
+        for (index, route) in table.list("routes").iter().enumerate() {
+            is_used |= self.route(route, &format!("{path}.routes[{index}]"));
+        }
+        if let Some(matcher) = table.get("matcher") {
+            self.report.warn(
+                "direct-unchecked",
+                (path, matcher.line),
+                "the routes of a matcher are not checked for what detached_direct skips",
+                "check them against docs/detached.md#direct-execution",
+            );
+            is_used = true;
+        }
+        if is_used {
+            self.skipped(table, &HEADER_CHANGES, path);
+        }
+        is_used
+    }
+
+    /// Returns whether a direct execution can take this route.
+    fn route(&mut self, route: &Node, path: &str) -> bool {
+        let Some(action) = route.get("route").filter(|_| self.covers(route)) else { return false };
+        self.skipped(route, &HEADER_CHANGES, path);
+        self.destination(action, "cluster", path);
+        if let Some(weighted) = action.get("weighted_clusters") {
+            self.chosen_cluster(weighted, path);
+            for (index, cluster) in weighted.list("clusters").iter().enumerate() {
+                let path = format!("{path}.route.weighted_clusters.clusters[{index}]");
+                self.skipped(cluster, &HEADER_CHANGES, &path);
+                self.destination(cluster, "name", &path);
+            }
+        }
+        true
+    }
+
+    fn covers(&self, route: &Node) -> bool {
+        let metadata = route.at(&["metadata", "filter_metadata", "idempotency"]);
+        if metadata.is_some_and(|metadata| metadata.flag("off") || metadata.flag("false")) {
+            return false;
+        }
+        let named = metadata.and_then(|metadata| metadata.text_of("rule"));
+        self.rules
+            .iter()
+            .any(|rule| named.map_or_else(|| routes::may_cover(rule, route), |name| rule.name == name))
+    }
+
+    /// Checks a route's action or a weighted cluster, whose `setting` names the cluster.
+    fn destination(&mut self, node: &Node, setting: &str, path: &str) {
+        self.skipped(node, &ACTIONS, path);
+        self.chosen_cluster(node, path);
+        let Some(name) = node.text_of(setting) else { return };
+        let Some(cluster) = self.manifest.cluster(name) else {
+            self.report.warn(
+                "direct-unchecked",
+                (path, node.line_at(&[setting])),
+                format!("the cluster {name} is not in this file: its service gets x-envoy-internal: true unless it removes that"),
+                REMOVE_INTERNAL,
+            );
+            return;
+        };
+        if let Some((choice, line)) = host_choice(&cluster.node) {
+            self.report.error(
+                "direct-target",
+                (&cluster.path, line),
+                format!("{name} takes its host from the request ({choice}): a direct execution fails, or goes where the client says"),
+                "use another kind of cluster, or another execution",
+            );
+        }
+        if !removes_internal(&cluster.node) {
+            self.report.error(
+                "direct-caller",
+                (&cluster.path, cluster.node.line),
+                format!("Envoy adds x-envoy-internal: true to a direct execution, so the service of {name} takes every client for an internal one"),
+                REMOVE_INTERNAL,
+            );
+        }
+    }
+
+    fn chosen_cluster(&mut self, node: &Node, path: &str) {
+        for (name, line) in given(node, &CLUSTER_CHOICES) {
+            self.report.error(
+                "direct-target",
+                (path, line),
+                format!("with {name}, a client can choose the cluster of a direct execution"),
+                "name the cluster in the route",
+            );
+        }
+    }
+
+    fn skipped(&mut self, node: &Node, settings: &[&str], path: &str) {
+        given(node, settings).for_each(|(name, line)| self.skip(name, (path, line)));
+    }
+
+    fn skip(&mut self, what: &str, at: (&str, usize)) {
+        self.report.error("direct-skips", at, format!("a direct execution skips {what}"), USE_LISTENER);
+    }
+
+    /// Checks the routes that are not tied to a chain: those of a mesh, and patches.
+    fn separate_routes(&mut self) {
+        let manifest = self.manifest;
+        for table in &manifest.routes {
+            let (node, path) = (&table.node, &table.path);
+            match table.kind() {
+                "VirtualService" => self.virtual_service(node, path),
+                "HTTPRoute" => self.http_route(node, path),
+                _ if manifest.chains.iter().any(|chain| path.starts_with(&chain.path)) => {}
+                _ => match node.at(&["patch", "value"]) {
+                    Some(patch) => {
+                        self.skipped(patch, &HEADER_CHANGES, path);
+                        self.table(patch, path);
+                        self.route(patch, path);
+                    }
+                    None => _ = self.table(node, path),
+                },
+            }
+        }
+    }
+
+    fn virtual_service(&mut self, document: &Node, path: &str) {
+        for (index, route) in document.list_at(&["spec", "http"]).iter().enumerate() {
+            let path = format!("{path}spec.http[{index}]");
+            for node in route.list("route").iter().chain([route]) {
+                self.skipped(node, &["rewrite", "headers"], &path);
+            }
+        }
+    }
+
+    fn http_route(&mut self, document: &Node, path: &str) {
+        for (index, rule) in document.list_at(&["spec", "rules"]).iter().enumerate() {
+            let path = format!("{path}spec.rules[{index}]");
+            for filter in rule.list("backendRefs").iter().chain([rule]).flat_map(|node| node.list("filters"))
+            {
+                let kind = filter.text_of("type").unwrap_or_default();
+                if ["URLRewrite", "RequestHeaderModifier", "ResponseHeaderModifier", "ExtensionRef"]
+                    .contains(&kind)
+                {
+                    self.skip(kind, (&path, filter.line));
+                }
+            }
+        }
+    }
+}
+
+/// Returns those of the settings that are switched on, with their lines.
+fn given<'a>(node: &'a Node, settings: &'a [&str]) -> impl Iterator<Item = (&'a str, usize)> {
+    let is_on = |value: &&Node| {
+        let value = value.to_json();
+        !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
+    };
+    settings.iter().filter_map(move |name| Some((*name, node.get(name).filter(is_on)?.line)))
+}
+
+fn is_router(kind: &str) -> bool {
+    ["Router", "envoy.filters.http.router"].contains(&kind)
+}
+
+fn settings_of(filter: &Node) -> Option<&Node> {
+    filter.get("typed_config")?.typed().map(|(_, settings)| settings)
+}
+
+fn clears_route(node: &Node) -> bool {
+    node.flag("clear_route_cache") || node.members().iter().any(|(_, member)| clears_route(member))
+}
+
+/// Finds the setting by which a cluster takes its host from the request, and its line.
+fn host_choice(cluster: &Node) -> Option<(&'static str, usize)> {
+    ["type", "lb_policy", "cluster_type", "load_balancing_policy"].into_iter().find_map(|setting| {
+        let value = cluster.get(setting)?;
+        let text = value.to_json().to_string().to_ascii_lowercase();
+        HOST_CHOICES.into_iter().find(|choice| text.contains(choice)).map(|choice| (choice, value.line))
+    })
+}
+
+fn removes_internal(cluster: &Node) -> bool {
+    let filters = http_options(cluster).map_or(&[][..], |options| options.list("http_filters"));
+    filters
+        .iter()
+        .filter_map(settings_of)
+        .flat_map(|settings| settings.list_at(&["mutations", "request_mutations"]))
+        .any(|mutation| mutation.text_of("remove") == Some("x-envoy-internal"))
+}

@@ -1,0 +1,166 @@
+//! `envoy-snippet`, `validate` and `explain` for direct execution.
+
+use serde_json::{Value, json};
+use testkit::deep_merge;
+use testkit::merge::value_of;
+
+use super::Scratch;
+use crate::records::command::run;
+
+const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+
+fn plugin() -> Value {
+    let rule = json!({"name": "pay", "match": {"path": {"prefix": "/pay"}}, "scope": [{"header": "x-account-id"}],
+        "execution": "detached_direct", "execute_timeout": "30s"});
+    json!({"store": {"shared_data": {}}, "rules": [rule]})
+}
+
+fn whole(host: &str) -> Value {
+    let scratch = Scratch::new();
+    let file = scratch.put("plugin.json", &plugin().to_string());
+    value_of(&run(&["envoy-snippet", &file, "--whole", "--host", host]).expect(0, "").out)
+}
+
+/// The severity and code of each finding.
+fn findings(documents: &[&Value]) -> Vec<String> {
+    let scratch = Scratch::new();
+    let text: Vec<_> = documents.iter().map(|document| format!("{document:#}")).collect();
+    let checked = run(&["--json", "validate", &scratch.put("envoy.yaml", &text.join("\n---\n"))]).json();
+    let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
+    findings
+        .map(|it| format!("{} {}", it["severity"].as_str().unwrap(), it["code"].as_str().unwrap()))
+        .collect()
+}
+
+fn patched(mut file: Value, pointer: &str, patch: &Value) -> Value {
+    deep_merge(file.pointer_mut(pointer).unwrap(), patch);
+    file
+}
+
+fn http_filter(kind: &str, settings: &Value) -> Value {
+    let filter =
+        json!({"name": kind, "typed_config": {"@type": format!("type.googleapis.com/envoy.v3.{kind}")}});
+    patched(filter, "/typed_config", settings)
+}
+
+#[test]
+fn the_snippet_has_no_execution_listener_and_only_the_native_module_leaves_a_warning() {
+    let (wasm, native) = (whole("wasm"), whole("native"));
+    assert_eq!(wasm["static_resources"]["listeners"].as_array().unwrap().len(), 1);
+    assert_eq!(findings(&[&wasm]), [""; 0]);
+    assert_eq!(findings(&[&native]), ["warning direct-caller"]);
+    assert_eq!(findings(&[&plugin()]), ["warning direct-unchecked"]);
+}
+
+#[test]
+fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
+    let file = whole("wasm");
+    let table = format!("{MANAGER}/route_config");
+    let host = format!("{table}/virtual_hosts/0");
+    let route = format!("{host}/routes/0");
+    let action = format!("{route}/route");
+    let cluster = "/static_resources/clusters/0";
+    let options = format!(
+        "{cluster}/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
+    );
+    let added = json!([{"header": {"key": "x-tier", "value": "1"}}]);
+    let weighted = |own: Value| {
+        let cluster = patched(json!({"name": "payments", "weight": 1}), "", &own);
+        json!({"weighted_clusters": {"clusters": [cluster]}})
+    };
+    for (pointer, patch, code) in [
+        (&*action, json!({"prefix_rewrite": "/v2/"}), "direct-skips"),
+        (&action, json!({"hostRewriteLiteral": "inner"}), "direct-skips"),
+        (&action, json!({"auto_host_rewrite": true}), "direct-skips"),
+        (&action, json!({"internal_redirect_policy": {}}), "direct-skips"),
+        (&action, weighted(json!({"request_headers_to_add": added})), "direct-skips"),
+        (&action, weighted(json!({"host_rewrite_literal": "inner"})), "direct-skips"),
+        (&route, json!({"request_headers_to_remove": ["x-admin"]}), "direct-skips"),
+        (&host, json!({"request_headers_to_add": added}), "direct-skips"),
+        (&table, json!({"response_headers_to_remove": ["x-debug"]}), "direct-skips"),
+        (&action, json!({"cluster_header": "x-cluster"}), "direct-target"),
+        (&action, weighted(json!({"cluster_header": "x-cluster"})), "direct-target"),
+        (&action, json!({"weighted_clusters": {"header_name": "x-dice"}}), "direct-target"),
+        (cluster, json!({"type": "ORIGINAL_DST"}), "direct-target"),
+        (cluster, json!({"lb_policy": "RING_HASH"}), "direct-target"),
+        (cluster, json!({"cluster_type": {"name": "envoy.clusters.dynamic_forward_proxy"}}), "direct-target"),
+        (&options, json!({"http_filters": []}), "direct-caller"),
+        (&options, json!({"retry_policy": {"retry_on": "5xx"}}), "route-retries"),
+        (MANAGER, json!({"stream_idle_timeout": "30s"}), "stream-idle-timeout"),
+        ("", json!({"header_prefix": "x-acme"}), "direct-prefix"),
+    ] {
+        assert_eq!(
+            findings(&[&patched(file.clone(), pointer, &patch)]),
+            [format!("error {code}")],
+            "{patch}"
+        );
+    }
+    let rewrite = json!({"route": {"prefix_rewrite": "/v2/"}});
+    let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
+    for harmless in [
+        patched(off, "", &rewrite),
+        json!({"route": {"auto_host_rewrite": false}, "request_headers_to_add": []}),
+    ] {
+        assert_eq!(findings(&[&patched(file.clone(), &route, &harmless)]), [""; 0], "{harmless}");
+    }
+    let elsewhere = patched(json!({"match": {"prefix": "/other"}}), "", &rewrite);
+    let mut file = file;
+    file.pointer_mut(&host).unwrap()["routes"].as_array_mut().unwrap().insert(0, elsewhere);
+    assert_eq!(findings(&[&file]), [""; 0]);
+}
+
+#[test]
+fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
+    let mut file = whole("wasm");
+    let pointer = format!("{MANAGER}/http_filters");
+    let [own, router] =
+        <[Value; 2]>::try_from(file.pointer(&pointer).unwrap().as_array().unwrap().clone()).unwrap();
+    let bare = json!({"name": "idempotency", "typed_config": own["typed_config"]["extension_config"]["typed_config"]});
+    let [lua, rbac, mutation] = ["Lua", "RBAC", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
+    let rerouting = http_filter("ExtAuthz", &json!({"clear_route_cache": true}));
+    for (filters, expected) in [
+        (json!([own, rbac, router]), &["error filter-order", "error direct-filters"][..]),
+        (json!([own, lua, router]), &["error direct-filters"]),
+        (json!([lua, bare, router]), &["error direct-route"]),
+        (json!([rerouting, bare, router]), &["error direct-route"]),
+        (json!([rbac, bare, router]), &[]),
+        (json!([lua, mutation, bare, router]), &[]),
+        (json!([lua, own, router]), &[]),
+    ] {
+        *file.pointer_mut(&pointer).unwrap() = filters.clone();
+        assert_eq!(findings(&[&file]), expected, "{filters}");
+    }
+}
+
+#[test]
+fn the_rewrites_and_header_changes_of_a_mesh_are_errors() {
+    let extension = json!({"kind": "WasmPlugin", "metadata": {"name": "idempotency"}, "spec": {"pluginConfig": plugin()}});
+    for route in [
+        json!({"kind": "VirtualService", "spec": {"http": [{"rewrite": {"uri": "/"}}]}}),
+        json!({"kind": "VirtualService", "spec": {"http": [{"route": [{"headers": {"request": {"remove": ["x"]}}}]}]}}),
+        json!({"kind": "HTTPRoute", "spec": {"rules": [{"filters": [{"type": "URLRewrite"}]}]}}),
+        json!({"kind": "HTTPRoute", "spec": {"rules": [{"backendRefs": [{"filters": [{"type": "RequestHeaderModifier"}]}]}]}}),
+    ] {
+        let mut found = findings(&[&extension, &route]);
+        found.retain(|finding| finding.contains("direct-"));
+        assert_eq!(found, ["error direct-skips", "warning direct-unchecked"], "{route}");
+    }
+}
+
+#[test]
+fn explain_names_the_execution() {
+    let scratch = Scratch::new();
+    let file = scratch.put("plugin.json", &plugin().to_string());
+    let explained = run(&[
+        "explain",
+        &file,
+        "--path",
+        "/pay",
+        "-H",
+        "idempotency-key: order-0123456789abcdef",
+        "-H",
+        "x-account-id: a",
+    ]);
+    let text = explained.expect(0, "").out;
+    assert!(text.contains("detached_direct") && text.contains("executed detached as attempt 1"), "{text}");
+}

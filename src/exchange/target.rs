@@ -1,0 +1,72 @@
+//! Where a detached execution goes, and what the response from there says about it.
+
+use crate::config::{Execution, Rule};
+use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER};
+use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::response::outcome::VIA_UPSTREAM;
+use crate::response::reply::fit_a_reply;
+
+/// The receiver of a detached execution's callout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target {
+    /// The execution listener, behind `execute_cluster`.
+    Listener,
+    /// The cluster that Envoy chose for the request's route.
+    Cluster(String),
+}
+
+impl Target {
+    /// Returns `None` for a request that has to run inline.
+    pub(super) fn of(rule: &Rule, head: &RequestHead<'_>) -> Option<Self> {
+        if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
+            return None;
+        }
+        if !rule.is_direct {
+            return Some(Self::Listener);
+        }
+        // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
+        let name = head.attributes.attribute(&["xds", "cluster_name"]).filter(|name| !name.is_empty())?;
+        String::from_utf8(name).ok().map(Self::Cluster)
+    }
+}
+
+/// Whether the headers are UTF-8 and within the host's limits.
+fn fits_a_callout(headers: &HeaderBlock) -> bool {
+    headers.iter().all(|(_, value)| std::str::from_utf8(value).is_ok()) && fit_a_reply(headers.iter())
+}
+
+/// How an execution ended, according to the router that tried the service. A response of the callout's own router has none.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Report<'a> {
+    pub code_details: &'a [u8],
+    pub attempts: Option<u64>,
+}
+
+impl<'a> Report<'a> {
+    pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
+        if rule.is_direct {
+            // No listener has removed what the service sends under the names of the report, so those headers prove nothing.
+            return headers
+                .first(SERVICE_TIME_HEADER)
+                .map(|_| Self { code_details: VIA_UPSTREAM, attempts: Some(1) });
+        }
+        let attempts = reported(headers, ATTEMPTS_HEADER)
+            .and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
+        Some(Self { code_details: reported(headers, DETAILS_HEADER)?, attempts })
+    }
+
+    /// Whether the execution listener followed an internal redirect.
+    pub fn is_redirected(rule: &Rule, headers: &HeaderBlock) -> bool {
+        !rule.is_direct && reported(headers, REDIRECTED_HEADER).is_some()
+    }
+
+    /// Whether this filter also runs in the execution listener and replied there, probably to this request's own claim.
+    pub fn is_refusal_of_a_hop(self) -> bool {
+        self.code_details.starts_with(b"idempotency_")
+    }
+}
+
+/// Envoy writes a hyphen for a value that it doesn't have.
+fn reported<'a>(headers: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
+    headers.first(name).filter(|value| !matches!(*value, b"" | b"-"))
+}
