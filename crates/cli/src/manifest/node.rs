@@ -49,7 +49,7 @@ impl Node {
     pub fn parse_as_written(text: &str) -> Result<Vec<Self>, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         // The parser refuses some tabs that JSON and the other readers of YAML allow.
-        let spaced = text.replace('\t', " ");
+        let spaced = join_surrogates(text).replace('\t', " ");
         let documents = load(text).or_else(|error| match syntax::yaml_cause(text, &error) {
             Some(cause) if !is_json(text) => Err(cause),
             Some(_) | None => {
@@ -295,6 +295,25 @@ fn load(text: &str) -> Result<Vec<MarkedYaml<'_>>, ScanError> {
         Some(error) => Err(error.clone()),
         None => Ok(loader.into_documents()),
     }
+}
+
+/// Replaces each pair of escapes such as `\ud83d\ude00` by its character, because only JSON has these pairs.
+fn join_surrogates(mut text: &str) -> String {
+    const PAIR: usize = r"\ud83d\ude00".len();
+    let mut joined = String::with_capacity(text.len());
+    while let Some((before, escape)) = text.find('\\').and_then(|at| text.split_at_checked(at)) {
+        joined.push_str(before);
+        let pair =
+            escape.get(..PAIR).and_then(|pair| serde_json::from_str::<char>(&format!("\"{pair}\"")).ok());
+        let (kept, length) = match pair {
+            Some(character) => (character.to_string(), PAIR),
+            None if escape.starts_with(r"\\") => (r"\\".to_owned(), 2),
+            None => (r"\".to_owned(), 1),
+        };
+        joined.push_str(&kept);
+        text = escape.get(length..).unwrap_or_default();
+    }
+    joined + text
 }
 
 pub fn is_json(text: &str) -> bool {

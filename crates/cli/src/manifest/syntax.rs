@@ -51,6 +51,7 @@ pub fn json_cause(text: &str, message: &str) -> Option<&'static str> {
         _ if WORDS.iter().any(|word| here.starts_with(word)) => {
             "JSON writes true, false and null in lower case"
         }
+        _ if here.starts_with("NaN") || here.starts_with("Infinity") => "JSON has only finite numbers",
         _ if message.contains("key must be a string") => "JSON has double quotes around each name",
         _ => return None,
     })
@@ -68,6 +69,7 @@ pub fn yaml_cause(text: &str, error: &ScanError) -> Option<String> {
                 "a tab in the indentation: YAML is indented with spaces"
             }
             () if number + 1 < error.marker().line() && !content.starts_with("//") => return None,
+            () if content.starts_with("```") => "a code fence of Markdown: remove it",
             () if content.starts_with("//") => "a comment in YAML begins with #, not with //",
             () if content.split(" #").next()?.contains(is_invisible) => INVISIBLE,
             () => return None,

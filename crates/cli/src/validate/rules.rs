@@ -25,6 +25,15 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             let path = if filter.path.is_empty() { path } else { format!("{}: {path}", filter.path) };
             report.warn(code, (&path, line), message, advice);
         };
+        for (at, method) in rule.matcher.methods.iter().enumerate().filter(|(_, method)| is_mistyped(method))
+        {
+            warn(
+                "rule-method",
+                &format!(".match.methods[{at}]"),
+                format!("{method} covers only requests with exactly this method"),
+                "list each method by its name, such as [\"POST\", \"PATCH\"]",
+            );
+        }
         if let PathMatcher::Exact(path) | PathMatcher::Prefix(path) = &rule.matcher.path
             && let Some(pattern) = pattern_in(path)
         {
@@ -76,6 +85,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
         }
     }
+}
+
+/// Any token is a method, so the filter accepts `PSOT`, `*` and `POST|PUT`.
+fn is_mistyped(method: &str) -> bool {
+    let is_near = |known: &&str| strsim::damerau_levenshtein(method, known) == 1;
+    method.contains(['*', '|', '.', '\'']) || ["POST", "PUT", "PATCH", "DELETE"].iter().any(is_near)
 }
 
 /// Finds an apparent placeholder in a literal path.

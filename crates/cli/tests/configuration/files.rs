@@ -112,6 +112,9 @@ fn a_syntax_error_names_its_cause_and_its_line() {
         ("a.json", JSON.replace("\"store\"", "“store”").into(), 2, "typographic quote"),
         ("a.json", JSON.replace("\"store\"", "store").into(), 2, "quotes around each name"),
         ("a.json", JSON.replace("  \"rules", "\u{a0}\"rules").into(), 3, "no-break space"),
+        ("a.json", format!("```json\n{JSON}```").into(), 1, "code fence"),
+        ("a.json", JSON.replace("true", "NaN").into(), 4, "finite numbers"),
+        ("a.json", JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(), 4, "rules[0].name"),
         ("a.json", latin1(JSON), 4, "as UTF-8"),
         ("a.json", utf16(JSON.to_owned()), 1, "UTF-16"),
         ("a.yaml", utf16(format!("\u{feff}{YAML}")), 1, "UTF-16"),
@@ -154,6 +157,17 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
     validate("envoy.yaml", envoy_filter("StringValue", YAML)).expect(1, "this is YAML");
     validate("plugin.json", YAML).expect(1, "this is YAML");
     validate("plugin.json", format!("# Payments\n{JSON}")).expect(1, "JSON has no comments");
+}
+
+#[test]
+fn a_method_that_no_client_sends_is_reported() {
+    for (method, is_reported) in
+        [("post", false), ("PURGE", false), ("POST.", true), ("psot", true), ("'*'", true)]
+    {
+        let ended =
+            validate("plugin.yaml", format!("{YAML}    match: {{ methods: [{method}] }}\n")).expect(0, "");
+        assert_eq!(ended.out.contains("warning[rule-method] line 10"), is_reported, "{ended:?}");
+    }
 }
 
 #[test]
