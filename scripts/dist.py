@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Packs a release from a built module and command: image layout, bills of materials, licences, dashboard, alerts, checksums.
+"""Packs a release from a built module and command: archives, image layout, bills of materials, licences, dashboard, alerts, checksums.
 
     scripts/dist.py pack --wasm dist/idempotency.wasm --out dist [--commands FOLDER] [--native FOLDER] [--schema FILE] [--add FOLDER] [--runbooks https://…/runbooks]
     scripts/dist.py licence 'MIT OR Apache-2.0'      exit status 0 if the release may carry it
@@ -8,11 +8,13 @@ Needs Python 3.9 and cargo, nothing else. The same inputs give the same bytes: n
 """
 
 import argparse
+import functools
 import gzip
 import hashlib
 import io
 import json
 import pathlib
+import posixpath
 import re
 import shutil
 import subprocess
@@ -292,21 +294,22 @@ def third_party_licences(parts, musl):
 # --- the image ------------------------------------------------------------------------------------------------------
 
 
-def layer_of(wasm):
-    """A tar with the one file `plugin.wasm`, owned by root, at time 0."""
+def tar_of(files):
+    """A tar of these files, owned by root, at time 0."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.USTAR_FORMAT) as tar:
-        entry = tarfile.TarInfo("plugin.wasm")
-        entry.size = len(wasm)
-        entry.mode = 0o644
-        tar.addfile(entry, io.BytesIO(wasm))
+        for name, data in sorted(files.items()):
+            entry = tarfile.TarInfo(name)
+            entry.size = len(data)
+            entry.mode = mode_of(data)
+            tar.addfile(entry, io.BytesIO(data))
     return buffer.getvalue()
 
 
-def gzipped(data):
+def gzipped(data, level=9):
     buffer = io.BytesIO()
     # No name and no time in the header.
-    with gzip.GzipFile(filename="", fileobj=buffer, mode="wb", compresslevel=9, mtime=0) as stream:
+    with gzip.GzipFile(filename="", fileobj=buffer, mode="wb", compresslevel=level, mtime=0) as stream:
         stream.write(data)
     return buffer.getvalue()
 
@@ -320,7 +323,7 @@ def write_image(folder, wasm, project):
         (blobs / sha256(data)).write_bytes(data)
         return {"mediaType": media_type, "digest": f"sha256:{sha256(data)}", "size": len(data)}
 
-    tar = layer_of(wasm)
+    tar = tar_of({"plugin.wasm": wasm})
     labels = {
         "org.opencontainers.image.title": project["name"],
         "org.opencontainers.image.description": project["description"],
@@ -356,6 +359,73 @@ def write_image(folder, wasm, project):
     (folder / "index.json").write_bytes(to_json(index))
     (folder / "oci-layout").write_bytes(b'{"imageLayoutVersion":"1.0.0"}\n')
     return described["digest"]
+
+
+# --- the archive ----------------------------------------------------------------------------------------------------
+
+# The source of the small module that the examples with Redis contain.
+FRAMING = "crates/envoy-config/parts/framing.wat"
+
+# What the examples say about the repository, and what holds in a release instead.
+RELOCATIONS = [
+    (r"make (build|native) && ", ""),
+    (r"`make check-config`", "`idempotency validate`"),
+    (FRAMING, "examples/framing.wat"),
+    (r"the project's root", "the release's root"),
+    (r"\.\./dist/", "../../"),
+    (r"\bdist/", ""),
+    (r"SEARCH_PATH=dist\b", "SEARCH_PATH=native/linux-$(uname -m)"),
+    (r'"\$\(scripts/install-envoy\.sh\)"', "/path/to/envoy"),
+    (r"(?<![\w./-])(?=(envoy|deploy)/)", "examples/"),
+]
+
+
+def examples():
+    """The files of envoy/ and deploy/, with the paths that they have in a release."""
+    yield "examples/framing.wat", (ROOT / FRAMING).read_bytes()
+    for folder in ("envoy", "deploy"):
+        for name, data in files_below(ROOT / folder, f"examples/{folder}/"):
+            text = data.decode()
+            for pattern, replacement in RELOCATIONS:
+                text = re.sub(pattern, replacement, text)
+            yield name, text.encode()
+
+
+def manual(shipped):
+    """The users' pages. Of a link to something that the release lacks, only the text remains."""
+    pages = {name: data for name, data in files_below(ROOT / "docs", "docs/") if not name.startswith("docs/dev/")}
+    known = {*pages, *shipped} - {"README.md"}
+    known |= {posixpath.dirname(name) for name in known}
+
+    def relinked(link, folder):
+        text, path, anchor = link.groups()
+        target = posixpath.normpath(posixpath.join(folder, path))
+        found = [name for name in (target, f"examples/{target}") if name in known]
+        return f"[{text}]({posixpath.relpath(found[0], folder)}{anchor})" if found else text
+
+    for name, data in pages.items():
+        if name.endswith(".md"):
+            relink = functools.partial(relinked, folder=posixpath.dirname(name))
+            data = re.sub(r"\[([^][]+)\]\(([\w./-]+)((?:#[^)]*)?)\)", relink, data.decode()).encode()
+        yield name, data
+
+
+def mode_of(data):
+    return 0o755 if data.startswith(b"\x7fELF") else 0o644
+
+
+def archives(files, commands, version):
+    """For each command, one folder with that command as `idempotency`, and without the files for other machines."""
+    for command in commands:
+        platform = command.removeprefix("idempotency-")
+        content = {
+            name: data
+            for name, data in files.items()
+            if name not in commands and (not name.startswith("native/") or name.startswith(f"native/{platform}/"))
+        }
+        content["idempotency"] = files[command]
+        folder = f"idempotency-{version}-{platform}"
+        yield f"{folder}.tar.gz", gzipped(tar_of({f"{folder}/{name}": data for name, data in content.items()}), level=6)
 
 
 # --- the rest -------------------------------------------------------------------------------------------------------
@@ -405,10 +475,10 @@ def pack(options):
         "idempotency.wasm.sha256": f"{sha256(wasm)}  idempotency.wasm\n".encode(),
         "sbom.cdx.json": to_json(bill_of_materials(dependencies, "library", {"idempotency.wasm": wasm})),
         "LICENSE": (ROOT / "LICENSE").read_bytes(),
+        "README.md": (ROOT / "scripts/release-readme.md").read_bytes(),
         "RELEASE-NOTES.md": release_notes(project["version"]),
         **dict(observability(options.runbooks)),
-        **dict(files_below(ROOT / "envoy", "examples/envoy/")),
-        **dict(files_below(ROOT / "deploy", "examples/deploy/")),
+        **dict(examples()),
     }
     if commands:
         parts["the command"] = Dependencies(*COMMAND)
@@ -426,13 +496,15 @@ def pack(options):
         schema = options.schema.read_bytes()
         json.loads(schema)
         files["idempotency.schema.json"] = schema
+    files.update(dict(manual(files)))
+    files.update(dict(archives(files, commands, project["version"])))
     for name, data in files.items():
         path = out / name
         path.parent.mkdir(parents=True, exist_ok=True)
         # What is used while it is packed (the module) is not touched where it is right.
         if not path.exists() or path.read_bytes() != data:
             path.write_bytes(data)
-        path.chmod(0o755 if data.startswith(b"\x7fELF") else 0o644)
+        path.chmod(mode_of(data))
     image = out / "image"
     if image.exists():
         shutil.rmtree(image)
