@@ -10,5 +10,6 @@
 )]
 
 mod configuration;
+mod install;
 mod records;
 mod runbooks;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use testkit::redis_cluster::SHARDS;
-use testkit::{PATIENCE, Protocol, RedisCluster, Request, Response, ask, eventually};
+use testkit::{PATIENCE, RedisCluster, Request, Response, eventually};
 
 use crate::story::{Story, pay};
 
@@ -14,7 +14,7 @@ pub async fn tell(story: &mut Story, cluster: &mut RedisCluster) {
     let orders: Vec<Request> = (1..=PAYMENTS).map(order).collect();
     let mut firsts = Vec::new();
     for order in &orders {
-        firsts.push(ask(&story.envoys[0], Protocol::Http1, order).await);
+        firsts.push(story.envoys[0].ask(order).await);
     }
     show(story, 0, &orders[0], &firsts[0]);
     let all_ran = firsts.iter().all(|first| first.status == 201 && !first.is_replay());
@@ -47,7 +47,7 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
     let killed = Instant::now();
     let mut refused = Vec::new();
     for (nth, order) in (101..=100 + PAYMENTS).map(order).enumerate() {
-        let response = ask(&story.envoys[nth % 2], Protocol::Http1, &order).await;
+        let response = story.envoys[nth % 2].ask(&order).await;
         if response.status != 201 {
             refused.push((nth % 2, order, response));
         }
@@ -61,7 +61,7 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
     let as_expected = ran > 0 && ran < PAYMENTS && refused.iter().all(|(.., it)| it.kind() == unavailable);
     check(story, PAYMENTS + ran, as_expected, "expected 201 for some payments and 503 for the others");
     for (via, order, _) in &refused {
-        while ask(&story.envoys[*via], Protocol::Http1, order).await.status != 201 {
+        while story.envoys[*via].ask(order).await.status != 201 {
             assert!(killed.elapsed() < PATIENCE, "a refused payment never ran");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -79,7 +79,7 @@ fn order(number: usize) -> Request {
 async fn replay(story: &mut Story, orders: &[Request], firsts: &[Response], runs: usize) {
     let mut is_same = true;
     for (nth, (order, first)) in orders.iter().zip(firsts).enumerate() {
-        let response = ask(&story.envoys[1], Protocol::Http1, order).await;
+        let response = story.envoys[1].ask(order).await;
         is_same &= response.is_replay() && response.body == first.body;
         if nth == 0 {
             show(story, 1, order, &response);

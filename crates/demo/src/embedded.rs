@@ -1,12 +1,10 @@
 //! `make run`: one Envoy with the embedded store, and each situation that the filter handles.
 
-use testkit::{PATIENCE, Protocol, ask_until_decided, begin};
+use testkit::{PATIENCE, eventually, poll_until};
 
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 
-/// Several workers, so that duplicates race across them.
-pub const WORKERS: usize = 4;
 const DUPLICATES: usize = 50;
 
 pub async fn tell(story: &mut Story) {
@@ -27,7 +25,8 @@ pub async fn tell(story: &mut Story) {
         story.page.verdict("whose payment is it?", &["bob got alice's response".to_owned()]);
     }
 
-    story.page.chapter(&format!("{DUPLICATES} concurrent duplicates on {WORKERS} workers: one is executed"));
+    let workers = story.envoys[0].workers().await;
+    story.page.chapter(&format!("{DUPLICATES} concurrent duplicates on {workers} workers: one is executed"));
     let order = pay("/payments", "order-2", 200);
     let executed = story.play_duplicates(&order, DUPLICATES).await;
     story.play(0, &order, Replayed(&executed), 1).await;
@@ -59,7 +58,7 @@ async fn clients_that_disconnect(story: &mut Story) {
     );
     let slow = pay("/payments/slow?ms=10000", "order-6", 600);
     disconnect(story, &slow, "order-6").await;
-    story.envoys[0].wait_metric("retained.client_gone", 1, PATIENCE).await;
+    eventually("the filter notices", async || story.metric("retained.client_gone").await > 0).await;
     story.play(0, &slow, Refused(424, "failed", Some("client_gone")), 1).await;
 
     story.page.chapter("The same under a rule with execution: detached: the service finishes, and the retry gets its response");
@@ -68,14 +67,15 @@ async fn clients_that_disconnect(story: &mut Story) {
     disconnect(story, &order, "order-7").await;
     story.play(0, &order, Refused(409, "in-flight", None), 1).await;
     story.service.let_go();
-    let (replay, _) = ask_until_decided(&story.envoys[0], Protocol::Http1, &order).await;
+    let decided = async || Some(story.envoys[0].ask(&order).await).filter(|answer| answer.status != 409);
+    let replay = poll_until(PATIENCE, "the response is stored", decided).await;
     story.play(0, &order, Replayed(&replay), 1).await;
 }
 
 /// Sends a request, and disconnects once it is executed.
 async fn disconnect(story: &mut Story, request: &testkit::Request, key: &str) {
     story.show_request(0, request);
-    let pending = begin(&story.envoys[0], Protocol::Http1, request).await;
+    let pending = story.envoys[0].begin(request).await;
     story.service.origin().wait_executions_of(key, 1, PATIENCE).await;
     pending.abort();
     story.page.event("the client disconnected after the service had charged the card");

@@ -10,29 +10,56 @@
 )]
 
 mod cluster;
+mod command;
 mod embedded;
 mod page;
+mod proxy;
 mod redis;
 mod service;
 mod story;
 
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use testkit::redis_cluster::SHARDS;
-use testkit::{Envoy, Port, Redis, RedisCluster, replace_text, shipped};
+use testkit::{Envoy, Port, Redis, RedisCluster, native, replace_text, shipped};
 use tokio::signal::unix::{SignalKind, signal};
 
+use command::Started;
+use proxy::Proxy;
 use service::Service;
 use story::{Story, name};
 
 /// What keeps running after the story.
 struct Running {
-    envoys: Vec<Envoy>,
+    envoys: Envoys,
     /// What the user can try.
     invitation: String,
     _others: Box<dyn std::any::Any>,
+}
+
+enum Envoys {
+    OfTheCommand(Started),
+    /// Started by the demo, to kill one or to load the native module, which the command doesn't contain.
+    Own(Vec<Envoy>),
+}
+
+impl Envoys {
+    fn proxies(&self) -> Vec<Proxy> {
+        match self {
+            Self::OfTheCommand(started) => vec![started.proxy.clone()],
+            Self::Own(envoys) => envoys.iter().map(Proxy::from).collect(),
+        }
+    }
+
+    fn are_running(&mut self) -> bool {
+        match self {
+            Self::OfTheCommand(started) => started.is_running(),
+            Self::Own(envoys) => envoys.iter_mut().all(Envoy::is_running),
+        }
+    }
 }
 
 #[tokio::main]
@@ -46,7 +73,7 @@ async fn main() -> ExitCode {
         () = stopped() => return ExitCode::from(130),
     };
     let Some(mut running) = running else { return ExitCode::FAILURE };
-    if setting("ONCE").is_none_or(|once| once == "0") {
+    if !is_once() {
         println!("\n{}\n\nPress Ctrl-C to stop.", running.invitation);
         tokio::select! {
             () = ended(&mut running.envoys) => return ExitCode::FAILURE,
@@ -59,7 +86,12 @@ async fn main() -> ExitCode {
 /// Returns `None` if an expectation was not met.
 async fn play() -> Option<Running> {
     if let Some(upstream) = setting("UPSTREAM") {
-        return Some(in_front_of(&upstream).await);
+        let is_native = native::is_asked_for(0);
+        return Some(if is_native {
+            natively_in_front_of(&upstream).await
+        } else {
+            in_front_of(&upstream).await
+        });
     }
     match std::env::args().nth(1).as_deref() {
         Some("redis") => on_redis().await,
@@ -71,6 +103,10 @@ async fn play() -> Option<Running> {
 /// An environment variable that is set and not empty.
 fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn is_once() -> bool {
+    setting("ONCE").is_some_and(|once| once != "0")
 }
 
 /// Waits for a termination signal.
@@ -86,14 +122,14 @@ async fn stopped() {
 }
 
 /// Waits until an Envoy exits.
-async fn ended(envoys: &mut [Envoy]) {
-    while envoys.iter_mut().all(Envoy::is_running) {
+async fn ended(envoys: &mut Envoys) {
+    while envoys.are_running() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
 
-/// Starts Envoy on its default ports if they are free: `PORT` or 10000, and 9901 for admin.
-async fn start_envoy(bootstrap: serde_json::Value) -> Envoy {
+/// Where Envoy listens and has its admin port: `PORT` or 10000, and 9901, if these are free.
+fn addresses() -> [SocketAddr; 2] {
     let usual = |port| {
         if Port::is_free(port) {
             return port;
@@ -102,19 +138,44 @@ async fn start_envoy(bootstrap: serde_json::Value) -> Envoy {
         0
     };
     let port = setting("PORT").map(|port| port.parse().unwrap_or_else(|_| panic!("PORT={port}: not a port")));
-    let builder = Envoy::shipped(bootstrap).workers(embedded::WORKERS);
-    builder.ports(port.unwrap_or_else(|| usual(10_000)), usual(9901)).start().await
+    // Both are reserved at once, so they differ.
+    [port.unwrap_or_else(|| usual(10_000)), usual(9901)].map(Port::at).map(|port| port.addr())
 }
 
-async fn in_front_of(upstream: &str) -> Running {
+async fn start_native(file: &str, service: SocketAddr) -> Envoy {
+    let [listen, admin] = addresses();
+    let builder = Envoy::shipped(shipped(file, &[("payments", &[service])]));
+    // Several workers, so that duplicates race across them.
+    builder.workers(4).ports(listen.port(), admin.port()).start().await
+}
+
+fn listener_at(upstream: &str) -> SocketAddr {
     let address = upstream.trim_start_matches("http://").trim_end_matches('/');
     let addresses = address.to_socket_addrs();
     let addresses =
         addresses.unwrap_or_else(|error| panic!("UPSTREAM={upstream}: {error}; expected HOST:PORT"));
     let is_up = |addr: &SocketAddr| TcpStream::connect_timeout(addr, Duration::from_secs(2)).is_ok();
     let service = addresses.into_iter().find(is_up);
-    let service = service.unwrap_or_else(|| panic!("UPSTREAM={upstream}: nothing listens there"));
-    let envoy = start_envoy(shipped("envoy/embedded.yaml", &[("payments", &[service])])).await;
+    service.unwrap_or_else(|| panic!("UPSTREAM={upstream}: nothing listens there"))
+}
+
+/// Becomes `idempotency run`, unless that has to be stopped again.
+async fn in_front_of(upstream: &str) -> Running {
+    let url = format!("http://{}", listener_at(upstream));
+    let addresses = addresses();
+    let mut command = command::in_front_of(&url, addresses);
+    command.args(["--scope", "header:x-account-id"]);
+    if !is_once() {
+        let error = command.exec();
+        panic!("`idempotency run`: {error}");
+    }
+    let started = Started::start(command, addresses).await;
+    print!("{}", started.proxy.log_text());
+    Running { envoys: Envoys::OfTheCommand(started), invitation: String::new(), _others: Box::new(()) }
+}
+
+async fn natively_in_front_of(upstream: &str) -> Running {
+    let envoy = start_native("envoy/embedded.yaml", listener_at(upstream)).await;
     let url = format!("http://{}", envoy.addr());
     println!("Envoy with the filter listens on {url} and forwards to {upstream}.");
     let curl = format!("  curl -i {url}/ -H 'Idempotency-Key: first-try' -H 'x-account-id: me' -d '{{}}'");
@@ -124,19 +185,23 @@ async fn in_front_of(upstream: &str) -> Running {
          Use the path and the body of a POST or PATCH of your service. Requests without an Idempotency-Key or an\n\
          x-account-id are refused; envoy/embedded.yaml has the rules."
     );
-    Running { envoys: vec![envoy], invitation, _others: Box::new(()) }
+    Running { envoys: Envoys::Own(vec![envoy]), invitation, _others: Box::new(()) }
 }
 
 async fn on_the_embedded_store() -> Option<Running> {
     let service = Service::start();
-    let bootstrap = shipped("envoy/detached.yaml", &[("payments", &[service.origin().addr()])]);
-    let envoy = start_envoy(bootstrap).await;
-    let (url, admin) = (format!("http://{}", envoy.addr()), format!("http://{}", envoy.admin_addr()));
+    let (file, upstream) = ("envoy/detached.yaml", service.origin().addr());
+    let envoys = if native::is_asked_for(0) {
+        Envoys::Own(vec![start_native(file, upstream).await])
+    } else {
+        Envoys::OfTheCommand(Started::with_rules_of(file, upstream, addresses()).await)
+    };
+    let envoy = envoys.proxies().remove(0);
+    let (url, admin) = (format!("http://{}", envoy.addr), format!("http://{}", envoy.admin));
     println!("Envoy             {url}  (admin: {admin})");
-    println!("payments service  http://{}", service.origin().addr());
-    println!("configuration     envoy/detached.yaml");
-    let log = envoy.log();
-    let mut story = Story::new(service, vec![envoy]);
+    println!("payments service  http://{upstream}");
+    println!("rules             those of {file}");
+    let mut story = Story::new(service, envoys.proxies());
     embedded::tell(&mut story).await;
     let mut lines = vec!["Envoy is still running. Try it yourself, and run each line twice:\n".to_owned()];
     for (path, key) in [
@@ -152,8 +217,8 @@ async fn on_the_embedded_store() -> Option<Running> {
     }
     lines.push(format!("\n  curl '{url}/runs'    how often the service ran for each key"));
     lines.push(format!("  curl '{admin}/stats?filter=wasmcustom'    what the filter counted"));
-    lines.push(format!("  tail -f '{}'    the log of Envoy with its access log", log.display()));
-    conclude(story, lines.join("\n"), ()).await
+    lines.push(format!("  tail -f '{}'    a line for each request", envoy.log.display()));
+    conclude(story, envoys, lines.join("\n"), ()).await
 }
 
 async fn on_redis() -> Option<Running> {
@@ -167,14 +232,14 @@ async fn on_redis() -> Option<Running> {
         replace_text(&mut bootstrap, "\"lock_ttl\": \"60s\"", &lease);
         Envoy::shipped(bootstrap).workers(2).start().await
     };
-    let envoys = [start().await, start().await];
-    let mut story = introduce(service, envoys);
+    let mut envoys = vec![start().await, start().await];
+    let mut story = introduce(service, &envoys);
     println!("Redis             {}  (with appendfsync always)", redis.addr());
     println!("configuration     envoy/redis.yaml, with a lock_ttl of {} s", redis::LOCK_TTL.as_secs());
-    redis::tell(&mut story, &mut redis).await;
+    redis::tell(&mut story, &mut envoys[0], &mut redis).await;
     let inspect = format!("redis-cli -p {} KEYS 'idem:*'", redis.addr().port());
     let invitation = invitation(&story.envoys, &inspect);
-    conclude(story, invitation, redis).await
+    conclude(story, Envoys::Own(envoys), invitation, redis).await
 }
 
 async fn on_redis_cluster() -> Option<Running> {
@@ -187,29 +252,28 @@ async fn on_redis_cluster() -> Option<Running> {
             shipped("envoy/redis-cluster.yaml", &[("payments", &service), ("redis", &nodes[..SHARDS])]);
         Envoy::shipped(bootstrap).workers(2).start().await
     };
-    let envoys = [start().await, start().await];
-    let mut story = introduce(service, envoys);
+    let envoys = vec![start().await, start().await];
+    let mut story = introduce(service, &envoys);
     println!("Redis Cluster     primaries {:?}, replicas {:?}", &nodes[..SHARDS], &nodes[SHARDS..]);
     println!("configuration     envoy/redis-cluster.yaml");
     cluster::tell(&mut story, &mut cluster).await;
     let inspect = format!("redis-cli -p {} CLUSTER NODES", nodes[1].port());
     let invitation = invitation(&story.envoys, &inspect);
-    conclude(story, invitation, cluster).await
+    conclude(story, Envoys::Own(envoys), invitation, cluster).await
 }
 
-fn introduce(service: Service, envoys: [Envoy; 2]) -> Story {
+fn introduce(service: Service, envoys: &[Envoy]) -> Story {
     for (via, envoy) in envoys.iter().enumerate() {
         println!("Envoy {}           http://{}", name(via), envoy.addr());
     }
     println!("payments service  http://{}", service.origin().addr());
-    Story::new(service, envoys.into())
+    Story::new(service, envoys.iter().map(Proxy::from).collect())
 }
 
-fn invitation(envoys: &[Envoy], inspect: &str) -> String {
+fn invitation(envoys: &[Proxy], inspect: &str) -> String {
     let headers = "-H 'Host: payments.example' -H 'Idempotency-Key: mine' -H 'x-account-id: me'";
-    let curls = envoys
-        .iter()
-        .map(|envoy| format!("  curl -i http://{}/payments {headers} -d '{{}}'\n", envoy.addr()));
+    let curls =
+        envoys.iter().map(|envoy| format!("  curl -i http://{}/payments {headers} -d '{{}}'\n", envoy.addr));
     format!(
         "Everything is still running. Try it yourself; the host is part of a request's fingerprint:\n\n{}  {inspect}",
         curls.collect::<String>()
@@ -217,8 +281,12 @@ fn invitation(envoys: &[Envoy], inspect: &str) -> String {
 }
 
 /// Returns `None` if an expectation was not met.
-async fn conclude(story: Story, invitation: String, store: impl std::any::Any) -> Option<Running> {
+async fn conclude(
+    story: Story,
+    envoys: Envoys,
+    invitation: String,
+    store: impl std::any::Any,
+) -> Option<Running> {
     let met = story.conclude().await;
-    let Story { service, envoys, .. } = story;
-    met.then(|| Running { envoys, invitation, _others: Box::new((service, store)) })
+    met.then(|| Running { envoys, invitation, _others: Box::new((story.service, store)) })
 }

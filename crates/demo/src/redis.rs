@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use testkit::{PATIENCE, Protocol, Redis, begin};
+use testkit::{Envoy, PATIENCE, Redis};
 
+use crate::proxy::Proxy;
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 
@@ -14,7 +15,7 @@ const UNAVAILABLE: (u16, &str) = (503, "store-unavailable");
 const A: usize = 0;
 const B: usize = 1;
 
-pub async fn tell(story: &mut Story, redis: &mut Redis) {
+pub async fn tell(story: &mut Story, envoy_a: &mut Envoy, redis: &mut Redis) {
     let order = pay("/payments", "order-1", 1200);
     story.page.chapter("The first request reaches the service");
     let first = story.play(A, &order, Executed(201), 1).await;
@@ -26,7 +27,7 @@ pub async fn tell(story: &mut Story, redis: &mut Redis) {
         .page
         .chapter(&format!("{DUPLICATES} concurrent duplicates, half through each Envoy: one is executed"));
     story.play_duplicates(&pay("/payments", "order-2", 200), DUPLICATES).await;
-    kill_an_envoy(story, redis).await;
+    kill_an_envoy(story, envoy_a, redis).await;
 
     story.page.chapter("Redis is stopped: requests that can't be protected are not forwarded");
     redis.kill();
@@ -43,16 +44,16 @@ pub async fn tell(story: &mut Story, redis: &mut Redis) {
     story.play(A, &order, Replayed(&first), 1).await;
 }
 
-async fn kill_an_envoy(story: &mut Story, redis: &Redis) {
+async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
     story.page.chapter(
         "Envoy A is killed during a request: Envoy B waits for the end of the lease, then runs attempt 2",
     );
     let slow = pay("/payments/slow?ms=1500", "order-3", 300);
     let before = redis.ask(&["KEYS", "idem:*"]).await;
     story.show_request(A, &slow);
-    let pending = begin(&story.envoys[A], Protocol::Http1, &slow).await;
+    let pending = story.envoys[A].begin(&slow).await;
     story.service.origin().wait_executions_of("order-3", 1, PATIENCE).await;
-    story.envoys[A].kill9();
+    envoy_a.kill9();
     drop(pending);
     let killed = Instant::now();
     story.page.event("SIGKILL for Envoy A; the service had charged the card, and its response was lost");
@@ -72,7 +73,8 @@ async fn kill_an_envoy(story: &mut Story, redis: &Redis) {
     story.play(B, &slow, Replayed(&second), 2).await;
     show_record(story, redis, record, "completed", "2").await;
     story.page.event("Envoy A is started again; it knows only what Redis holds");
-    story.envoys[A].restart().await;
+    envoy_a.restart().await;
+    story.envoys[A] = Proxy::from(&*envoy_a);
     story.play(A, &slow, Replayed(&second), 2).await;
 }
 

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use testkit::{
-    Envoy, PATIENCE, Protocol, Request, Response, all_at_once, ask, burst, eventually, poll_until,
-};
+use testkit::{PATIENCE, Protocol, Request, Response, all_at_once, burst, eventually, poll_until};
 
 use crate::page::Page;
+use crate::proxy::Proxy;
 use crate::service::Service;
 
 pub enum Expected<'a> {
@@ -23,7 +22,7 @@ pub enum Expected<'a> {
 /// A service behind one or more Envoys.
 pub struct Story {
     pub service: Service,
-    pub envoys: Vec<Envoy>,
+    pub envoys: Vec<Proxy>,
     pub page: Page,
     /// How often the service ran for each caller and key.
     runs: BTreeMap<[String; 2], usize>,
@@ -35,7 +34,7 @@ pub fn pay(path: &str, key: &str, amount: u32) -> Request {
 }
 
 impl Story {
-    pub fn new(service: Service, envoys: Vec<Envoy>) -> Self {
+    pub fn new(service: Service, envoys: Vec<Proxy>) -> Self {
         Self { service, envoys, page: Page::new(), runs: BTreeMap::new() }
     }
 
@@ -48,7 +47,7 @@ impl Story {
         runs: usize,
     ) -> Response {
         self.show_request(via, request);
-        let response = ask(&self.envoys[via], Protocol::Http1, request).await;
+        let response = self.envoys[via].ask(request).await;
         self.check(request, &response, expected, runs);
         response
     }
@@ -65,7 +64,7 @@ impl Story {
         self.show_request(via, request);
         let mut refusals = 0;
         let response = poll_until(PATIENCE, "the request is executed", async || {
-            let response = ask(&self.envoys[via], Protocol::Http1, request).await;
+            let response = self.envoys[via].ask(request).await;
             if (response.status, response.header("x-idempotency-refusal")) != (refusal.0, Some(refusal.1)) {
                 return Some(response);
             }
@@ -91,7 +90,7 @@ impl Story {
         self.page.request(request, count);
         self.service.hold();
         let (share, before) = (count / self.envoys.len(), self.metric("conflicts").await);
-        let send = |envoy: &Envoy| burst(envoy.addr(), Protocol::Http1, vec![request.clone(); share]);
+        let send = |envoy: &Proxy| burst(envoy.addr, Protocol::Http1, vec![request.clone(); share]);
         let refused = async {
             eventually("a duplicate is refused", async || self.metric("conflicts").await > before).await;
             self.service.let_go();
@@ -173,7 +172,7 @@ impl Story {
     pub async fn metric(&self, name: &str) -> u64 {
         let mut sum = 0;
         for envoy in &self.envoys {
-            sum += envoy.metric(name).await;
+            sum += envoy.metrics().await.get(name).unwrap_or(&0);
         }
         sum
     }
@@ -182,8 +181,8 @@ impl Story {
     pub async fn conclude(&self) -> bool {
         let mut sums = BTreeMap::<String, u64>::new();
         for envoy in &self.envoys {
-            for (name, value) in envoy.stats("wasmcustom.idempotency.").await {
-                *sums.entry(name.replace("wasmcustom.idempotency.", "")).or_default() += value;
+            for (name, value) in envoy.metrics().await {
+                *sums.entry(name).or_default() += value;
             }
         }
         sums.retain(|_, sum| *sum > 0);

@@ -1,0 +1,78 @@
+//! The archive that `make dist` packs, here with the command under test.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use testkit::envoy::binary;
+use testkit::files::{files, project, read};
+use testkit::process::run;
+
+use super::machine::Machine;
+use crate::records::command::BINARY;
+
+/// The folders of the repository, and those of a release.
+const FOLDERS: [&str; 9] =
+    ["crates/", "deploy/", "dist/", "docs/", "envoy/", "examples/", "scripts/", "target/", "../"];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_protects_a_service_and_needs_nothing_outside_it() {
+    let machine = Machine::new();
+    let commands = machine.path("commands");
+    fs::create_dir(&commands).unwrap();
+    let command = commands.join(format!("idempotency-linux-{}", std::env::consts::ARCH));
+    run(Command::new("strip").arg(BINARY).arg("-o").arg(command));
+    run(Command::new("python3")
+        .arg(project("scripts/dist.py"))
+        .args(["pack", "--wasm", env!("EMBEDDED_MODULE"), "--commands"])
+        .arg(commands)
+        .arg("--out")
+        .arg(machine.path("release")));
+    let folder = machine.unpack(&machine.path("release"));
+
+    machine.assert_protects(folder.join("idempotency"), Some(binary())).await;
+
+    assert!(read(folder.join("README.md")).lines().count() < 40);
+    assert_examples_stay_inside(&folder);
+    assert_links_stay_inside(&folder);
+    // This example reads the module and a second file.
+    run(Command::new(binary())
+        .args(["--mode", "validate", "-c", "examples/envoy/detached-rds.yaml"])
+        .current_dir(&folder));
+}
+
+fn assert_examples_stay_inside(root: &Path) {
+    let mut named = 0;
+    for file in ["yaml", "service", "py"].map(|kind| files(root.join("examples"), kind)).concat() {
+        let text = read(&file);
+        assert!(!text.contains("make build") && !text.contains("`make "), "{}", file.display());
+        for word in text.split(|c: char| !c.is_alphanumeric() && !"./_-".contains(c)) {
+            if word == "idempotency.wasm" || FOLDERS.iter().any(|folder| word.starts_with(folder)) {
+                let from = if word.starts_with("../") { file.parent().unwrap() } else { root };
+                assert_inside(root, &from.join(word.trim_end_matches('.')), &file);
+                named += 1;
+            }
+        }
+    }
+    assert!(named > 50, "only {named} paths are named");
+}
+
+fn assert_links_stay_inside(root: &Path) {
+    let mut links = 0;
+    for page in [files(root.join("docs"), "md"), vec![root.join("README.md")]].concat() {
+        let text = read(&page);
+        let prose: String = text.split("```").step_by(2).collect();
+        for link in prose.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next()) {
+            if !link.contains("://") {
+                assert_inside(root, &page.parent().unwrap().join(link), &page);
+                links += 1;
+            }
+        }
+    }
+    assert!(links > 100, "only {links} links");
+}
+
+fn assert_inside(root: &Path, path: &Path, named_in: &Path) {
+    let is_inside = path.canonicalize().is_ok_and(|path| path.starts_with(root.canonicalize().unwrap()));
+    assert!(is_inside, "{} names {}", named_in.display(), path.display());
+}

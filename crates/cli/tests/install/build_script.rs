@@ -1,0 +1,58 @@
+//! build.rs, compiled alone and called as Cargo calls it.
+
+use std::ffi::OsStr;
+use std::process::Command;
+
+use testkit::files::project;
+use testkit::process::run;
+
+use super::stand_in;
+
+#[test]
+fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
+    let out = tempfile::tempdir().unwrap();
+    let script = out.path().join("build-script");
+    run(Command::new("rustc")
+        .args(["--edition", "2024", "-o"])
+        .arg(&script)
+        .arg(project("crates/cli/build.rs")));
+    let call = |variables: &[(&str, &OsStr)]| {
+        let output = Command::new(&script)
+            .env_remove("IDEMPOTENCY_MODULE")
+            .env("OUT_DIR", out.path())
+            .env("CARGO_MANIFEST_DIR", project("crates/cli"))
+            .env("CARGO", stand_in("cargo"))
+            .env("RUSTC", "rustc")
+            .envs(variables.iter().copied())
+            .output()
+            .unwrap();
+        (
+            output.status.success(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
+    };
+
+    let (built, said) = call(&[("RUSTC", stand_in("rustc-without-targets").as_ref())]);
+    let error = said.lines().find(|line| line.starts_with("cargo::error=")).unwrap_or_default();
+    assert!(!built && error.contains("`rustup target add wasm32-wasip1`"), "{error}");
+
+    for (file, expected) in [("Cargo.toml", "is not a Wasm module"), ("absent.wasm", "No such file")] {
+        let (built, said) = call(&[("IDEMPOTENCY_MODULE", file.as_ref())]);
+        assert!(!built && said.contains(expected), "{file}");
+    }
+
+    let outer = [
+        "CARGO_BUILD_BUILD_DIR",
+        "CARGO_ENCODED_RUSTFLAGS",
+        "CARGO_PROFILE_RELEASE_LTO",
+        "CARGO_TARGET_DIR",
+        "RUSTC_WORKSPACE_WRAPPER",
+        "RUSTFLAGS",
+    ];
+    let (built, said) = call(&outer.map(|name| (name, "of-the-outer-build".as_ref())));
+    assert!(built && !said.contains("of-the-outer-build"));
+    let workspace = project("").canonicalize().unwrap();
+    assert!(said.contains(&format!("--locked --target wasm32-wasip1 in {}\n", workspace.display())));
+    assert!(said.contains(&format!("CARGO_TARGET_DIR={}/", out.path().display())));
+    assert!(said.lines().any(|line| line.starts_with("cargo::rerun-if-changed=") && line.ends_with("/src")));
+}

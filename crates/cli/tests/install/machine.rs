@@ -1,0 +1,79 @@
+//! A new user's machine: an empty folder, an empty home, nothing on `PATH`, and no package index.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+use testkit::process::run;
+use testkit::{Origin, PATIENCE, Port, Process, Protocol, new_payment, poll_until, send_once};
+
+pub struct Machine {
+    root: TempDir,
+    listen: Port,
+    admin: Port,
+    /// Nothing listens here.
+    index: Port,
+}
+
+impl Machine {
+    pub fn new() -> Self {
+        let root = tempfile::tempdir().unwrap();
+        for folder in ["empty", "home", "bin"] {
+            fs::create_dir(root.path().join(folder)).unwrap();
+        }
+        Self { root, listen: Port::new(), admin: Port::new(), index: Port::new() }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    /// Unpacks the one archive for this kind of machine in `release`, and returns its folder.
+    pub fn unpack(&self, release: &Path) -> PathBuf {
+        let name = format!("idempotency-{}-linux-{}", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+        let archive = release.join(format!("{name}.tar.gz"));
+        run(Command::new("tar").arg("-xzf").arg(archive).current_dir(self.root.path()));
+        self.path(&name)
+    }
+
+    /// `program run`, in front of `upstream`.
+    pub fn run(&self, program: impl AsRef<OsStr>, upstream: SocketAddr) -> Command {
+        let mut command = Command::new(program);
+        command
+            .current_dir(self.path("empty"))
+            .env_clear()
+            .env("HOME", self.path("home"))
+            .env("PATH", self.path("bin"))
+            .env("PIP_INDEX_URL", format!("http://ann:secret@{}/token/simple", self.index.addr()))
+            .args(["run", "--upstream", &format!("http://{upstream}"), "--scope", "header:x-account-id"])
+            .args(["--listen", &self.listen.addr().to_string(), "--admin", &self.admin.addr().to_string()]);
+        command
+    }
+
+    /// Asserts that the service behind `program run` executes a request and its retry once.
+    pub async fn assert_protects(&self, program: impl AsRef<OsStr>, envoy_path: Option<PathBuf>) {
+        let origin = Origin::start().await;
+        let mut command = self.run(program, origin.addr());
+        command.envs(envoy_path.map(|path| ("ENVOY_PATH", path)));
+        let mut process = Process::start(command, self.path("log"));
+        poll_until(PATIENCE, "the command listens", async || {
+            assert_eq!(process.exited(), None);
+            process.log_tail().contains("listening on").then_some(())
+        })
+        .await;
+
+        let (key, request) = new_payment("/payments");
+        let send = async || send_once(self.listen.addr(), Protocol::Http1, &request).await.unwrap();
+        let (first, retry) = (send().await, send().await);
+        assert!(first.ran() && retry.replays(&first), "{first:?}, then {retry:?}");
+        assert_eq!(origin.executions_of(&key), 1);
+
+        process.terminate();
+        let status = poll_until(PATIENCE, "the command ends", async || process.exited()).await;
+        assert!(status.success(), "{status}");
+        assert_eq!(fs::read_dir(self.path("empty")).unwrap().count(), 0, "files are left in the folder");
+    }
+}

@@ -1,0 +1,68 @@
+//! Starts `idempotency run`, which `make run` has built beside this program.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use tempfile::TempDir;
+use testkit::{PATIENCE, Process, documents_of, poll_until, wait_until};
+
+use crate::proxy::Proxy;
+
+/// The command, until it is dropped.
+pub struct Started {
+    pub proxy: Proxy,
+    process: Process,
+    _folder: TempDir,
+}
+
+/// The command line without a choice of rules.
+pub fn in_front_of(upstream: &str, [listen, admin]: [SocketAddr; 2]) -> Command {
+    let program = std::env::current_exe().expect("the demo's path").with_file_name("idempotency");
+    let mut command = Command::new(program);
+    command.args(["run", "--upstream", upstream]);
+    command.args(["--listen", &listen.to_string(), "--admin", &admin.to_string()]);
+    command
+}
+
+impl Started {
+    /// Runs the command with the plugin configuration of a shipped Envoy file.
+    pub async fn with_rules_of(file: &str, upstream: SocketAddr, addresses: [SocketAddr; 2]) -> Self {
+        let bootstrap = documents_of(file).remove(0);
+        let manager = &bootstrap["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0];
+        let plugin = &manager["typed_config"]["http_filters"][0]["typed_config"]["config"];
+        let rules = plugin["configuration"]["value"].as_str().expect("a plugin configuration");
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let config = folder.path().join("idempotency.json");
+        std::fs::write(&config, rules).expect("a temporary file");
+        let mut command = in_front_of(&format!("http://{upstream}"), addresses);
+        command.arg("--config").arg(config);
+        Self::start_in(folder, command, addresses).await
+    }
+
+    pub async fn start(command: Command, addresses: [SocketAddr; 2]) -> Self {
+        Self::start_in(tempfile::tempdir().expect("a temporary folder"), command, addresses).await
+    }
+
+    async fn start_in(folder: TempDir, command: Command, [addr, admin]: [SocketAddr; 2]) -> Self {
+        let proxy = Proxy { addr, admin, log: folder.path().join("run.log") };
+        let mut started = Self { process: Process::start(command, &proxy.log), proxy, _folder: folder };
+        poll_until(PATIENCE, "`idempotency run` listens", async || {
+            assert!(started.is_running(), "`idempotency run` has ended");
+            started.proxy.log_text().contains("listening on").then_some(())
+        })
+        .await;
+        started
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.process.exited().is_none()
+    }
+}
+
+/// Lets the command stop its Envoy and remove its files.
+impl Drop for Started {
+    fn drop(&mut self) {
+        self.process.terminate();
+        wait_until(PATIENCE, "`idempotency run` ends", || self.process.exited());
+    }
+}
