@@ -87,7 +87,7 @@ pub fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let several = keys.from_stdin;
-    let (mut wanted, mut refused) = (Vec::new(), 0_usize);
+    let (mut wanted, mut refused) = (Vec::new(), keys.ambiguous);
     for key in &keys.keys {
         match read(args, job, key, session) {
             Ok(found) => wanted.push(found),
@@ -131,7 +131,8 @@ pub fn run(
     }
     progress.end();
     if several {
-        eprintln!("{} of {} records changed", keys.keys.len() - refused, keys.keys.len());
+        let named = keys.keys.len() + keys.ambiguous;
+        eprintln!("{} of {named} records changed", named - refused);
     }
     Ok(if refused > 0 { Exit::Refused } else { Exit::Ok })
 }

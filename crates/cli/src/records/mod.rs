@@ -3,6 +3,7 @@
 //! A change is fenced like the filter's writes: one script compares the record with the one shown and writes atomically.
 //! Reads use plain commands, so a read-only Redis user can run `inspect` and `list`.
 
+mod batch;
 mod change;
 mod confirm;
 pub mod progress;

@@ -56,6 +56,12 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let is_stdin = |file: &PathBuf| matches!(file.to_str(), Some("-" | "/dev/stdin" | "/dev/fd/0"));
+    if args.target.reads_stdin() && args.body.as_ref().is_some_and(is_stdin) {
+        return Err(Failure::usage(
+            "--body: standard input is used for the records, so name a file or use --data",
+        ));
+    }
     let settings = args.target.settings()?;
     let chosen = settings.as_ref().and_then(|settings| settings.rule.as_ref());
     // With a known rule, mistakes in the response are named before Redis is asked.

@@ -1,6 +1,6 @@
 //! Iterates over a store's records with SCAN.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::progress::Progress;
 use super::record::{self, Found};
@@ -20,7 +20,36 @@ pub struct Scanned {
 }
 
 /// Calls `take` once for each record whose key begins with `prefix`.
-pub fn scan(session: Session<'_>, prefix: &str, mut take: impl FnMut(Found)) -> Result<Scanned, Failure> {
+pub fn scan(session: Session<'_>, prefix: &str, take: impl FnMut(Found)) -> Result<Scanned, Failure> {
+    scan_where(session, prefix, |_| true, take)
+}
+
+/// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all begin with `prefix`.
+pub fn completions<'a>(
+    session: Session<'_>,
+    prefix: &str,
+    beginnings: &BTreeSet<&'a str>,
+) -> Result<BTreeMap<&'a str, Vec<String>>, Failure> {
+    let lengths: BTreeSet<usize> = beginnings.iter().map(|beginning| beginning.len()).collect();
+    let beginnings_of = |key: &str| -> Vec<&'a str> {
+        lengths.iter().filter_map(|length| beginnings.get(key.get(..*length)?).copied()).collect()
+    };
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    let take = |record: Found| {
+        for beginning in beginnings_of(&record.redis_key) {
+            found.entry(beginning).or_default().push(record.redis_key.clone());
+        }
+    };
+    scan_where(session, prefix, |key| !beginnings_of(key).is_empty(), take)?;
+    Ok(found)
+}
+
+fn scan_where(
+    session: Session<'_>,
+    prefix: &str,
+    is_wanted: impl Fn(&str) -> bool,
+    mut take: impl FnMut(Found),
+) -> Result<Scanned, Failure> {
     let (mut scanned, mut seen, mut progress) = (Scanned::default(), HashSet::new(), Progress::default());
     let pattern = [&*escaped(prefix), "*"].concat();
     for node in &mut session.into_nodes()? {
@@ -35,7 +64,7 @@ pub fn scan(session: Session<'_>, prefix: &str, mut take: impl FnMut(Found)) -> 
             let keys: Vec<String> = keys
                 .into_iter()
                 .filter_map(|key| String::from_utf8(key).ok())
-                .filter(|key| is_record_key(key) && seen.insert(key.clone()))
+                .filter(|key| is_record_key(key) && is_wanted(key) && seen.insert(key.clone()))
                 .collect();
             if !keys.is_empty() {
                 let read = record::read(node, &keys, false)?;

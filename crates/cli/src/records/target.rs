@@ -16,9 +16,9 @@ use idempotency::request::scope::{attribute_path, label, resolve_scope};
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
-use super::scan;
 use super::session::{self, Session};
-use crate::exit::{Exit, Failure};
+use super::{batch, scan};
+use crate::exit::Failure;
 use crate::manifest;
 
 /// Options that select a record.
@@ -59,6 +59,8 @@ pub struct Keys {
     pub keys: Vec<String>,
     /// If set, standard input is not available for the confirmation.
     pub from_stdin: bool,
+    /// The number of lines that fit several records, and so select none.
+    pub ambiguous: usize,
 }
 
 /// The settings that apply to the record.
@@ -81,28 +83,18 @@ impl Args {
         self.record.as_deref().or(self.redis_key.as_deref()).map(scan::pasted)
     }
 
+    pub fn reads_stdin(&self) -> bool {
+        self.redis_key() == Some("-")
+    }
+
     /// The selected records: one, or those on standard input.
     pub fn keys(&self, session: &session::Args) -> Result<Keys, Failure> {
-        if self.redis_key() != Some("-") {
-            return Ok(Keys { keys: vec![self.key(session)?], from_stdin: false });
+        if !self.reads_stdin() {
+            return Ok(Keys { keys: vec![self.key(session)?], from_stdin: false, ambiguous: 0 });
         }
         let lines = std::io::stdin().lines().collect::<Result<Vec<_>, _>>();
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
-        let key = |line: &String| {
-            let json = serde_json::from_str::<serde_json::Value>(line).ok();
-            let key = json.as_ref().and_then(|record| record.get("redis_key")?.as_str());
-            key.or_else(|| line.split_whitespace().next()).map(|key| scan::pasted(key).to_owned())
-        };
-        let settings = self.settings()?;
-        let mut keys = Vec::new();
-        for key in lines.iter().filter_map(key) {
-            // Each record that is missing gets its warning later, and the others are changed.
-            keys.push(match complete(&key, settings.as_ref(), session) {
-                Err(failure) if failure.exit == Exit::Findings => key,
-                completed => completed?.unwrap_or(key),
-            });
-        }
-        Ok(Keys { keys, from_stdin: true })
+        batch::keys(&lines, key_prefix(self.settings()?.as_ref()), session)
     }
 
     /// The selected record. This queries Redis only to complete a shortened key.
@@ -212,14 +204,17 @@ impl Args {
     }
 }
 
+fn key_prefix(settings: Option<&Settings>) -> &str {
+    settings.map_or("idem:", |settings| &settings.redis.key_prefix)
+}
+
 /// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
 fn complete(
     key: &str,
     settings: Option<&Settings>,
     session: &session::Args,
 ) -> Result<Option<String>, Failure> {
-    let prefix = settings.map_or("idem:", |settings| &settings.redis.key_prefix);
-    let Some(beginning) = scan::shortened(key, prefix) else { return Ok(None) };
+    let Some(beginning) = scan::shortened(key, key_prefix(settings)) else { return Ok(None) };
     let mut found = Vec::new();
     scan::scan(Session::open(session)?, &beginning, |record| found.push(record.redis_key))?;
     match found.as_slice() {

@@ -297,6 +297,53 @@ fn the_instance_of_a_refusal_selects_its_record() {
     run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
 }
 
+/// Makes a failed record whose store key begins with these digits.
+fn failed_at(redis: &RedisServer, digits: &str) -> String {
+    let key = format!("idem:{digits:0<64}");
+    redis.command(&["RENAME", &redis.failed(1), &key]);
+    key
+}
+
+#[test]
+fn a_number_in_a_table_on_standard_input_selects_no_record() {
+    let redis = RedisServer::start();
+    let key = failed_at(&redis, "12345678");
+    let lines = b"1234  3 h  failed\n12345678  3 h  failed\n1234567\n";
+    run_with(&["forget", "-", "--yes", "--redis", &redis.url()], lines, |_| {}).expect(4, "none of these");
+    assert_ne!(redis.record(&key), "");
+}
+
+#[test]
+fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
+    let redis = RedisServer::start();
+    let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"].map(|digits| failed_at(&redis, digits));
+    let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
+    let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
+    run_with(&forget, lines, |_| {})
+        .expect(4, "aaaaaaaa: several records")
+        .expect(4, "2 of 4 records changed");
+    let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
+    assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
+    run_with(&forget, b"aaaaaaaa", |_| {}).expect(4, "none of these");
+    assert_eq!(made.map(|key| redis.record(&key).is_empty()), [false, false, true, true]);
+}
+
+#[test]
+fn standard_input_cannot_have_both_the_records_and_the_body() {
+    let redis = RedisServer::start();
+    let (key, _) = failed_under(&redis, 1, "payments");
+    let before = redis.record(&key);
+    let rules = ["payments", "orders"].map(|name| json!({"name": name, "scope": "shared"}));
+    let config = Config::of(json!(rules));
+    let resolve =
+        ["resolve", "-", "--yes", "--status", "201", "--redis", &redis.url(), "--config", &config.file()];
+    for body in ["-", "/dev/stdin"] {
+        run_with(&[&resolve[..], &["--body", body]].concat(), key.as_bytes(), |_| {})
+            .expect(2, "used for the records");
+    }
+    assert_eq!(redis.record(&key), before);
+}
+
 #[test]
 fn a_record_is_resolved_by_the_rule_that_it_names() {
     let redis = RedisServer::start();

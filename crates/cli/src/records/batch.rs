@@ -1,0 +1,61 @@
+//! Selects records by the lines of standard input.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::scan;
+use super::session::{self, Session};
+use super::target::Keys;
+use crate::exit::Failure;
+
+/// How many digits of a store key the access log shows.
+const LOGGED_DIGITS: usize = 8;
+
+/// What one line names.
+struct Line {
+    word: String,
+    /// The beginning of a key in Redis, if the word stands for one.
+    beginning: Option<String>,
+}
+
+impl Line {
+    fn parse(line: &str, key_prefix: &str) -> Option<Self> {
+        let json = serde_json::from_str::<serde_json::Value>(line).ok();
+        let listed = json.as_ref().and_then(|record| record.get("redis_key")?.as_str());
+        let first = listed.or_else(|| line.split_whitespace().next())?;
+        let word = scan::pasted(first);
+        let is_instance = word != first;
+        // A count in the first column of a table looks like digits of a key too.
+        let is_logged = word == line.trim() && word.len() >= LOGGED_DIGITS;
+        let beginning = scan::shortened(&[key_prefix, word].concat(), key_prefix);
+        Some(Self { word: word.to_owned(), beginning: beginning.filter(|_| is_instance || is_logged) })
+    }
+}
+
+/// The keys that the lines name. A line that fits no record is kept, and gets its warning when it is read.
+pub fn keys(lines: &[String], key_prefix: &str, session: &session::Args) -> Result<Keys, Failure> {
+    let lines: Vec<Line> = lines.iter().filter_map(|line| Line::parse(line, key_prefix)).collect();
+    let beginnings: BTreeSet<&str> = lines.iter().filter_map(|line| line.beginning.as_deref()).collect();
+    let found = if beginnings.is_empty() {
+        BTreeMap::new()
+    } else {
+        scan::completions(Session::open(session)?, key_prefix, &beginnings)?
+    };
+    let (mut keys, mut ambiguous) = (Vec::new(), 0);
+    for Line { word, beginning } in &lines {
+        match beginning.as_deref().and_then(|beginning| found.get(beginning)).map(Vec::as_slice) {
+            None => keys.push(word.clone()),
+            Some([one]) => keys.push(one.clone()),
+            Some(all) => {
+                eprintln!(
+                    "warning: {word}: several records' keys begin with these digits: {}",
+                    all.join(", ")
+                );
+                ambiguous += 1;
+            }
+        }
+    }
+    if keys.is_empty() && ambiguous > 0 {
+        return Err(Failure::refused("none of these records can be changed"));
+    }
+    Ok(Keys { keys, from_stdin: true, ambiguous })
+}
