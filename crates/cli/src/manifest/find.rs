@@ -327,9 +327,7 @@ impl Manifest {
     fn document(&mut self, document: &Node, path: &str) {
         let placed = || Placed { path: path.to_owned(), node: document.clone() };
         let kind = document.text_of("kind");
-        if let Some(prefix) = document.get("header_prefix").filter(|it| it.text() != Some("x-envoy")) {
-            self.header_prefix = Some(Placed { path: format!("{path}header_prefix"), node: prefix.clone() });
-        }
+        self.bootstrap(document, path);
         if kind.is_some() {
             self.resources.push(placed());
         }
@@ -371,6 +369,14 @@ impl Manifest {
         self.walk(document, path, &Around::default());
     }
 
+    /// Notes the settings of a bootstrap that apply to the whole process.
+    fn bootstrap(&mut self, bootstrap: &Node, path: &str) {
+        let is_changed = |prefix: &&Node| prefix.text().is_some_and(|text| !matches!(text, "" | "x-envoy"));
+        if let Some(prefix) = bootstrap.get("header_prefix").filter(is_changed) {
+            self.header_prefix = Some(Placed { path: join(path, "header_prefix"), node: prefix.clone() });
+        }
+    }
+
     /// Searches a string that contains a whole file.
     fn embedded(&mut self, text: &Node, path: &str) {
         for document in text.parse_embedded().unwrap_or_default() {
@@ -396,6 +402,15 @@ impl Manifest {
                 if node.get("virtual_hosts").is_some() || node.text_of("applyTo").is_some_and(is_route_patch)
                 {
                     self.routes.push(placed());
+                }
+                // A /config_dump has the bootstrap as a member, and an EnvoyFilter as a patch.
+                if let Some(bootstrap) = node.get("bootstrap") {
+                    self.bootstrap(bootstrap, &join(path, "bootstrap"));
+                }
+                if node.text_of("applyTo") == Some("BOOTSTRAP")
+                    && let Some(patch) = node.at(&["patch", "value"])
+                {
+                    self.bootstrap(patch, &join(&join(path, "patch"), "value"));
                 }
                 if let Some(extensions) = node.get("bootstrap_extensions") {
                     self.extensions =

@@ -253,6 +253,17 @@ impl Node {
         Some((kind, self))
     }
 
+    /// Whether this is an extension whose type, or that of its `TypedStruct`, ends with `suffix`.
+    pub fn has_type(&self, suffix: &str) -> bool {
+        ["@type", "type_url"].iter().filter_map(|name| self.text_of(name)).any(|url| url.ends_with(suffix))
+    }
+
+    /// Whether this node, or one at any depth below it, passes the test.
+    pub fn any(&self, test: &impl Fn(&Self) -> bool) -> bool {
+        let members = self.members().iter().map(|(_, member)| member);
+        test(self) || self.items().iter().chain(members).any(|child| child.any(test))
+    }
+
     pub fn to_json(&self) -> serde_json::Value {
         match &self.value {
             Value::Null => serde_json::Value::Null,

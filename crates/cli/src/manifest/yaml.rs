@@ -41,7 +41,7 @@ pub fn as_settings(configuration: &mut Node) {
 }
 
 fn conform(node: &mut Node, kind: &Kind) {
-    let spelling = node.unquoted.as_deref().unwrap_or_default();
+    let spelling = node.unquoted.as_deref();
     match (kind, &mut node.value) {
         (Kind::Either(one, other), _) => {
             conform(node, one);
@@ -60,14 +60,18 @@ fn conform(node: &mut Node, kind: &Kind) {
         }
         // A name with nothing below it, or only comments.
         (Kind::Object(..), value @ Value::Null) => *value = Value::Map(Vec::new()),
-        (Kind::Boolean | Kind::True, value) if let Some(flag) = boolean(spelling) => {
+        (Kind::Boolean | Kind::True, value) if let Some(flag) = spelling.and_then(boolean) => {
             *value = Value::Bool(flag)
         }
-        (Kind::Text { .. }, value @ (Value::Bool(_) | Value::Integer(_) | Value::Float(_))) => {
+        (Kind::Text { .. }, value @ (Value::Bool(_) | Value::Integer(_) | Value::Float(_)))
+            if let Some(spelling) = spelling =>
+        {
             *value = Value::Text(spelling.to_owned());
         }
         // The loader explains why `1.000` is ambiguous, but only a text shows it the zeros.
-        (Kind::Integer(_) | Kind::Size(_), value @ Value::Float(_)) if looks_grouped(spelling) => {
+        (Kind::Integer(_) | Kind::Size(_), value @ Value::Float(_))
+            if let Some(spelling) = spelling.filter(|it| looks_grouped(it)) =>
+        {
             *value = Value::Text(spelling.to_owned());
         }
         _ => {}

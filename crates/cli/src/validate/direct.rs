@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, Rule};
 
-use super::{Report, active, http_options, routes};
+use super::{Report, active, http_options, reroute, routes};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
@@ -38,8 +38,6 @@ const CLUSTER_CHOICES: [&str; 4] =
 /// Extensions of a cluster that take the host from the request. Envoy hashes the `Host` header of a Wasm callout.
 const HOST_CHOICES: [&str; 5] =
     ["original_dst", "dynamic_forward_proxy", "override_host", "ring_hash", "maglev"];
-/// Filters whose code can change the route.
-const PROGRAMS: [&str; 5] = ["Lua", "Wasm", "ExternalProcessor", "DynamicModuleFilter", "GrpcJsonTranscoder"];
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let is_direct = |rule: &&Rule| rule.is_direct;
@@ -83,8 +81,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         "direct-unchecked",
         at,
         format!(
-            "{what}, so detached_direct is not fully checked: it skips rewrites, header changes and later filters, and \
-             the service gets x-envoy-internal: true unless its cluster removes that"
+            "{what}, so detached_direct is not fully checked: it skips rewrites, header changes and later filters, a \
+             retry_policy of the cluster would run a request again, and the service gets x-envoy-internal: true unless its cluster removes that"
         ),
         "validate the whole configuration of Envoy, or check it against docs/detached.md#direct-execution",
     );
@@ -113,21 +111,22 @@ impl Check<'_> {
         }
     }
 
-    /// Envoy chooses the route anew only when a filter asks for it, and a Wasm module can't ask. A matcher and
-    /// `HeaderMutation` do, to find their settings for the route.
     fn earlier_filters(&mut self, filter: &Filter, chain: &Chain, place: usize) {
-        if filter.is_native || filter.matcher.is_some() {
-            return;
+        for (kind, line) in reroute::unnoticed(filter, chain, place) {
+            self.report.error(
+                "direct-route",
+                (&chain.path, line),
+                format!("{kind} can change the route, and the Wasm module would still see the cluster of the first one"),
+                reroute::REMEDY,
+            );
         }
-        let (kinds, filters) = (chain.kinds(), chain.manager.list("http_filters"));
-        let earlier = kinds.iter().zip(filters).take(place).rev();
-        for ((kind, line), node) in earlier.take_while(|((kind, _), _)| kind != "HeaderMutation") {
-            if PROGRAMS.contains(&kind.as_str()) || clears_route(node) {
+        for earlier in chain.manager.list("http_filters").iter().take(place) {
+            if earlier.any(&|node| node.has_type(".StatefulSession")) {
                 self.report.error(
-                    "direct-route",
-                    (&chain.path, *line),
-                    format!("{kind} can change the route, and the Wasm module would still see the cluster of the first one"),
-                    "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter",
+                    "direct-skips",
+                    (&chain.path, earlier.line),
+                    "a direct execution skips the host that stateful_session chooses",
+                    "remove it, or use \"execution\": \"detached\" with it in the execution listener",
                 );
             }
         }
@@ -193,7 +192,7 @@ impl Check<'_> {
             self.report.warn(
                 "direct-unchecked",
                 (path, node.line_at(&[setting])),
-                format!("the cluster {name} is not in this file: its service gets x-envoy-internal: true unless it removes that"),
+                format!("the cluster {name} is not in this file: a retry_policy there would run a request again, and its service gets x-envoy-internal: true unless it removes that"),
                 REMOVE_INTERNAL,
             );
             return;
@@ -204,6 +203,15 @@ impl Check<'_> {
                 (&cluster.path, line),
                 format!("{name} takes its host from the request ({choice}): a direct execution fails, or goes where the client says"),
                 "use another kind of cluster, or another execution",
+            );
+        }
+        self.skipped(&cluster.node, &["lb_subset_config"], &cluster.path);
+        if let Some(line) = proxy_protocol(&cluster.node) {
+            self.report.error(
+                "direct-caller",
+                (&cluster.path, line),
+                format!("{name} sends the PROXY protocol, and a direct execution has no client's connection: the service is not told the caller's address"),
+                "use the execution \"inline\", or let the service read the caller from a header",
             );
         }
         if !removes_internal(&cluster.node) {
@@ -298,8 +306,13 @@ fn settings_of(filter: &Node) -> Option<&Node> {
     filter.get("typed_config")?.typed().map(|(_, settings)| settings)
 }
 
-fn clears_route(node: &Node) -> bool {
-    node.flag("clear_route_cache") || node.members().iter().any(|(_, member)| clears_route(member))
+/// The line of a cluster's transport socket that sends the PROXY protocol.
+fn proxy_protocol(cluster: &Node) -> Option<usize> {
+    let mut sockets =
+        ["transport_socket", "transport_socket_matches"].iter().filter_map(|name| cluster.get(name));
+    sockets
+        .find(|socket| socket.any(&|node| node.has_type(".ProxyProtocolUpstreamTransport")))
+        .map(|socket| socket.line)
 }
 
 /// Finds the setting by which a cluster takes its host from the request, and its line.

@@ -8,6 +8,7 @@ mod mesh;
 pub mod native;
 mod order;
 mod password;
+mod reroute;
 mod routes;
 mod rules;
 pub mod surroundings;
@@ -201,6 +202,7 @@ fn check(file: &File) -> Result<Report, Failure> {
             order::check(&manifest, filter, &config, &mut report);
             matcher::check(filter, &config, &mut report);
             routes::check(&manifest, filter, &config, &mut report);
+            reroute::check(&manifest, filter, &config, &mut report);
             if let StoreConfig::Redis(redis) = &config.store {
                 link::check(&manifest, filter, redis, &mut report);
             }

@@ -12,6 +12,20 @@ pub fn check(file: &File, manifest: &Manifest, report: &mut Report) {
         for holder in std::iter::once(options).chain(options.list("credentials")) {
             for name in ["auth_username", "auth_password"] {
                 let Some(source) = holder.get(name) else { continue };
+                // Only a warning, because Envoy may run in another environment.
+                if let Some(variable) = source.text_of("environment_variable")
+                    && let Some(flaw) =
+                        std::env::var_os(variable).and_then(|it| flaw_of(it.as_encoded_bytes()))
+                {
+                    report.warn(
+                        "redis-password",
+                        (&cluster.path, source.line),
+                        format!(
+                            "{name}: {variable} {flaw} here, which Envoy would send too: Redis refuses it"
+                        ),
+                        "set the variable without it",
+                    );
+                }
                 let Some(flaw) = content(file, source).as_deref().and_then(flaw_of) else { continue };
                 report.error(
                     "redis-password",

@@ -64,6 +64,7 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         "{cluster}/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
     );
     let added = json!([{"header": {"key": "x-tier", "value": "1"}}]);
+    let proxied = http_filter("ProxyProtocolUpstreamTransport", &json!({}));
     let weighted = |own: Value| {
         let cluster = patched(json!({"name": "payments", "weight": 1}), "", &own);
         json!({"weighted_clusters": {"clusters": [cluster]}})
@@ -88,6 +89,9 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         (&options, json!({"retry_policy": {"retry_on": "5xx"}}), "route-retries"),
         (MANAGER, json!({"stream_idle_timeout": "30s"}), "stream-idle-timeout"),
         ("", json!({"header_prefix": "x-acme"}), "direct-prefix"),
+        (cluster, json!({"lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}}), "direct-skips"),
+        (cluster, json!({"transport_socket": proxied}), "direct-caller"),
+        (cluster, json!({"transport_socket_matches": [{"transport_socket": proxied}]}), "direct-caller"),
     ] {
         assert_eq!(
             findings(&[&patched(file.clone(), pointer, &patch)]),
@@ -118,17 +122,72 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
     let bare = json!({"name": "idempotency", "typed_config": own["typed_config"]["extension_config"]["typed_config"]});
     let [lua, rbac, mutation] = ["Lua", "RBAC", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
     let rerouting = http_filter("ExtAuthz", &json!({"clear_route_cache": true}));
+    let wrapped = http_filter("ExtensionWithMatcher", &json!({"extension_config": lua}));
+    let discovered = json!({"name": "later", "config_discovery": {"type_urls": []}});
+    let [golang, session] =
+        ["golang.v3alpha.Config", "StatefulSession"].map(|kind| http_filter(kind, &json!({})));
+    let disabled = patched(mutation.clone(), "", &json!({"disabled": true}));
     for (filters, expected) in [
         (json!([own, rbac, router]), &["error filter-order", "error direct-filters"][..]),
         (json!([own, lua, router]), &["error direct-filters"]),
         (json!([lua, bare, router]), &["error direct-route"]),
         (json!([rerouting, bare, router]), &["error direct-route"]),
+        (json!([wrapped, bare, router]), &["error direct-route"]),
+        (json!([discovered, bare, router]), &["error direct-route"]),
+        (json!([golang, bare, router]), &["error direct-route"]),
+        (json!([lua, disabled, bare, router]), &["error direct-route"]),
+        (json!([session, own, router]), &["error direct-skips"]),
         (json!([rbac, bare, router]), &[]),
         (json!([lua, mutation, bare, router]), &[]),
         (json!([lua, own, router]), &[]),
     ] {
         *file.pointer_mut(&pointer).unwrap() = filters.clone();
         assert_eq!(findings(&[&file]), expected, "{filters}");
+    }
+}
+
+#[test]
+fn route_metadata_behind_a_filter_that_changes_the_route_is_a_warning() {
+    let inline: Value = value_of(&super::read("envoy/embedded.yaml"));
+    let pointer = format!("{MANAGER}/http_filters");
+    let router = http_filter("Router", &json!({}));
+    let filters = inline.pointer(&pointer).unwrap().as_array().unwrap();
+    let own = filters.iter().find(|filter| filter["name"].as_str().unwrap().contains("idempotency")).unwrap();
+    let bare = own["typed_config"].get("extension_config").unwrap_or(own);
+    let [lua, mutation] = ["Lua", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
+    for (metadata, filters, expected) in [
+        (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["warning route-stale"][..]),
+        (json!({"idempotency": {"rule": "payments"}}), json!([lua, bare, router]), &["warning route-stale"]),
+        (json!({"idempotency": {"off": true}}), json!([lua, mutation, bare, router]), &[]),
+        (json!({"idempotency": {"off": true}}), json!([bare, router]), &[]),
+        (json!({"other": {"off": true}}), json!([lua, bare, router]), &[]),
+    ] {
+        let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
+        let mut file = patched(inline.clone(), &route, &json!({"metadata": {"filter_metadata": metadata}}));
+        *file.pointer_mut(&pointer).unwrap() = filters.clone();
+        let mut found = findings(&[&file]);
+        found.retain(|finding| finding.contains("route-stale"));
+        assert_eq!(found, expected, "{metadata} {filters}");
+    }
+}
+
+#[test]
+fn a_header_prefix_is_found_in_a_config_dump_and_in_a_patch() {
+    let file = whole("wasm");
+    let dump = |prefix: &str| json!({"configs": [{"bootstrap": patched(file.clone(), "", &json!({"header_prefix": prefix}))}]});
+    assert_eq!(findings(&[&dump("x-acme")]), ["error direct-prefix"]);
+    assert_eq!(findings(&[&dump("")]), [""; 0]);
+    let patch = json!({"applyTo": "BOOTSTRAP", "patch": {"operation": "MERGE", "value": {"header_prefix": "x-acme"}}});
+    let resource = json!({"kind": "EnvoyFilter", "spec": {"configPatches": [patch]}});
+    assert!(findings(&[&file, &resource]).contains(&"error direct-prefix".to_owned()));
+}
+
+#[test]
+fn the_retries_of_a_cluster_that_is_not_in_the_file_are_named() {
+    let action = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0/route");
+    let scratch = Scratch::new();
+    for file in [plugin(), patched(whole("wasm"), &action, &json!({"cluster": "elsewhere"}))] {
+        run(&["validate", &scratch.put("file.json", &file.to_string())]).expect(0, "retry_policy");
     }
 }
 

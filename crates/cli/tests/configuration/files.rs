@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::{Envoy, Protocol, Request, ask, unique_key};
 
 use super::{Scratch, read};
-use crate::records::command::{Ended, run};
+use crate::records::command::{Ended, run, run_with};
 
 const JSON: &str = r#"{
   "store": { "shared_data": {} },
@@ -188,6 +188,18 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     }
     check("inline_bytes: aHVudGVyMgo=").expect(1, "the value ends with a newline");
     check("filename: in-the-container.txt").expect(0, "");
+    let validated = run_with(&["validate", "-"], read("envoy/redis-tls.yaml").as_bytes(), |command| {
+        command.env("REDIS_PASSWORD", "hunter2\n");
+    });
+    assert!(!validated.expect(0, "REDIS_PASSWORD ends with a newline").out.contains("hunter2"));
+}
+
+#[test]
+fn a_tagged_value_keeps_its_type() {
+    for value in ["!!int 5", "!!bool true", "!!float 1.5"] {
+        validate("plugin.yaml", YAML.replace("010", value)).expect(1, "rules[0].namespace");
+    }
+    validate("plugin.yaml", YAML.replace("010", "!!str 5")).expect(0, "ok");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
