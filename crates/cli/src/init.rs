@@ -104,9 +104,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let yaml = yaml(&args.scope, &args.execution, size, record_ttl);
     let name = args.file.display().to_string();
     let file = manifest::File { name: name.clone(), bytes: yaml.clone().into_bytes() };
-    let config = config::load(&crate::run::plugin::json_of(&crate::run::plugin::source(&file)?)).map_err(
-        |errors| Failure::usage(format!("these options give a configuration with a mistake: {errors}")),
-    )?;
+    let config = config::load(&manifest::plain_json(&file.plugin(None)?)).map_err(|errors| {
+        Failure::usage(format!("these options give a configuration with a mistake: {errors}"))
+    })?;
     let text = if name == "-" {
         yaml.clone()
     } else {

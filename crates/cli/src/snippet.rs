@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use envoy_configuration::{EXECUTION, GATEWAY, LINK, NATIVE, Parts, REDIS_CLUSTER, SNIPPET};
-use idempotency::config::{Config, StoreConfig};
+use idempotency::config::{Config, InFlight, StoreConfig};
 
 use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
@@ -149,7 +149,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     if let (Some(cluster), Some(longest)) = (&config.execute_cluster, longest_execution) {
         parts.set("execution_name", cluster);
-        parts.set("execution_idle", format!("{}s", longest.saturating_add(10).max(20)));
+        parts.set("execution_idle", format!("{}s", idle_seconds(longest)));
     }
     if let Some(longest) = longest_execution.filter(|_| active(&config).any(|rule| rule.is_direct)) {
         parts.set("direct_idle", format!("{}s", longest.saturating_add(10).max(20)));
@@ -160,6 +160,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             );
         }
     }
+    outlast_waiting(&mut parts, &config, longest_execution);
     if args.skip_uncovered {
         skip_other_paths(&mut parts, &config);
     }
@@ -176,6 +177,20 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         output.print(&(text + "\n"));
     }
     Ok(Exit::Ok)
+}
+
+/// Raises the idle timeout if it would end a duplicate that still waits.
+fn outlast_waiting(parts: &mut Parts, config: &Config, longest_execution: Option<u64>) {
+    let waiting = active(config).filter(|rule| rule.in_flight == InFlight::Wait);
+    let wait = waiting.map(|rule| rule.wait_timeout.as_secs()).max().unwrap_or(0);
+    if wait >= idle_seconds(longest_execution.unwrap_or(0)) {
+        parts.set("execution_idle", format!("{}s", idle_seconds(wait)));
+    }
+}
+
+/// The idle timeout for requests that may be idle for so many seconds.
+fn idle_seconds(longest: u64) -> u64 {
+    longest.saturating_add(10).max(20)
 }
 
 /// Skips the filter for plain paths that have no rule's prefix.

@@ -12,4 +12,5 @@
 mod configuration;
 mod install;
 mod records;
+mod run;
 mod runbooks;

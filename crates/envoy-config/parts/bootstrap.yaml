@@ -83,6 +83,7 @@ filter_chains:
       # Removes the x-envoy-* headers that clients send. Some of them ask for retries.
       use_remote_address: true
       {{idle}}
+      {{upgrades}}
       access_log:
       - name: envoy.access_loggers.stdout
         typed_config:
@@ -100,6 +101,7 @@ filter_chains:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
       {{routes}}
 --- # socket_options
+--- # upgrades
 --- # log_format
 # The last field is the filter's: outcome, rule, attempt, and the first 8 hex digits of the store key.
 text_format_source:
@@ -109,7 +111,9 @@ text_format_source:
 2097152
 --- # idle
 # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above the route's timeout.
-stream_idle_timeout: 20s
+stream_idle_timeout: {{execution_idle}}
+--- # execution_idle
+20s
 --- # http_filter
 {{filter}}
 --- # filter

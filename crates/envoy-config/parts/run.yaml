@@ -17,6 +17,8 @@ pipe: { path: {{admin_path}} }
 --- # socket_options
 # Otherwise a second Envoy can listen on the same port, and get the retries of this one's requests.
 enable_reuse_port: false
+--- # upgrades
+upgrade_configs: [ { upgrade_type: websocket } ]
 --- # log_format
 json_format:
   time: "%START_TIME%"

@@ -79,6 +79,35 @@ impl File {
         }
     }
 
+    /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
+    pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, Failure> {
+        let mut filters = self.manifest()?.filters;
+        filters.retain(|found| filter.is_none_or(|name| name == found.name));
+        // What a module is loaded with counts before a ConfigMap that only holds a configuration.
+        if filters.iter().any(|found| found.host != Host::None) {
+            filters.retain(|found| found.host != Host::None);
+        }
+        if filters.len() > 1 {
+            let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();
+            let message =
+                format!("{}: several filters, choose one with --filter: {}", self.name, names.join(", "));
+            return Err(Failure::usage(message));
+        }
+        let only = filters.pop().map(|found| found.plugin);
+        only.ok_or_else(|| Failure::usage(format!("{}: there is no such filter in it", self.name)))
+    }
+
+    /// The loader's messages about a configuration in this file, each with its line.
+    pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> Failure {
+        let line = |error: &config::ConfigError| {
+            let line = plugin.line_of(&error.path, &error.message);
+            let advice = plugin.advice(&error.message);
+            let between = if advice.is_empty() { "" } else { ": " };
+            format!("{}: line {line}: {error}{between}{advice}", self.name)
+        };
+        Failure::usage(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
+    }
+
     /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
     fn is_meant_as_json(&self, text: &str) -> bool {
         match Path::new(&self.name).extension().and_then(OsStr::to_str) {
@@ -135,35 +164,15 @@ pub struct Loaded {
 /// Loads a valid plugin configuration from a file. `filter` selects one if there are several.
 pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
     let file = File::read(path)?;
-    let mut filters = file.manifest()?.filters;
-    filters.retain(|found| filter.is_none_or(|name| name == found.name));
-    // What a module is loaded with counts before a ConfigMap that only holds a configuration.
-    if filters.iter().any(|found| found.host != Host::None) {
-        filters.retain(|found| found.host != Host::None);
-    }
-    let plugin = match filters.as_slice() {
-        [one] => &one.plugin,
-        [] => return Err(Failure::usage(format!("{}: there is no such filter in it", file.name))),
-        all => {
-            let names: Vec<&str> = all.iter().map(|filter| filter.name.as_str()).collect();
-            let message =
-                format!("{}: several filters, choose one with --filter: {}", file.name, names.join(", "));
-            return Err(Failure::usage(message));
-        }
-    };
-    let json = plugin.yaml_as_json().unwrap_or_else(|| plugin.json.clone());
-    match config::load(&json) {
-        Ok(config) => Ok(Loaded { json: String::from_utf8_lossy(without_mark(&json)).into_owned(), config }),
-        Err(errors) => {
-            let line = |error: &config::ConfigError| {
-                let line = plugin.line_of(&error.path, &error.message);
-                let advice = plugin.advice(&error.message);
-                let between = if advice.is_empty() { "" } else { ": " };
-                format!("{}: line {line}: {error}{between}{advice}", file.name)
-            };
-            Err(Failure::usage(errors.0.iter().map(line).collect::<Vec<_>>().join("\n")))
-        }
-    }
+    let plugin = file.plugin(filter)?;
+    let json = plain_json(&plugin);
+    let config = config::load(&json).map_err(|errors| file.mistakes(&plugin, &errors.0))?;
+    Ok(Loaded { json: String::from_utf8_lossy(&json).into_owned(), config })
+}
+
+/// A plugin configuration as JSON without a byte order mark, however it is written.
+pub fn plain_json(plugin: &Plugin) -> Vec<u8> {
+    plugin.yaml_as_json().unwrap_or_else(|| without_mark(&plugin.json).to_vec())
 }
 
 fn without_mark(bytes: &[u8]) -> &[u8] {

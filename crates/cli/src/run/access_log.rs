@@ -40,7 +40,6 @@ pub enum Contact {
     Answered,
     NoConnection,
     NoHandshake,
-    CertificateRefused,
 }
 
 impl Entry {
@@ -68,9 +67,7 @@ impl Entry {
             Some(Contact::Answered)
         } else if !self.flags.split(',').any(|flag| ["UF", "UH"].contains(&flag)) {
             None
-        } else if failure.contains("CERTIFICATE_VERIFY_FAILED") {
-            Some(Contact::CertificateRefused)
-        } else if failure.contains("SSL") {
+        } else if failure.contains("TLS_error") {
             Some(Contact::NoHandshake)
         } else {
             Some(Contact::NoConnection)

@@ -39,7 +39,9 @@ pub fn refusal(first: &Config, new: &Config) -> Option<String> {
 /// How retries of the requests that ran under `old` fare worse under `new`.
 pub fn consequences(old: &Config, new: &Config) -> Vec<String> {
     let enforced = old.rules.iter().filter(|rule| rule.mode == Mode::Enforce);
-    enforced.filter_map(|rule| Some(format!("rule {}: {}", rule.name, consequence(rule, new)?))).collect()
+    enforced
+        .filter_map(|rule| Some(format!("rule {}: {}", rule.name, consequence(rule, old, new)?)))
+        .collect()
 }
 
 fn table_change(old: &SharedDataConfig, new: &SharedDataConfig) -> Option<&'static str> {
@@ -51,12 +53,14 @@ fn table_change(old: &SharedDataConfig, new: &SharedDataConfig) -> Option<&'stat
     changes.into_iter().find_map(|(setting, is_changed)| is_changed.then_some(setting))
 }
 
-fn consequence(old: &Rule, config: &Config) -> Option<String> {
+fn consequence(old: &Rule, before: &Config, after: &Config) -> Option<String> {
     // A record doesn't depend on the name of its rule, so a renamed rule keeps its records.
-    let named = config.rules.iter().find(|new| new.name == old.name);
-    let successor = named.or_else(|| config.rules.iter().find(|new| key_change(old, new).is_none()));
+    let is_renamed =
+        |new: &Rule| before.rules.iter().all(|rule| rule.name != new.name) && key_change(old, new).is_none();
+    let named = after.rules.iter().find(|new| new.name == old.name);
+    let successor = named.or_else(|| after.rules.iter().find(|new| is_renamed(new)));
     let Some(new) = successor.filter(|new| new.mode == Mode::Enforce) else {
-        return Some("it is no longer enforced, so retries of earlier requests run again".to_owned());
+        return Some("it is no longer enforced, so retries of its requests can run again".to_owned());
     };
     if let Some(setting) = key_change(old, new) {
         return Some(format!("its {setting} has changed, so retries of earlier requests run again"));

@@ -1,6 +1,6 @@
 //! The private folder with Envoy's configuration. No secret is written to it.
 
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -33,6 +33,8 @@ const LONGEST_PARENT: usize = 64;
 /// It is removed on drop.
 pub struct Folder {
     directory: TempDir,
+    /// `systemd-tmpfiles` deletes old files in /tmp, but not those in a locked folder.
+    _lock: Option<File>,
     parts: Parts,
 }
 
@@ -50,7 +52,8 @@ impl Folder {
             Some(_) => &[EXECUTION, LINK, RUN],
         };
         let directory = directory.map_err(|error| unwritable(&parent, &error))?;
-        let mut folder = Self { directory, parts: Parts::new(files) };
+        let lock = File::open(directory.path()).ok().filter(|opened| opened.try_lock().is_ok());
+        let mut folder = Self { directory, _lock: lock, parts: Parts::new(files) };
         folder.parts = folder.fill(setup, plugin)?;
         folder.write(MODULE, crate::module::BYTES)?;
         folder.write(BOOTSTRAP, folder.parts.text("file"))?;

@@ -7,7 +7,7 @@ mod envoy;
 pub mod envoy_binary;
 mod folder;
 mod network;
-pub mod plugin;
+mod plugin;
 mod redis;
 mod report;
 mod signals;
@@ -72,11 +72,11 @@ struct Setup<'a> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let mut report = Report::new(output);
-    Ok(serve(args, &mut report).unwrap_or_else(|failure| report.failure(&failure)))
+    let report = Report::new(output);
+    Ok(serve(args, &report).unwrap_or_else(|failure| report.failure(&failure)))
 }
 
-fn serve(args: &Args, report: &mut Report<'_>) -> Result<Exit, Failure> {
+fn serve(args: &Args, report: &Report<'_>) -> Result<Exit, Failure> {
     let upstream = Address::upstream(&args.upstream)?;
     let file = match (&args.config, &args.scope) {
         (Some(path), _) => File::read(path)?,

@@ -35,22 +35,17 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    pub(super) fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Failure> {
-        let source = source(file)?;
-        let mistakes = |errors: Vec<ConfigError>| {
-            let line = |error: &ConfigError| match setup.args.config {
-                Some(_) => {
-                    format!("{}: line {}: {error}", file.name, source.line_of(&error.path, &error.message))
-                }
-                None => format!("{}: {}", file.name, error.message),
-            };
-            Failure::usage(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
+    pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Failure> {
+        let source = file.plugin(None)?;
+        let mistakes = |errors: Vec<ConfigError>| match (&setup.args.config, errors.first()) {
+            // Without a file, a line and a setting would mean nothing to the user.
+            (None, Some(error)) => Failure::usage(format!("{}: {}", file.name, error.message)),
+            _ => file.mistakes(&source, &errors),
         };
-        let written = json_of(&source);
+        let written = manifest::plain_json(&source);
         // Only the text as it is written shows a syntax error, or a repeated field.
         let mut errors = config::load(&written).err().map_or_else(Vec::new, |errors| errors.0);
-        let text = written.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&written);
-        let Ok(mut top) = serde_json::from_slice::<Object>(text) else { return Err(mistakes(errors)) };
+        let Ok(mut top) = serde_json::from_slice::<Object>(&written) else { return Err(mistakes(errors)) };
         errors.retain(|error| !is_provided(error));
         if !errors.is_empty() {
             return Err(mistakes(errors));
@@ -92,18 +87,6 @@ impl Plugin {
         let wait = waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default();
         wait + self.timeout.max(self.execute_timeout.unwrap_or_default()) + Duration::from_secs(10)
     }
-}
-
-/// The one configuration in a file.
-pub fn source(file: &File) -> Result<manifest::Plugin, Failure> {
-    let [filter] = <[_; 1]>::try_from(file.manifest()?.filters)
-        .map_err(|_| Failure::usage(format!("{}: expected the configuration of one filter", file.name)))?;
-    Ok(filter.plugin)
-}
-
-/// A configuration as JSON, however it is written.
-pub fn json_of(plugin: &manifest::Plugin) -> Vec<u8> {
-    plugin.yaml_as_json().unwrap_or_else(|| plugin.json.clone())
 }
 
 /// Whether the mistake is the lack of something that the command adds.

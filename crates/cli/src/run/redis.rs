@@ -116,10 +116,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads a password without the line break that `echo` and editors add.
+/// Reads a password without the line break and the byte order mark that `echo` and editors add.
 fn read_password(path: &Path) -> Result<String, Failure> {
     let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
-    match std::fs::read_to_string(path).map_err(|error| wrong(&error))?.trim_end_matches(['\r', '\n']) {
+    let text = std::fs::read_to_string(path).map_err(|error| wrong(&error))?;
+    match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
         "" => Err(wrong(&"the file is empty: write the password of Redis into it")),
         password => Ok(password.to_owned()),
     }

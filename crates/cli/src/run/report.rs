@@ -21,13 +21,11 @@ const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
 pub struct Report<'a> {
     output: &'a Output,
-    /// The latest contact with the service, so that an outage is reported once.
-    contact: Contact,
 }
 
 impl<'a> Report<'a> {
     pub const fn new(output: &'a Output) -> Self {
-        Self { output, contact: Contact::Answered }
+        Self { output }
     }
 
     pub fn listening(
@@ -86,22 +84,16 @@ impl<'a> Report<'a> {
         self.event("request", json!(request), &format!("{text}{DIM:#}"));
     }
 
-    /// Warns when the service can no longer be reached.
-    pub fn contact(&mut self, upstream: &Address, contact: Contact) {
-        if std::mem::replace(&mut self.contact, contact) == contact {
-            return;
-        }
+    /// Warns unless the service has answered.
+    pub fn contact(&self, upstream: &Address, contact: Contact) {
         self.warning(&match contact {
             Contact::Answered => return,
             Contact::NoConnection => {
                 format!("can't reach {upstream}, so requests get 503: start the service, or correct --upstream")
             }
             Contact::NoHandshake => format!(
-                "the TLS handshake with {upstream} fails, so requests get 503: if the service has no TLS, use http:// in --upstream"
-            ),
-            Contact::CertificateRefused => format!(
-                "the certificate of {upstream} is not trusted, so requests get 503: use the name that it has in --upstream, and \
-                 put the file of a private authority into SSL_CERT_FILE"
+                "TLS with {upstream} fails, so requests get 503: use the name of its certificate in --upstream, put the file of a \
+                 private authority into SSL_CERT_FILE, or use http:// if it has no TLS"
             ),
         });
     }

@@ -23,16 +23,19 @@ use crate::manifest::File;
 const TICK: Duration = Duration::from_millis(100);
 /// How long Envoy may take to start, or to answer a change.
 const PATIENCE: Duration = Duration::from_secs(60);
+const REQUIREMENT: &str = "it needs Envoy 1.36 or newer with V8, which ENVOY_PATH can name";
 const FILTER_STATS: &str = "^extension_config_discovery.http_filter.idempotency.";
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 /// Requests at either listener, claims, and results that the store has not accepted.
 const WORK_STATS: &str =
     r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox)$";
+/// The filter's warning that two filters may share a table. Here the second always replaces the first.
+const SHARED_TABLE: &str = "was opened by a configuration with other rules";
 
-pub struct Supervisor<'a, 'output> {
+pub struct Supervisor<'a> {
     setup: &'a Setup<'a>,
     folder: &'a Folder,
-    report: &'a mut Report<'output>,
+    report: &'a Report<'a>,
     envoy: Envoy,
     admin: Admin,
     signals: Signals,
@@ -43,8 +46,17 @@ pub struct Supervisor<'a, 'output> {
     version: usize,
     /// The longest time that a request may take, under any configuration so far.
     longest: Duration,
+    /// The latest contact with the service, so that an outage is reported once.
+    contact: Contact,
     /// While Envoy loads a configuration, its log is kept here, as the reason of a failure.
     held_log: Option<Vec<String>>,
+}
+
+/// How many filters Envoy has taken, and how many it has not.
+#[derive(PartialEq, Eq)]
+struct FilterAnswers {
+    loaded: u64,
+    rejected: u64,
 }
 
 /// Why a wait ended without its result.
@@ -52,16 +64,18 @@ enum Interruption {
     Signal,
     Deadline,
     EnvoyEnded,
+    /// Envoy runs, but has rejected the first filter.
+    NoFilter,
 }
 
-impl<'a, 'output> Supervisor<'a, 'output> {
+impl<'a> Supervisor<'a> {
     pub fn new(
         setup: &'a Setup<'a>,
         plugin: Plugin,
         envoy: Envoy,
         folder: &'a Folder,
         signals: Signals,
-        report: &'a mut Report<'output>,
+        report: &'a Report<'a>,
     ) -> Self {
         let (admin, first, longest) = (Admin::of(folder), plugin.config.clone(), plugin.patience());
         Self {
@@ -75,6 +89,7 @@ impl<'a, 'output> Supervisor<'a, 'output> {
             plugin,
             version: 0,
             longest,
+            contact: Contact::Answered,
             held_log: Some(Vec::new()),
         }
     }
@@ -88,13 +103,19 @@ impl<'a, 'output> Supervisor<'a, 'output> {
                 PATIENCE.as_secs(),
                 self.reason()
             ))),
+            Err(Interruption::NoFilter) => {
+                Err(Failure::usage(format!("Envoy did not load the filter ({REQUIREMENT}){}", self.reason())))
+            }
             Err(Interruption::EnvoyEnded) => Err(self.ended()),
         }
     }
 
     fn start(&mut self) -> Result<(), Interruption> {
-        let is_reachable = network::reach(&self.setup.upstream).is_ok();
         let listen = self.wait(Some(PATIENCE), Admin::listening)?;
+        if self.wait(Some(PATIENCE), filter_answers)?.rejected > 0 {
+            self.relay(TICK)?;
+            return Err(Interruption::NoFilter);
+        }
         if self.setup.redis.is_some() {
             // Envoy doesn't wait for the slots of a Redis Cluster.
             self.wait(Some(PATIENCE), |admin| {
@@ -110,8 +131,8 @@ impl<'a, 'output> Supervisor<'a, 'output> {
             self.report
                 .warning("everybody who reaches --admin can stop Envoy: keep that address away from clients");
         }
-        if !is_reachable && network::reach(&self.setup.upstream).is_err() {
-            self.report.contact(&self.setup.upstream, Contact::NoConnection);
+        if network::reach(&self.setup.upstream).is_err() {
+            self.report_contact(Contact::NoConnection);
         }
         Ok(())
     }
@@ -157,19 +178,15 @@ impl<'a, 'output> Supervisor<'a, 'output> {
 
     /// Gives Envoy the filter and then its routes, and waits until it uses them.
     fn push(&mut self, plugin: &Plugin) -> Result<Result<(), Failure>, Interruption> {
-        let answers = |admin: &Admin| {
-            let stats = admin.stats(FILTER_STATS)?;
-            Some((stats.sum(".config_reload"), stats.sum(".update_rejected") + stats.sum(".update_failure")))
-        };
         let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
         let (before, routes_before) =
-            self.wait(Some(PATIENCE), |admin| answers(admin).zip(route_updates(admin)))?;
+            self.wait(Some(PATIENCE), |admin| filter_answers(admin).zip(route_updates(admin)))?;
         self.version += 1;
         if let Err(failure) = self.folder.write_filter(plugin, self.version) {
             return Ok(Err(failure));
         }
-        let after = self.wait(Some(PATIENCE), |admin| answers(admin).filter(|now| *now != before))?;
-        if after.1 > before.1 {
+        let after = self.wait(Some(PATIENCE), |admin| filter_answers(admin).filter(|now| *now != before))?;
+        if after.rejected > before.rejected {
             // The reason is in the log, which arrives by another way.
             self.relay(TICK)?;
             return Ok(Err(Failure::usage("Envoy rejected it")));
@@ -197,20 +214,21 @@ impl<'a, 'output> Supervisor<'a, 'output> {
             let is_idle = is_closed && admin.stats(WORK_STATS).is_some_and(|stats| stats.sum("") == 0);
             (std::mem::replace(&mut was_idle, is_idle) && is_idle).then_some(())
         });
-        let unfinished = match drained {
-            Ok(()) => 0,
+        let is_stored = match drained {
+            Ok(()) => true,
             Err(Interruption::EnvoyEnded) => return Err(self.ended()),
-            Err(Interruption::Signal | Interruption::Deadline) => self
+            // What is left may be requests without a claim, such as downloads.
+            Err(_) => self
                 .admin
                 .stats(WORK_STATS)
-                .map_or(0, |stats| stats.sum(".in_flight").max(stats.sum(".outbox"))),
+                .is_some_and(|stats| stats.sum(".in_flight") + stats.sum(".outbox") == 0),
         };
         self.envoy.terminate();
         let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
-        if unfinished > 0 {
-            return Err(Failure::findings(format!(
-                "stopped before the results of all requests were stored: {unfinished} may have run, and count as after a crash"
-            )));
+        if !is_stored {
+            let message =
+                "stopped before all results were stored: those requests may have run, as after a crash";
+            return Err(Failure::findings(message.to_owned()));
         }
         self.report.stopped();
         Ok(Exit::Ok)
@@ -257,15 +275,26 @@ impl<'a, 'output> Supervisor<'a, 'output> {
             self.report.request(&request);
         }
         if let Some(contact) = entry.contact() {
-            self.report.contact(&self.setup.upstream, contact);
+            self.report_contact(contact);
         }
+    }
+
+    fn report_contact(&mut self, contact: Contact) {
+        if std::mem::replace(&mut self.contact, contact) == contact {
+            return;
+        }
+        // Of several addresses of a name, Envoy only reports how the last one failed.
+        let upstream = &self.setup.upstream;
+        let is_tls = contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
+        self.report.contact(upstream, if is_tls { Contact::NoHandshake } else { contact });
     }
 
     fn report_log(&mut self, line: &str) {
         // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
         let message =
             line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": ")).map_or(line, |(_, own)| own);
-        if message.trim().is_empty() || self.plugin.warnings.iter().any(|warning| warning == message) {
+        let is_known = self.plugin.warnings.iter().any(|warning| warning == message);
+        if is_known || message.trim().is_empty() || message.contains(SHARED_TABLE) {
             return;
         }
         match &mut self.held_log {
@@ -293,9 +322,14 @@ impl<'a, 'output> Supervisor<'a, 'output> {
     fn ended(&mut self) -> Failure {
         let status = self.envoy.kill().map_or_else(|error| error.to_string(), |status| status.to_string());
         if self.held_log.is_some() && self.version == 0 {
-            let advice = "it must be version 1.36 or newer, with V8; ENVOY_PATH names another";
-            return Failure::usage(format!("Envoy did not start ({status}); {advice}{}", self.reason()));
+            return Failure::usage(format!("Envoy did not start ({status}; {REQUIREMENT}){}", self.reason()));
         }
         Failure::findings(format!("Envoy has ended ({status}): start the command again{}", self.reason()))
     }
+}
+
+fn filter_answers(admin: &Admin) -> Option<FilterAnswers> {
+    let stats = admin.stats(FILTER_STATS)?;
+    let rejected = stats.sum(".update_rejected") + stats.sum(".update_failure");
+    Some(FilterAnswers { loaded: stats.sum(".config_reload"), rejected })
 }

@@ -11,6 +11,8 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
     run(&["--version"]).expect(0, env!("CARGO_PKG_VERSION"));
     let help = run(&["--help"]).expect(0, "Exit codes:").out;
     for name in [
+        "run",
+        "init",
         "validate",
         "envoy-snippet",
         "schema",

@@ -1,0 +1,77 @@
+//! What keeps `run` from starting gets one sentence that says what to do.
+
+use std::net::TcpListener;
+
+use testkit::{Port, RedisServer};
+
+use crate::configuration::Scratch;
+use crate::records::command::{Ended, run_with};
+
+/// Runs the command without an Envoy, and with defaults for the options that are not given.
+fn run(arguments: &[&str], password: &str) -> Ended {
+    let upstream = Port::new();
+    let upstream = format!("http://{}", upstream.addr());
+    let mut all = vec!["run"];
+    for default in [["--upstream", &upstream], ["--listen", "0"], ["--scope", "shared"]] {
+        let is_replaced =
+            arguments.contains(&default[0]) || (default[0] == "--scope" && arguments.contains(&"--config"));
+        all.extend(default.iter().filter(|_| !is_replaced));
+    }
+    run_with(&[&all, arguments].concat(), b"", |command| {
+        command.env("ENVOY_PATH", "/nowhere/envoy").env("REDIS_PASSWORD", password);
+    })
+}
+
+#[test]
+fn each_mistake_gets_one_line_without_a_secret() {
+    let (scratch, redis) = (Scratch::new(), RedisServer::start_with(&["--requirepass", "other"]));
+    let (listener, free) = (TcpListener::bind("127.0.0.1:0").unwrap(), Port::new());
+    let (busy, free, redis) =
+        (listener.local_addr().unwrap().to_string(), free.addr().to_string(), redis.url());
+    let with_password = redis.replace("://", "://idem:sesame@");
+    let repeated =
+        scratch.put("repeated.json", r#"{"rules": [{"name": "a", "name": "b", "scope": "shared"}]}"#);
+    let native =
+        r#"{"store": {"redis": {"url": "redis://127.0.0.1"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
+    let native = scratch.put("native.json", native);
+    for (arguments, password, code, advice) in [
+        (&[][..], "", 2, "ENVOY_PATH"),
+        (&["--listen", &busy], "", 2, "choose another port with --listen"),
+        (&["--admin", &busy], "", 2, "choose another port with --admin"),
+        (&["--listen", &free, "--upstream", &free], "", 2, "choose another --listen"),
+        (&["--upstream", "http://idem:sesame@127.0.0.1"], "", 2, "leave out the user and the password"),
+        (&["--upstream", "http://127.0.0.1/api"], "", 2, "leave out the path"),
+        (&["--upstream", "ftp://127.0.0.1"], "", 2, "expected HOST:PORT, http://"),
+        (&["--scope", "header:two words"], "", 2, "--scope: got \"two words\""),
+        (&["--redis", &redis], "sesame", 3, "the password is refused: check"),
+        (&["--redis", &redis], "", 3, "set REDIS_PASSWORD"),
+        (&["--redis", &free], "", 3, "whether Redis runs"),
+        (&["--redis", &with_password], "", 2, "put it into REDIS_PASSWORD"),
+        (&["--redis", "idem:sesame@127.0.0.1:1"], "", 2, "expected HOST:PORT, redis://"),
+        (&["--redis", &format!("{redis}/2")], "other", 2, "only use database 0"),
+        (&["--redis", &redis, "--redis-password-file", &scratch.put("empty", "\n")], "", 2, "is empty"),
+        (&["--redis-user", "idem"], "", 2, "add --redis URL"),
+        (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
+        (&["--config", &native], "", 2, "name the server with --redis URL"),
+    ] {
+        let ended = run(arguments, password).expect(code, advice);
+        assert!(ended.out.is_empty() && ended.err.lines().count() == 1, "{ended:?}");
+        assert!(!ended.err.contains("sesame"), "{ended:?}");
+    }
+    let failed = run(&["--json", "--listen", &busy], "").expect(2, "already in use").lines();
+    assert_eq!((failed.len(), failed[0]["event"].as_str()), (1, Some("error")));
+}
+
+#[test]
+fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
+    let upstream = Port::new();
+    let arguments = ["run", "--upstream", &upstream.addr().to_string(), "--listen", "0", "--config", "-"];
+    let config =
+        br#"{"protect": {"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"},
+        "rules": [{"name": "a", "scope": "shared"}]}"#;
+    let ended = run_with(&arguments, config, |command| {
+        command.env("ENVOY_PATH", testkit::envoy::binary()).env("KEY", "sesame").env("HASH_KEY", "sesame");
+    });
+    let ended = ended.expect(2, "Envoy did not load the filter");
+    assert!(ended.err.contains("KEY") && !ended.err.contains("sesame"), "{ended:?}");
+}

@@ -1,0 +1,10 @@
+//! `idempotency run` with a real Envoy, and `idempotency init`.
+
+mod init;
+mod mistakes;
+mod redis;
+mod reload;
+mod requests;
+mod running;
+mod tls;
+mod urls;

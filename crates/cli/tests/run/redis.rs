@@ -1,0 +1,74 @@
+//! `run --redis`: records survive a stop, and a stop lets running requests finish.
+
+use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Request, eventually, new_payment, send_once};
+
+use super::running::{Running, has_ended, url};
+use crate::configuration::Scratch;
+use crate::records::command::run;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let redis = Redis::start_with(&["--requirepass", "sesame", "--maxmemory", "2gb"]).await;
+    let (address, file) = (format!("redis://{}", redis.addr()), scratch.put("idempotency.yaml", ""));
+    run(&["init", &file, "--force"]).expect(0, "wrote");
+    let start = async || {
+        Running::start_with(&url(&origin), &["--config", &file, "--redis", &address, "--json"], |command| {
+            command.env("REDIS_PASSWORD", "sesame");
+        })
+        .await
+    };
+    let mut running = start().await;
+    let rate = running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap();
+    assert!((10.0..11.0).contains(&rate), "2 GiB hold a day of {rate} keys per second");
+
+    let (with_client, without_client) = (origin.hold("/waiting"), origin.hold("/left"));
+    let ((waiting_key, waiting), (left_key, left)) = (new_payment("/waiting"), new_payment("/left"));
+    let pending = running.begin(&origin, &waiting).await;
+    running.begin(&origin, &left).await.abort();
+    let mut idle = Client::connect(running.addr, Protocol::Http1).await;
+    assert!(idle.send(&Request::get("/")).await.unwrap().ran());
+
+    let envoy = running.envoy();
+    running.signal(libc::SIGINT);
+    running.wait_output("stopping").await;
+    let (late_key, late) = new_payment("/late");
+    assert_eq!(idle.send(&late).await.unwrap().status, 503);
+    eventually("the port closes", async || send_once(running.addr, Protocol::Http1, &late).await.is_err())
+        .await;
+    with_client.open();
+    let first = pending.finish().await.unwrap();
+    running.wait_output("/waiting").await;
+    without_client.open();
+    assert_eq!(running.exit_code().await, Some(0));
+    assert!(has_ended(&envoy) && running.events("warning").is_empty());
+
+    let mut running = start().await;
+    assert!(first.ran() && running.ask(&waiting).await.replays(&first));
+    assert!(running.ask(&left).await.is_replay());
+    assert_eq!([&waiting_key, &left_key, &late_key].map(|key| origin.executions_of(key)), [1, 1, 0]);
+
+    origin.hold("/hangs");
+    let _hanging = running.begin(&origin, &new_payment("/hangs").1).await;
+    running.signal(libc::SIGINT);
+    running.wait_output("stopping").await;
+    running.signal(libc::SIGINT);
+    assert_eq!(running.exit_code().await, Some(1));
+    running.wait_output("stopped before all results were stored").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_of_a_cluster_is_enough() {
+    let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
+    let address = format!("redis://{}", cluster.addrs()[0]);
+    let running =
+        Running::start(&url(&origin), &["--scope", "header:x-account-id", "--redis", &address]).await;
+    running.wait_output("records are in the Redis Cluster at").await;
+    for number in 0..20 {
+        let (key, request) = (format!("order-{number}"), Request::payment(format!("order-{number}")));
+        let first = running.ask(&request).await;
+        assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+        assert_eq!(origin.executions_of(&key), 1);
+    }
+    assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
+}

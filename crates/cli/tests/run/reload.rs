@@ -1,0 +1,86 @@
+//! `run --config` follows its file.
+
+use serde_json::Value;
+use testkit::{Client, Origin, PATIENCE, Protocol, Request, new_payment, poll_until, refusal};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+
+/// It has no `store`, `execute_cluster` or `execute_timeout`, which the command provides.
+const FIRST: &str = "\
+defaults: { scope: [{ header: x-account-id }], execution: detached, in_flight: wait }
+rules:
+- { name: pay, match: { path: { prefix: /pay } } }
+";
+
+/// Changes the file, and returns the command's answer.
+async fn answer(running: &Running, event: &str, change: impl FnOnce()) -> Value {
+    let before = running.events(event).len();
+    change();
+    poll_until(PATIENCE, event, async || running.events(event).get(before).cloned()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothing() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let file = scratch.put("idempotency.yaml", FIRST);
+    let mut running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+    let write = |text: &str| std::fs::write(&file, text).unwrap();
+    let replace = |text: &str| std::fs::rename(scratch.put("draft", text), &file).unwrap();
+
+    let mut connection = Client::connect(running.addr, Protocol::Http1).await;
+    let (done_key, done) = new_payment("/pay");
+    let first = connection.send(&done).await.unwrap();
+    assert!(first.ran() && connection.send(&Request::post("/refund")).await.unwrap().ran());
+
+    // Each configuration, also one that comes back, is replaced while an execution of its own has no client.
+    let second = format!("{FIRST}- {{ name: refund, execute_timeout: 45s }}\n");
+    let barrier = origin.hold("/pay/slow");
+    let mut left = Vec::new();
+    for text in [&second, FIRST, &second] {
+        let (key, slow) = new_payment("/pay/slow");
+        running.begin(&origin, &slow).await.abort();
+        left.push((key, slow));
+        answer(&running, "reloaded", || replace(text)).await;
+    }
+    let keyless = connection.send(&Request::post("/refund")).await.unwrap();
+    assert_eq!(keyless.kind(), refusal(400, "missing-key"), "an open connection has the new rule");
+    assert!(running.ask(&new_payment("/refund").1).await.ran());
+    assert_eq!(origin.requests().last().unwrap().header("x-envoy-expected-rq-timeout-ms"), Some("44900"));
+    running.wait_output("rule refund: it is no longer enforced").await;
+
+    for (text, reason) in [
+        (second.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
+        (second[..40].to_owned(), "idempotency.yaml"),
+        (format!("{second}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
+        (format!("{second}store: {{ redis: {{}} }}"), "add --redis URL"),
+        (second.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
+    ] {
+        let failed = answer(&running, "reload_failed", || write(&text)).await;
+        assert!(failed["error"].as_str().unwrap().contains(reason), "{failed}");
+    }
+    answer(&running, "reload_failed", || std::fs::remove_file(&file).unwrap()).await;
+
+    // Only Envoy can notice that its module is gone.
+    let module = running.folder().unwrap().join("idempotency.wasm");
+    std::fs::rename(&module, module.with_extension("away")).unwrap();
+    let failed = answer(&running, "reload_failed", || write(FIRST)).await;
+    assert!(failed["error"].as_str().unwrap().contains("Envoy rejected it"), "{failed}");
+    std::fs::rename(module.with_extension("away"), &module).unwrap();
+    assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
+
+    barrier.open();
+    for (key, slow) in &left {
+        assert!(running.ask(slow).await.is_replay());
+        assert_eq!(origin.executions_of(key), 1);
+    }
+    assert!(running.ask(&done).await.replays(&first));
+    assert_eq!(origin.executions_of(&done_key), 1);
+
+    answer(&running, "reloaded", || write(&second.replace("x-account-id", "x-tenant"))).await;
+    running.wait_output("rule pay: its scope has changed, so retries of earlier requests run again").await;
+    let is_about_a_rule = |warning: &Value| warning["message"].as_str().unwrap().starts_with("rule ");
+    assert!(running.events("warning").iter().all(is_about_a_rule), "Envoy's log adds no noise");
+    running.signal(libc::SIGTERM);
+    assert_eq!((running.exit_code().await, running.folder()), (Some(0), None));
+}

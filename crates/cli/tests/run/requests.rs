@@ -1,0 +1,120 @@
+//! What clients get from a service that `run` protects without a configuration file.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+use std::time::Duration;
+
+use testkit::files::project;
+use testkit::{
+    Barrier, Client, Origin, Port, Protocol, Reply, Request, eventually, new_payment, process, refusal,
+};
+
+use super::running::{Running, has_ended, url};
+use crate::records::command::run;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
+    let sdk = process::run(&mut Command::new(project("scripts/install-stripe.sh")));
+    let origin = Origin::start().await;
+    let charge =
+        Reply::ok(r#"{"id": "ch_1", "object": "charge"}"#).header("content-type", "application/json");
+    origin.respond("/v1/charges", charge.after(Duration::from_secs(3)));
+    let running = Running::start(&url(&origin), &["--scope", "authorization", "--json"]).await;
+
+    let mut client = Command::new("python3");
+    client.arg(project("crates/cli/tests/run/stripe_client.py")).arg(format!("http://{}", running.addr));
+    client.env("PYTHONPATH", sdk.lines().next().unwrap()).env("no_proxy", "127.0.0.1");
+    let said = tokio::task::spawn_blocking(move || process::run(&mut client)).await.unwrap();
+    assert_eq!((said.lines().next(), origin.requests().len()), (Some("ch_1"), 1));
+
+    running.wait_output("replayed").await;
+    let requests = running.events("request");
+    assert!(requests[0]["status"].is_null(), "the first attempt timed out: {requests:?}");
+    assert!(requests.iter().any(|request| request["outcome"] == "replayed" && request["status"] == 200));
+    assert!(running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap() >= 10.0);
+    assert!(running.output().lines().all(|line| line.starts_with('{') && !line.contains("sk_test")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
+    let origin = Origin::start().await;
+    let upstream = format!("http://localhost:{}", origin.addr().port());
+    let mut running = Running::start(&upstream, &["--scope", "header:x-account-id"]).await;
+    running.wait_output("curl").await;
+    let start = running.output();
+    for note in ["new keys per second", "on_abandoned is takeover", "records are in memory"] {
+        assert!(start.contains(note), "{note}");
+    }
+
+    let words =
+        shlex::split(start.lines().find(|line| line.trim_start().starts_with("curl")).unwrap()).unwrap();
+    let headers = words.iter().filter_map(|word| word.split_once(": "));
+    let shown =
+        headers.fold(Request::post("/").without("x-account-id"), |to, (name, value)| to.header(name, value));
+    assert!(words.contains(&format!("http://{}/", running.addr)));
+    let first = running.ask(&shown).await;
+    assert!(first.ran() && running.ask(&shown).await.replays(&first));
+    assert_eq!(origin.executions_of("order-1"), 1);
+
+    let barrier = origin.hold("/slow");
+    let (key, slow) = new_payment("/slow?card=4242");
+    running.begin(&origin, &slow).await.abort();
+    running.wait_output("the client left").await;
+    barrier.open();
+    assert!(running.ask(&slow).await.is_replay());
+    assert_eq!(origin.executions_of(&key), 1);
+
+    assert!(running.ask(&Request::get("/uncovered")).await.ran());
+    let socket = Request::get("/socket").header("connection", "upgrade").header("upgrade", "websocket");
+    running.ask(&socket).await;
+    assert_eq!(origin.requests().last().unwrap().header("upgrade"), Some("websocket"));
+    assert_eq!(running.ask(&Request::post("/keyless")).await.kind(), refusal(400, "missing-key"));
+    running.wait_output("POST /keyless 400 refused.missing-key").await;
+    running.wait_output("POST /slow 200 replayed").await;
+    let output = running.output();
+    let lines = output.strip_prefix(&start).unwrap();
+    for hidden in [&key, "card", "alice", "amount", "/uncovered", "warning"] {
+        assert!(!lines.contains(hidden), "{hidden}");
+    }
+
+    let folder = running.folder().unwrap();
+    assert_eq!(folder.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    run(&["validate", "--strict", folder.join("envoy.yaml").to_str().unwrap()]).expect(0, "ok, rule default");
+    let busy = running.addr.to_string();
+    run(&["run", "--upstream", &upstream, "--scope", "shared", "--listen", &busy])
+        .expect(2, "already in use");
+
+    let envoy = running.envoy();
+    running.signal(libc::SIGKILL);
+    assert_eq!(running.exit_code().await, None);
+    eventually("Envoy ends", async || has_ended(&envoy)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_timeout() {
+    let port = Port::new();
+    let arguments =
+        ["--scope", "shared", "--inline", "--timeout", "2s", "--on-abandoned", "retain", "--admin", "0"];
+    let running = Running::start(&port.addr().to_string(), &arguments).await;
+    running.wait_output("start the service, or correct --upstream").await;
+    for note in ["on_abandoned is retain", "execution is inline", "admin interface is at http://127.0.0.1:"] {
+        assert!(running.output().contains(note), "{note}");
+    }
+    let (key, stream) = new_payment("/stream");
+    assert_eq!(running.ask(&stream).await.status, 503);
+
+    let origin = Origin::serve(port.listen());
+    let rest = Barrier::new();
+    origin.respond("/stream", Reply::ok("begin").no_content_length().wait(&rest).chunk("end"));
+    let mut streaming = Client::connect(running.addr, Protocol::Http1).await.start(&stream).await.unwrap();
+    streaming.head().await.unwrap();
+    assert_eq!(streaming.read_exactly(5).await.unwrap(), b"begin");
+
+    origin.hold("/hangs");
+    let (hanging_key, hanging) = new_payment("/hangs");
+    assert_eq!(running.ask(&hanging).await.status, 504);
+    assert_eq!(running.ask(&hanging).await.kind(), refusal(424, "failed"));
+    rest.open();
+    assert_eq!(streaming.finish().await.unwrap().text(), "beginend");
+    assert_eq!((origin.executions_of(&key), origin.executions_of(&hanging_key)), (1, 1));
+}

@@ -1,0 +1,118 @@
+//! Starts `idempotency run`, and follows what it prints.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use testkit::envoy::binary;
+use testkit::{
+    Client, Origin, PATIENCE, Pending, Process, Protocol, Request, Response, eventually, poll_until,
+    send_once,
+};
+
+use crate::records::command::command;
+
+pub struct Running {
+    pub addr: SocketAddr,
+    process: Process,
+    /// It has the command's output, and is its TMPDIR.
+    directory: TempDir,
+}
+
+impl Running {
+    pub async fn start(upstream: &str, arguments: &[&str]) -> Self {
+        Self::start_with(upstream, arguments, |_| {}).await
+    }
+
+    pub async fn start_with(upstream: &str, arguments: &[&str], change: impl FnOnce(&mut Command)) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut command = command(&["run", "--upstream", upstream, "--listen", "127.0.0.1:0"]);
+        command.args(arguments).env("ENVOY_PATH", binary()).env("TMPDIR", directory.path());
+        change(&mut command);
+        let process = Process::start(command, directory.path().join("output"));
+        let mut running = Self { addr: ([127, 0, 0, 1], 0).into(), process, directory };
+        running.addr = poll_until(PATIENCE, "the command listens", async || {
+            assert!(running.process.exited().is_none(), "{}", running.output());
+            let url = match running.events("listening").first() {
+                Some(event) => event["url"].as_str()?.to_owned(),
+                None => running.output().split_once('\n')?.0.strip_prefix("listening on ")?.to_owned(),
+            };
+            url.strip_prefix("http://")?.parse().ok()
+        })
+        .await;
+        running
+    }
+
+    /// Standard output and standard error.
+    pub fn output(&self) -> String {
+        std::fs::read_to_string(self.directory.path().join("output")).unwrap()
+    }
+
+    /// The events of this name that `--json` has printed.
+    pub fn events(&self, name: &str) -> Vec<Value> {
+        let output = self.output();
+        let events = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        events.filter(|event| event["event"] == name).collect()
+    }
+
+    pub async fn wait_output(&self, text: &str) {
+        eventually(text, async || self.output().contains(text)).await;
+    }
+
+    pub async fn ask(&self, request: &Request) -> Response {
+        send_once(self.addr, Protocol::Http1, request).await.unwrap()
+    }
+
+    /// Sends a request, and returns once the service is executing it.
+    pub async fn begin(&self, origin: &Origin, request: &Request) -> Pending {
+        let pending = Client::connect(self.addr, Protocol::Http1).await.start(request).await.unwrap();
+        origin.wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE).await;
+        pending
+    }
+
+    /// The folder with Envoy's configuration, while it exists.
+    pub fn folder(&self) -> Option<PathBuf> {
+        let entries = std::fs::read_dir(self.directory.path()).unwrap();
+        entries.map(|entry| entry.unwrap().path()).find(|path| path.is_dir())
+    }
+
+    /// The folder in /proc of the command's Envoy.
+    pub fn envoy(&self) -> PathBuf {
+        let parent = format!("PPid:\t{}\n", self.process.pid());
+        let mut processes = std::fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().path());
+        let is_child = |path: &PathBuf| {
+            std::fs::read_to_string(path.join("status")).is_ok_and(|status| status.contains(&parent))
+        };
+        processes.find(is_child).expect("an Envoy")
+    }
+
+    /// Signals the command's process group, as a terminal does.
+    pub fn signal(&self, signal: libc::c_int) {
+        // SAFETY: the group is that of our child, which has not been waited for.
+        assert_eq!(unsafe { libc::kill(-i32::try_from(self.process.pid()).unwrap(), signal) }, 0);
+    }
+
+    /// Waits for the command's end; `None` if a signal ended it.
+    pub async fn exit_code(&mut self) -> Option<i32> {
+        poll_until(PATIENCE, "the command ends", async || self.process.exited()).await.code()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.output());
+        }
+    }
+}
+
+pub fn url(origin: &Origin) -> String {
+    format!("http://{}", origin.addr())
+}
+
+/// Whether the process of a folder in /proc has ended. An orphan may stay a zombie.
+pub fn has_ended(process: &std::path::Path) -> bool {
+    !std::fs::read_to_string(process.join("status")).is_ok_and(|status| !status.contains("State:\tZ"))
+}

@@ -1,0 +1,65 @@
+//! `envoy-snippet` takes the URLs that `run` takes.
+
+use std::process::Command;
+
+use testkit::{Wasm, process};
+
+use crate::configuration::Scratch;
+use crate::records::command::{Ended, run};
+
+const PLUGIN: &str = r#"{"store": {"redis": {"cluster": "link"}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
+
+fn snippet(scratch: &Scratch, options: &[&str]) -> Ended {
+    run(&[&["envoy-snippet", "--whole", &scratch.put("plugin.json", PLUGIN)], options].concat())
+}
+
+#[test]
+fn a_url_means_what_its_parts_mean_as_options() {
+    let scratch = Scratch::new();
+    let file = &scratch.put("password", "sesame");
+    for (url, options) in [
+        (&["--redis", "redis://redis.test/0"][..], &["--redis", "redis.test:6379"][..]),
+        (&["--upstream", "http://api.test/"], &["--upstream", "api.test:80"]),
+        (&["--upstream", "http://[::1]:81"], &["--upstream", "[::1]:81"]),
+        (
+            &["--redis", "rediss://a%40b@redis.test:6380", "--password-file", file],
+            &["--redis", "redis.test:6380", "--tls", "--user", "a@b", "--password-file", file],
+        ),
+    ] {
+        let ended = snippet(&scratch, url).expect(0, "");
+        assert_eq!((ended.out, ended.err), (snippet(&scratch, options).expect(0, "").out, String::new()));
+    }
+    for (url, advice) in [
+        ("redis://idem:sesame@redis.test:6379", "use --password-file"),
+        ("idem:sesame@redis.test:6379", "expected HOST:PORT"),
+        ("redis://idem@redis.test", "add --password-file"),
+        ("redis://redis.test/1", "database 0"),
+    ] {
+        let ended = snippet(&scratch, &["--redis", url]).expect(2, advice);
+        assert!(ended.out.is_empty() && !ended.err.contains("sesame"), "{ended:?}");
+    }
+}
+
+#[test]
+fn envoy_takes_a_service_with_tls() {
+    let (scratch, tls, module) = (Scratch::new(), testkit::Tls::new("DNS:api.test"), Wasm::Dist.path());
+    let options =
+        ["--upstream", "https://api.test", "--ca", &tls.certificate(), "--module", module.to_str().unwrap()];
+    let whole = snippet(&scratch, &options).expect(0, "").out;
+    for line in ["port_value: 443", "sni: api.test", "exact: api.test", "host_rewrite_literal: \"api.test\""]
+    {
+        assert!(whole.contains(line), "{line}");
+    }
+    let file = scratch.put("envoy.yaml", &whole);
+    process::run(Command::new(testkit::envoy::binary()).args(["--mode", "validate", "-c", &file]));
+}
+
+#[test]
+fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
+    let scratch = Scratch::new();
+    let file = scratch.put("pass word", "sesame\r\n");
+    let warning = snippet(&scratch, &["--password-file", &file]).expect(0, "ends with a line break").err;
+    assert!(!warning.contains("sesame"));
+    process::run(Command::new("sh").args(["-c", warning.split('`').nth(1).unwrap()]));
+    assert_eq!(std::fs::read_to_string(file).unwrap(), "sesame");
+}
