@@ -435,9 +435,9 @@ def release_notes(version):
     """The version's part of CHANGELOG.md, or what is not released yet."""
     sections = re.split(r"^## ", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), flags=re.MULTILINE)[1:]
     titled = {section.split("\n", 1)[0].strip(): section for section in sections}
-    for title in titled:
+    for title, section in titled.items():
         if re.match(rf"\[?{re.escape(version)}\]?(\s|$)", title):
-            return ("## " + titled[title]).rstrip().encode() + b"\n"
+            return ("## " + section).rstrip().encode() + b"\n"
     if "Unreleased" in titled:
         return ("## " + titled["Unreleased"]).rstrip().encode() + b"\n"
     sys.exit(f"dist: CHANGELOG.md has neither {version} nor Unreleased")

@@ -16,7 +16,7 @@ if [ ! -d "$target" ]; then
     work=$(mktemp -d "$tools/.installing-XXXXXX")
     trap 'rm -rf "$work"' EXIT
     PIP_BREAK_SYSTEM_PACKAGES=1 PIP_USER=0 PIP_ROOT_USER_ACTION=ignore python3 -m pip install --disable-pip-version-check \
-        --quiet --target "$work/packages" "$package==$version" >&2 || fail "pip could not install $package==$version"
+        --quiet --no-compile --target "$work/packages" "$package==$version" >&2 || fail "pip could not install $package==$version"
     [ -d "$target" ] || mv "$work/packages" "$target"
 fi
 printf '%s\n' "$target"
