@@ -221,6 +221,12 @@ fn module(name: &str) -> String {
     let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(name)));
     let built = Path::new("dist").join(name);
     let found = beside.filter(|path| path.is_file()).or_else(|| built.canonicalize().ok());
+    if found.is_none() && built.extension().is_some_and(|extension| extension == "wasm") {
+        eprintln!(
+            "note: there is no {}: write the module with `idempotency module FILE`, and add --module FILE",
+            built.display()
+        );
+    }
     found.unwrap_or(built).display().to_string()
 }
 

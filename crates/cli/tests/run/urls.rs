@@ -27,7 +27,8 @@ fn a_url_means_what_its_parts_mean_as_options() {
         ),
     ] {
         let ended = snippet(&scratch, url).expect(0, "");
-        assert_eq!((ended.out, ended.err), (snippet(&scratch, options).expect(0, "").out, String::new()));
+        assert_eq!(ended.out, snippet(&scratch, options).expect(0, "").out);
+        assert!(!ended.err.contains("warning"), "{ended:?}");
     }
     for (url, advice) in [
         ("redis://idem:sesame@redis.test:6379", "use --password-file"),
@@ -60,6 +61,11 @@ fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     let file = scratch.put("pass word", "sesame\r\n");
     let warning = snippet(&scratch, &["--password-file", &file]).expect(0, "ends with a line break").err;
     assert!(!warning.contains("sesame"));
-    process::run(Command::new("sh").args(["-c", warning.split('`').nth(1).unwrap()]));
+    process::run(Command::new("sh").args(["-c", warning.rsplit('`').nth(1).unwrap()]));
     assert_eq!(std::fs::read_to_string(file).unwrap(), "sesame");
+}
+
+#[test]
+fn without_a_module_the_snippet_says_how_to_get_one() {
+    snippet(&Scratch::new(), &[]).expect(0, "`idempotency module FILE`");
 }
