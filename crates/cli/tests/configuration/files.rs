@@ -220,7 +220,7 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
     let builder = Envoy::builder().plugin(plugin).routes(routes);
     let (envoy, origin) = builder.main(|main| main.filter_mut().plugin_as_struct = true).with_origin().await;
     let send = async |path: &str, key: &str, body: &str| {
-        ask(&envoy, Protocol::Http1, &Request::post(path).key(key).body(body.to_owned())).await.status
+        ask(&envoy, Protocol::Http1, &Request::post(path).key(key).body(body)).await.status
     };
     for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
         let key = unique_key();
