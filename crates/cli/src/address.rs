@@ -56,10 +56,8 @@ impl Address {
         let wrong = |why: &str| Failure::usage(format!("{option}: {why}"));
         let ((plain, _), (secure, _)) = (protocol.scheme(false), protocol.scheme(true));
         let malformed = || wrong(&format!("expected HOST:PORT, {plain}://HOST:PORT or {secure}://HOST:PORT"));
-        if !text.contains("://") && !text.contains('@') {
-            let (host, port) = text.rsplit_once(':').ok_or_else(malformed)?;
-            let (host, port) = (host_of(host).ok_or_else(malformed)?, port.parse().map_err(|_| malformed())?);
-            return Ok(Self { protocol, is_tls: false, host, port, user: None, password: None });
+        if let Some(address) = Self::verbatim(text, protocol) {
+            return host_of(&address.host).map(|_| address).ok_or_else(malformed);
         }
         let url = Url::parse(text).ok().filter(|url| [plain, secure].contains(&url.scheme()));
         let url = url.ok_or_else(malformed)?;
@@ -87,6 +85,19 @@ impl Address {
             user: decode(url.username()),
             password: url.password().and_then(decode),
         })
+    }
+
+    /// Parses HOST:PORT, where the host may be any word, such as `${HOST}` for a template.
+    pub fn verbatim(text: &str, protocol: Protocol) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':').filter(|_| !text.contains("://") && !text.contains('@'))?;
+        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
+        let is_word = !host.is_empty() && !host.contains(char::is_whitespace);
+        is_word.then_some(Self { protocol, is_tls: false, host, port, user: None, password: None })
+    }
+
+    /// The same server under another name, if that is a host.
+    pub fn with_host(&self, host: &str) -> Option<Self> {
+        Some(Self { host: host_of(host)?, ..self.clone() })
     }
 
     pub fn is_ip(&self) -> bool {

@@ -30,14 +30,9 @@ pub fn set_upstream(parts: &mut Parts, upstream: &Address, ca: &str) {
 
 /// Sets the addresses of Redis. With a file `ca`, Envoy uses TLS and trusts the authorities in it.
 pub fn set_redis(parts: &mut Parts, addresses: &[Address], login: Option<Login<'_>>, ca: Option<&str>) {
-    let (mut endpoints, mut names) = (Vec::new(), Vec::new());
-    for address in addresses {
-        parts.set("redis_host", host(address)).set("redis_port", address.port.to_string());
-        parts.set("name_type", name_type(address));
-        endpoints.push(parts.text("redis_endpoint"));
-        names.push(parts.text("certified_name"));
-    }
-    parts.set("redis_endpoints", endpoints.join("\n")).set("certified_names", names.join("\n"));
+    let endpoints = for_each_node(parts, addresses, "redis_endpoint");
+    parts.set("redis_endpoints", endpoints);
+    set_certified_names(parts, addresses);
     parts.set("redis_type", cluster_type(addresses));
     if let Some(Login { user, source }) = login {
         let user = user.map(|user| format!("auth_username: {{ inline_string: {user:?} }}"));
@@ -47,6 +42,21 @@ pub fn set_redis(parts: &mut Parts, addresses: &[Address], login: Option<Login<'
     if let Some(ca) = ca {
         parts.set("sni", sni(addresses)).set("ca", format!("{ca:?}")).choose("redis_tls", "tls");
     }
+}
+
+/// Sets the names of which the certificate of Redis must have one.
+pub fn set_certified_names(parts: &mut Parts, nodes: &[Address]) {
+    let names = for_each_node(parts, nodes, "certified_name");
+    parts.set("certified_names", names);
+}
+
+/// Repeats a part for each node of Redis.
+fn for_each_node(parts: &mut Parts, nodes: &[Address], part: &str) -> String {
+    let texts = nodes.iter().map(|node| {
+        parts.set("redis_host", host(node)).set("redis_port", node.port.to_string());
+        parts.set("name_type", name_type(node)).text(part)
+    });
+    texts.collect::<Vec<_>>().join("\n")
 }
 
 /// Sets the name and the timeout of the link to Redis.

@@ -24,7 +24,7 @@ pub const STRONG: Style = Style::new().bold();
 pub const DIM: Style = Style::new().dimmed();
 
 /// The output options of a subcommand.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Output {
     pub json: bool,
     color: ColorChoice,

@@ -232,7 +232,12 @@ fn module(name: &str) -> String {
 
 /// Sets the additional parts that `--whole` needs.
 fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(), Failure> {
-    envoy_parts::set_upstream(parts, &Address::upstream(&args.upstream)?, &args.ca);
+    let upstream = Address::verbatim(&args.upstream, Protocol::Http);
+    envoy_parts::set_upstream(
+        parts,
+        &upstream.map_or_else(|| Address::upstream(&args.upstream), Ok)?,
+        &args.ca,
+    );
     parts.set("port", args.port.to_string()).set("admin_port", args.admin_port.to_string());
     parts.set("buffer_limit", envoy_parts::buffer_limit(config).to_string());
     if !active(config).all(|rule| rule.trust_route_retries) {
@@ -245,8 +250,10 @@ fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(
 /// Sets the Redis cluster's addresses, password and TLS.
 fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Failure> {
     let protocol = if has_gateway { Protocol::Http } else { Protocol::Redis };
-    let addresses: Vec<Address> =
-        args.redis.iter().map(|text| Address::parse("--redis", text, protocol)).collect::<Result<_, _>>()?;
+    let parse = |text: &String| {
+        Address::verbatim(text, protocol).map_or_else(|| Address::parse("--redis", text, protocol), Ok)
+    };
+    let addresses: Vec<Address> = args.redis.iter().map(parse).collect::<Result<_, _>>()?;
     if addresses.iter().any(|address| address.password.is_some()) {
         return Err(Failure::usage(
             "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",

@@ -27,7 +27,7 @@ dns_cache_config:
 --- # redis_kind
 # Cluster: list enough nodes that one always answers, or one DNS name for all of them. Envoy asks them for the slots
 # (CLUSTER SLOTS) and writes to primaries only. envoy/redis-tls.yaml adds a password and TLS.
-connect_timeout: 0.1s
+connect_timeout: {{node_connect_timeout}}
 # Cluster: without this, Envoy opens no listener at all while no node answers. Covered requests get 503 until one does.
 wait_for_warm_on_init: false
 lb_policy: CLUSTER_PROVIDED
@@ -44,6 +44,8 @@ cluster_type:
     redirect_refresh_threshold: 1
     failure_refresh_threshold: 1
     host_degraded_refresh_threshold: 1
+--- # node_connect_timeout
+0.1s
 --- # redis_endpoints
 - endpoint:
     address:

@@ -47,11 +47,12 @@ impl Admin {
 
     /// Closes the port for clients, and refuses new requests on open connections. Running requests go on.
     pub fn close_for_clients(&self) -> Option<()> {
-        // The first call makes Envoy close each connection after its response, and the second closes the port.
+        // The first call makes Envoy close each connection after its response, and the last closes the port. Workers
+        // take these in order, so once the port is closed, each of them refuses requests.
         let steps = [
             "/drain_listeners?inboundonly&graceful&skip_exit",
-            "/drain_listeners?inboundonly",
             "/runtime_modify?stopping=100",
+            "/drain_listeners?inboundonly",
         ];
         steps.into_iter().try_for_each(|step| self.call("POST", step).map(drop))
     }

@@ -125,6 +125,9 @@ impl Folder {
             let ca = args.redis.redis_ca.as_ref().unwrap_or(&roots).to_string_lossy();
             let ca = redis.address.is_tls.then_some(&*ca);
             envoy_parts::set_redis(&mut parts, std::slice::from_ref(&redis.address), login, ca);
+            envoy_parts::set_certified_names(&mut parts, &redis.names);
+            // It includes the TLS handshake with a remote node.
+            parts.set("node_connect_timeout", "1s");
             envoy_parts::set_link(&mut parts, store, redis.is_cluster);
         }
         Ok(parts)

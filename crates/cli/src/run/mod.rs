@@ -3,11 +3,13 @@
 mod access_log;
 mod admin;
 mod change;
+mod coverage;
 mod envoy;
 pub mod envoy_binary;
 mod folder;
 mod network;
 mod plugin;
+mod printer;
 mod redis;
 mod report;
 mod signals;
@@ -72,11 +74,13 @@ struct Setup<'a> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let report = Report::new(output);
-    Ok(serve(args, &report).unwrap_or_else(|failure| report.failure(&failure)))
+    let report = Report::new(output.clone());
+    let exit = serve(args, &report).unwrap_or_else(|failure| report.failure(&failure));
+    report.finish();
+    Ok(exit)
 }
 
-fn serve(args: &Args, report: &Report<'_>) -> Result<Exit, Failure> {
+fn serve(args: &Args, report: &Report) -> Result<Exit, Failure> {
     let upstream = Address::upstream(&args.upstream)?;
     let file = match (&args.config, &args.scope) {
         (Some(path), _) => File::read(path)?,

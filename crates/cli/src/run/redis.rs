@@ -1,6 +1,9 @@
 //! The options for Redis, and what the command learns from Redis before Envoy starts.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+use redis::Value;
 
 use crate::address::{Address, Protocol};
 use crate::exit::Failure;
@@ -39,6 +42,8 @@ pub struct Redis {
     /// It has the user and the password, wherever they came from.
     pub address: Address,
     pub is_cluster: bool,
+    /// `address` under each name by which a node is known.
+    pub names: Vec<Address>,
     /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
     pub max_bytes: Option<u64>,
 }
@@ -52,11 +57,16 @@ impl Args {
         access.redis_ca.clone_from(&self.redis_ca);
         access.redis_client_cert.clone_from(&self.redis_client_cert);
         access.redis_client_key.clone_from(&self.redis_client_key);
-        let is_cluster = {
+        let (is_cluster, slots) = {
             let mut session = Session::open(&access)?;
             let seed = session.node_of("")?;
             seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0))?;
-            self.cluster || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1")
+            let is_cluster = self.cluster
+                || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1");
+            (
+                is_cluster,
+                if is_cluster { seed.query(redis::cmd("CLUSTER").arg("SLOTS"))? } else { Value::Nil },
+            )
         };
         access.cluster = is_cluster;
         let mut limits = Vec::new();
@@ -72,7 +82,7 @@ impl Args {
         // Keys spread evenly, so the smallest shard fills first.
         let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
-        Ok(Some(Redis { address, is_cluster, max_bytes }))
+        Ok(Some(Redis { names: names(&address, &slots), address, is_cluster, max_bytes }))
     }
 
     fn address(&self) -> Result<Option<Address>, Failure> {
@@ -112,6 +122,17 @@ impl Redis {
     }
 }
 
+/// The seed's name, and those in a reply to CLUSTER SLOTS. Replicas count, because a failover promotes them.
+fn names(seed: &Address, slots: &Value) -> Vec<Address> {
+    let ranges = slots.as_sequence().unwrap_or_default().iter().filter_map(Value::as_sequence);
+    let announced = ranges.flatten().filter_map(|node| {
+        let Value::BulkString(host) = node.as_sequence()?.first()? else { return None };
+        str::from_utf8(host).ok()
+    });
+    let hosts: BTreeSet<&str> = announced.chain([seed.host.as_str()]).collect();
+    hosts.into_iter().filter_map(|host| seed.with_host(host)).collect()
+}
+
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -130,4 +151,21 @@ fn read_password(path: &Path) -> Result<String, Failure> {
 fn info(node: &mut Node, section: &str, field: &str) -> Option<String> {
     let text: String = node.query(redis::cmd("INFO").arg(section)).ok()?;
     text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_may_have_the_name_of_any_node() {
+        let node = |host: &str| Value::Array(vec![Value::BulkString(host.into()), Value::Int(6379)]);
+        let range =
+            |primary, replica| Value::Array(vec![Value::Int(0), Value::Int(1), node(primary), node(replica)]);
+        let slots =
+            Value::Array(vec![range("a.test", "127.0.0.2"), range("a.test", "?"), range("", "b.test")]);
+        let seed = Address::verbatim("seed.test:6379", Protocol::Redis).unwrap();
+        let hosts: Vec<String> = names(&seed, &slots).into_iter().map(|name| name.host).collect();
+        assert_eq!(hosts, ["127.0.0.2", "a.test", "b.test", "seed.test"]);
+    }
 }

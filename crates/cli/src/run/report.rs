@@ -9,6 +9,7 @@ use idempotency::config::{
 use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
+use super::printer::Printer;
 use super::{Setup, network};
 use crate::address::Address;
 use crate::exit::{Exit, Failure};
@@ -19,13 +20,47 @@ use crate::validate::{active, execution::timeout_of};
 const REDIS_RECORD_BYTES: f64 = 2300.0;
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
-pub struct Report<'a> {
-    output: &'a Output,
+pub struct Report {
+    printer: Printer<Event>,
 }
 
-impl<'a> Report<'a> {
-    pub const fn new(output: &'a Output) -> Self {
-        Self { output }
+struct Event {
+    name: &'static str,
+    fields: Value,
+    text: String,
+    /// Its text belongs on standard error.
+    is_problem: bool,
+}
+
+impl Event {
+    fn warning(message: &str) -> Self {
+        let text = format!("{WARNING}warning:{WARNING:#} {message}");
+        Self { name: "warning", fields: json!({ "message": message }), text, is_problem: true }
+    }
+
+    fn print(mut self, output: &Output) {
+        if let (true, Value::Object(members)) = (output.json, &mut self.fields) {
+            members.insert("event".to_owned(), json!(self.name));
+            output.print_json_line(&self.fields);
+        } else if self.is_problem {
+            output.print_error(&self.text);
+        } else {
+            output.print(&format!("{}\n", self.text));
+        }
+    }
+}
+
+impl Report {
+    pub fn new(output: Output) -> Self {
+        let loss = |count| {
+            Event::warning(&format!("{count} lines were dropped, because the output was not read in time"))
+        };
+        Self { printer: Printer::start(move |event: Event| event.print(&output), loss) }
+    }
+
+    /// Prints what is left.
+    pub fn finish(self) {
+        self.printer.finish();
     }
 
     pub fn listening(
@@ -124,11 +159,7 @@ impl<'a> Report<'a> {
     }
 
     pub fn warning(&self, message: &str) {
-        self.problem(
-            "warning",
-            json!({ "message": message }),
-            &format!("{WARNING}warning:{WARNING:#} {message}"),
-        );
+        self.printer.print(Event::warning(message));
     }
 
     /// Reports the failure that ends the command, and returns its exit code.
@@ -141,18 +172,12 @@ impl<'a> Report<'a> {
         failure.exit
     }
 
-    fn event(&self, name: &str, mut fields: Value, text: &str) {
-        if let (true, Value::Object(members)) = (self.output.json, &mut fields) {
-            members.insert("event".to_owned(), json!(name));
-            self.output.print_json_line(&fields);
-        } else {
-            self.output.print(&format!("{text}\n"));
-        }
+    fn event(&self, name: &'static str, fields: Value, text: &str) {
+        self.printer.print(Event { name, fields, text: text.to_owned(), is_problem: false });
     }
 
-    /// An event whose text belongs on standard error.
-    fn problem(&self, name: &str, fields: Value, text: &str) {
-        if self.output.json { self.event(name, fields, text) } else { self.output.print_error(text) }
+    fn problem(&self, name: &'static str, fields: Value, text: &str) {
+        self.printer.print(Event { name, fields, text: text.to_owned(), is_problem: true });
     }
 }
 
@@ -227,12 +252,17 @@ fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>)
 
 fn after_a_crash(config: &Config) -> Option<String> {
     let taking_over = enforced(config).filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
+    let mishap = match config.store {
+        StoreConfig::Redis(_) => "Envoy crashes during a request, or loses Redis for longer than lock_ttl",
+        StoreConfig::SharedData(_) => "Envoy crashes during a request",
+    };
     let Some(lease) = taking_over.map(|rule| rule.lock_ttl).min() else {
-        let note = "on_abandoned is retain: if Envoy crashes during a request, its retries get 424 while its record is kept";
-        return enforced(config).next().map(|_| note.to_owned());
+        let note =
+            format!("on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept");
+        return enforced(config).next().map(|_| note);
     };
     Some(format!(
-        "on_abandoned is takeover: if Envoy crashes during a request, a retry after {} runs it again; with retain \
+        "on_abandoned is takeover: if {mishap}, a retry after {} runs it again; with retain \
          (--on-abandoned retain) it gets 424",
         humantime::format_duration(lease)
     ))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use crate::exit::Failure;
 
@@ -14,7 +14,7 @@ impl Signals {
         let flag = Arc::new(AtomicBool::new(false));
         // Under `nohup`, a closed terminal must not stop the command.
         let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
-        for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
+        for signal in [SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup) {
             signal_hook::flag::register(signal, Arc::clone(&flag))
                 .map_err(|error| Failure::usage(format!("can't handle signals: {error}")))?;
         }

@@ -23,7 +23,7 @@ use crate::manifest::File;
 const TICK: Duration = Duration::from_millis(100);
 /// How long Envoy may take to start, or to answer a change.
 const PATIENCE: Duration = Duration::from_secs(60);
-const REQUIREMENT: &str = "it needs Envoy 1.36 or newer with V8, which ENVOY_PATH can name";
+const REQUIREMENT: &str = "; it needs Envoy 1.36 or newer with V8, which ENVOY_PATH can name";
 const FILTER_STATS: &str = "^extension_config_discovery.http_filter.idempotency.";
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 /// Requests at either listener, claims, and results that the store has not accepted.
@@ -35,7 +35,7 @@ const SHARED_TABLE: &str = "was opened by a configuration with other rules";
 pub struct Supervisor<'a> {
     setup: &'a Setup<'a>,
     folder: &'a Folder,
-    report: &'a Report<'a>,
+    report: &'a Report,
     envoy: Envoy,
     admin: Admin,
     signals: Signals,
@@ -50,6 +50,8 @@ pub struct Supervisor<'a> {
     contact: Contact,
     /// While Envoy loads a configuration, its log is kept here, as the reason of a failure.
     held_log: Option<Vec<String>>,
+    /// The filter has logged something, so this Envoy can run it.
+    has_filter_run: bool,
 }
 
 /// How many filters Envoy has taken, and how many it has not.
@@ -75,7 +77,7 @@ impl<'a> Supervisor<'a> {
         envoy: Envoy,
         folder: &'a Folder,
         signals: Signals,
-        report: &'a Report<'a>,
+        report: &'a Report,
     ) -> Self {
         let (admin, first, longest) = (Admin::of(folder), plugin.config.clone(), plugin.patience());
         Self {
@@ -91,6 +93,7 @@ impl<'a> Supervisor<'a> {
             longest,
             contact: Contact::Answered,
             held_log: Some(Vec::new()),
+            has_filter_run: false,
         }
     }
 
@@ -103,9 +106,11 @@ impl<'a> Supervisor<'a> {
                 PATIENCE.as_secs(),
                 self.reason()
             ))),
-            Err(Interruption::NoFilter) => {
-                Err(Failure::usage(format!("Envoy did not load the filter ({REQUIREMENT}){}", self.reason())))
-            }
+            Err(Interruption::NoFilter) => Err(Failure::usage(format!(
+                "Envoy did not load the filter{}{}",
+                self.requirement(),
+                self.reason()
+            ))),
             Err(Interruption::EnvoyEnded) => Err(self.ended()),
         }
     }
@@ -151,7 +156,7 @@ impl<'a> Supervisor<'a> {
     /// Loads a changed file, unless the running Envoy can't take it.
     fn prepare(&self, file: &File) -> Result<Plugin, Failure> {
         let plugin = Plugin::load(file, self.setup)?;
-        change::refusal(&self.first, &plugin.config)
+        change::refusal(&self.first, &self.plugin.config, &plugin.config)
             .map_or(Ok(plugin), |why| Err(Failure::refused(format!("{}: {why}", file.name))))
     }
 
@@ -291,8 +296,9 @@ impl<'a> Supervisor<'a> {
 
     fn report_log(&mut self, line: &str) {
         // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
-        let message =
-            line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": ")).map_or(line, |(_, own)| own);
+        let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
+        self.has_filter_run |= own.is_some();
+        let message = own.map_or(line, |(_, own)| own);
         let is_known = self.plugin.warnings.iter().any(|warning| warning == message);
         if is_known || message.trim().is_empty() || message.contains(SHARED_TABLE) {
             return;
@@ -319,10 +325,19 @@ impl<'a> Supervisor<'a> {
         self.held_log.take().unwrap_or_default().iter().flat_map(|line| ["\n  ", line]).collect()
     }
 
+    /// Advice for a start that failed, unless Envoy's version can't be the reason.
+    const fn requirement(&self) -> &'static str {
+        if self.has_filter_run { "" } else { REQUIREMENT }
+    }
+
     fn ended(&mut self) -> Failure {
         let status = self.envoy.kill().map_or_else(|error| error.to_string(), |status| status.to_string());
         if self.held_log.is_some() && self.version == 0 {
-            return Failure::usage(format!("Envoy did not start ({status}; {REQUIREMENT}){}", self.reason()));
+            return Failure::usage(format!(
+                "Envoy did not start ({status}){}{}",
+                self.requirement(),
+                self.reason()
+            ));
         }
         Failure::findings(format!("Envoy has ended ({status}): start the command again{}", self.reason()))
     }

@@ -10,7 +10,7 @@ mod order;
 mod password;
 mod reroute;
 mod routes;
-mod rules;
+pub mod rules;
 pub mod surroundings;
 
 use std::fmt::Write as _;

@@ -102,7 +102,7 @@ fn pattern_in(path: &str) -> Option<&str> {
     star.or(end).or(named)
 }
 
-fn covers_methods_and_hosts(wide: &Matcher, narrow: &Matcher) -> bool {
+pub fn covers_methods_and_hosts(wide: &Matcher, narrow: &Matcher) -> bool {
     let methods: BTreeSet<&String> = wide.methods.iter().collect();
     let covers = |pattern: &HostPattern| {
         wide.hosts.iter().any(|wide| match (wide, pattern) {
@@ -185,12 +185,21 @@ impl Paths {
     }
 
     /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
-    fn has_path_without(&self, other: Option<&Self>) -> bool {
+    pub fn has_path_without(&self, other: Option<&Self>) -> bool {
+        self.has_path(other, false)
+    }
+
+    /// Whether some path matches both. Returns `true` if the search hits its limit.
+    pub fn shares_path_with(&self, other: &Self) -> bool {
+        self.has_path(Some(other), true)
+    }
+
+    fn has_path(&self, other: Option<&Self>, is_shared: bool) -> bool {
         let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
         let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);
         while let Some((own, theirs)) = open.pop() {
             let is_theirs = other.zip(theirs).is_some_and(|(other, state)| other.is_match(state));
-            if self.is_match(own) && !is_theirs {
+            if self.is_match(own) && is_theirs == is_shared {
                 return true;
             }
             if self.is_dead(own) {

@@ -73,5 +73,6 @@ fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
         command.env("ENVOY_PATH", testkit::envoy::binary()).env("KEY", "sesame").env("HASH_KEY", "sesame");
     });
     let ended = ended.expect(2, "Envoy did not load the filter");
+    assert!(!ended.err.contains("1.36"), "the version is not to blame: {ended:?}");
     assert!(ended.err.contains("KEY") && !ended.err.contains("sesame"), "{ended:?}");
 }

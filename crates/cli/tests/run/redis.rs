@@ -1,6 +1,7 @@
 //! `run --redis`: records survive a stop, and a stop lets running requests finish.
 
-use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Request, eventually, new_payment, send_once};
+use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Request, eventually, new_payment};
+use tokio::net::TcpStream;
 
 use super::running::{Running, has_ended, url};
 use crate::configuration::Scratch;
@@ -32,10 +33,9 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let envoy = running.envoy();
     running.signal(libc::SIGINT);
     running.wait_output("stopping").await;
+    eventually("the port closes", async || TcpStream::connect(running.addr).await.is_err()).await;
     let (late_key, late) = new_payment("/late");
     assert_eq!(idle.send(&late).await.unwrap().status, 503);
-    eventually("the port closes", async || send_once(running.addr, Protocol::Http1, &late).await.is_err())
-        .await;
     with_client.open();
     let first = pending.finish().await.unwrap();
     running.wait_output("/waiting").await;
@@ -64,11 +64,14 @@ async fn one_node_of_a_cluster_is_enough() {
     let running =
         Running::start(&url(&origin), &["--scope", "header:x-account-id", "--redis", &address]).await;
     running.wait_output("records are in the Redis Cluster at").await;
+    running.wait_output("or loses Redis for longer than lock_ttl").await;
     for number in 0..20 {
         let (key, request) = (format!("order-{number}"), Request::payment(format!("order-{number}")));
         let first = running.ask(&request).await;
         assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
         assert_eq!(origin.executions_of(&key), 1);
     }
+    let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
+    assert!(!bootstrap.contains("connect_timeout: 0.1s"), "a remote node needs longer");
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
 }

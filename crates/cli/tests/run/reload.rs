@@ -51,6 +51,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
 
     for (text, reason) in [
         (second.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
+        (second.replace("x-account-id", "x-tenant"), "rule pay would get another scope"),
         (second[..40].to_owned(), "idempotency.yaml"),
         (format!("{second}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
         (format!("{second}store: {{ redis: {{}} }}"), "add --redis URL"),
@@ -77,10 +78,8 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     assert!(running.ask(&done).await.replays(&first));
     assert_eq!(origin.executions_of(&done_key), 1);
 
-    answer(&running, "reloaded", || write(&second.replace("x-account-id", "x-tenant"))).await;
-    running.wait_output("rule pay: its scope has changed, so retries of earlier requests run again").await;
     let is_about_a_rule = |warning: &Value| warning["message"].as_str().unwrap().starts_with("rule ");
     assert!(running.events("warning").iter().all(is_about_a_rule), "Envoy's log adds no noise");
-    running.signal(libc::SIGTERM);
+    running.signal(libc::SIGQUIT);
     assert_eq!((running.exit_code().await, running.folder()), (Some(0), None));
 }

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
+use serde_json::Value;
 use testkit::files::project;
 use testkit::{
     Barrier, Client, Origin, Port, Protocol, Reply, Request, eventually, new_payment, process, refusal,
@@ -27,10 +28,10 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     let said = tokio::task::spawn_blocking(move || process::run(&mut client)).await.unwrap();
     assert_eq!((said.lines().next(), origin.requests().len()), (Some("ch_1"), 1));
 
-    running.wait_output("replayed").await;
-    let requests = running.events("request");
-    assert!(requests[0]["status"].is_null(), "the first attempt timed out: {requests:?}");
-    assert!(requests.iter().any(|request| request["outcome"] == "replayed" && request["status"] == 200));
+    let is_replay = |request: &Value| request["outcome"] == "replayed" && request["status"] == 200;
+    eventually("the replay is reported", async || running.events("request").iter().any(is_replay)).await;
+    let has_timed_out = |request: &Value| request["status"].is_null();
+    eventually("a time-out is reported", async || running.events("request").iter().any(has_timed_out)).await;
     assert!(running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap() >= 10.0);
     assert!(running.output().lines().all(|line| line.starts_with('{') && !line.contains("sk_test")));
 }

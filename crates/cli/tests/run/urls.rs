@@ -42,6 +42,13 @@ fn a_url_means_what_its_parts_mean_as_options() {
 }
 
 #[test]
+fn a_host_may_be_a_placeholder() {
+    let options = ["--redis", "${REDIS_HOST}:6379", "--upstream", "${APP}:8080"];
+    let whole = snippet(&Scratch::new(), &options).expect(0, "").out;
+    assert!(whole.contains("address: ${REDIS_HOST},") && whole.contains("address: ${APP},"), "{whole}");
+}
+
+#[test]
 fn envoy_takes_a_service_with_tls() {
     let (scratch, tls, module) = (Scratch::new(), testkit::Tls::new("DNS:api.test"), Wasm::Dist.path());
     let options =
