@@ -1,10 +1,9 @@
 //! The resources with which Istio and Envoy Gateway load a module, and their patches.
 
-use super::find::{Filter, Host, Placed, Plugin, is_ours, names_us};
+use super::filter::{Filter, Host, NATIVE, names_us};
 use super::node::Node;
-
-/// The `EnvoyExtensionPolicy` field for native modules.
-pub const NATIVE: &str = "dynamicModule";
+use super::placed::Placed;
+use super::plugin::{Plugin, is_ours};
 
 /// Finds the instances of this filter in a resource.
 pub fn filters(document: &Node, path: &str) -> Vec<Filter> {

@@ -4,9 +4,13 @@
 //! resources.
 
 mod dump;
+mod filter;
 mod find;
 mod mesh;
 mod node;
+mod parse;
+mod placed;
+mod plugin;
 mod syntax;
 mod yaml;
 
@@ -16,9 +20,12 @@ use std::path::{Path, PathBuf};
 
 use idempotency::config::{self, Config};
 
-pub use find::{Chain, Filter, Host, Manifest, Placed, Plugin};
+pub use filter::{Filter, Host};
+pub use find::{Chain, Manifest};
 pub use mesh::{backend_cluster, filter_name, operations};
 pub use node::Node;
+pub use placed::Placed;
+pub use plugin::Plugin;
 
 use crate::exit::Failure;
 
@@ -70,7 +77,7 @@ impl File {
                     tree => Plugin::of_json(bytes, tree),
                 }))
             }
-            Ok(documents) => Ok(self.search(node::as_deployed(documents, &text))),
+            Ok(documents) => Ok(self.search(parse::as_deployed(documents, &text))),
             // The loader reports the syntax error.
             Err(_) if syntax::begins_as_json(&text, is_json) => {
                 Ok(Manifest::of_plugin(Plugin::of_json(bytes, None)))
@@ -111,7 +118,7 @@ impl File {
     /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
     fn is_meant_as_json(&self, text: &str) -> bool {
         match Path::new(&self.name).extension().and_then(OsStr::to_str) {
-            Some("yaml" | "yml") => node::is_json(text),
+            Some("yaml" | "yml") => parse::is_json(text),
             Some("json") => true,
             Some(_) | None => syntax::begins_as_json(text, false),
         }

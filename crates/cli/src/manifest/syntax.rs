@@ -2,8 +2,6 @@
 
 use saphyr::ScanError;
 
-use super::find::place_in;
-
 pub const INVISIBLE: &str = "a no-break space or another invisible character: replace it with a plain space";
 
 /// Characters that come with text from a web page or a word processor.
@@ -35,6 +33,12 @@ pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {
         };
         rest = rest.split_once(end).map_or("", |(_, after)| after);
     }
+}
+
+/// The line and the column at the end of a message about JSON.
+pub fn place_in(message: &str) -> Option<(usize, usize)> {
+    let (line, column) = message.rsplit_once(" at line ")?.1.split_once(" column ")?;
+    Some((line.parse().ok()?, column.parse().ok()?))
 }
 
 /// The cause of the loader's message about the syntax of `text`.

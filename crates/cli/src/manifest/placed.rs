@@ -1,0 +1,26 @@
+//! A part of a document, with the path by which messages name it.
+
+use super::node::Node;
+
+/// A node and its path.
+#[derive(Debug, Clone)]
+pub struct Placed {
+    pub path: String,
+    pub node: Node,
+}
+
+impl Placed {
+    pub fn name(&self) -> &str {
+        self.node.text_of("name").unwrap_or_default()
+    }
+
+    pub fn kind(&self) -> &str {
+        self.node.text_of("kind").unwrap_or_default()
+    }
+
+    /// Name and namespace of a resource; the namespace is empty where the file leaves it to `kubectl`.
+    pub fn identity(&self) -> (&str, &str) {
+        let part = |name| self.node.at(&["metadata", name]).and_then(Node::text).unwrap_or_default();
+        (part("name"), part("namespace"))
+    }
+}

@@ -1,0 +1,144 @@
+//! A plugin configuration, and the line of its file on which each setting stands.
+
+use super::node::{Node, Value};
+use super::{syntax, yaml};
+
+/// A plugin configuration as the filter gets it.
+#[derive(Debug)]
+pub struct Plugin {
+    pub json: Vec<u8>,
+    /// The parsed configuration with line numbers; `None` if it can't be parsed.
+    tree: Option<Node>,
+    /// The number of lines before it in the file.
+    lines_before: usize,
+    /// The line of the file where it ends.
+    last_line: usize,
+}
+
+impl Plugin {
+    /// A file that is meant as JSON, though it may have mistakes.
+    pub fn of_json(bytes: &[u8], tree: Option<Node>) -> Self {
+        Self { json: bytes.to_vec(), tree, lines_before: 0, last_line: usize::MAX }
+    }
+
+    /// A YAML document, which the command converts for the filter.
+    pub fn of_yaml(mut document: Node) -> Self {
+        yaml::as_settings(&mut document);
+        Self::tree(Some(&document), document.line)
+    }
+
+    /// The JSON for a string that has YAML, which the filter would not accept.
+    pub fn yaml_as_json(&self) -> Option<Vec<u8>> {
+        if syntax::begins_as_json(&String::from_utf8_lossy(&self.json), false) {
+            return None;
+        }
+        let tree = self.tree.as_ref().filter(|tree| !tree.members().is_empty())?;
+        Some(Self::of_yaml(tree.clone()).json)
+    }
+
+    /// The numbers such as `1.000`, whose point the filter takes for a decimal one.
+    pub fn grouped_numbers(&self) -> Vec<&Node> {
+        let (mut open, mut found) = (Vec::from_iter(&self.tree), Vec::new());
+        while let Some(node) = open.pop() {
+            open.extend(node.items().iter().chain(node.members().iter().map(|(_, member)| member)));
+            if matches!(node.value, Value::Float(_))
+                && node.unquoted.as_deref().is_some_and(yaml::looks_grouped)
+            {
+                found.push(node);
+            }
+        }
+        found
+    }
+
+    /// What to change after a message of the loader; empty if the message says it all.
+    pub fn advice(&self, message: &str) -> &'static str {
+        if message.starts_with("not UTF-8") {
+            return "save the file as UTF-8";
+        }
+        if !message.starts_with("not valid JSON") {
+            return "";
+        }
+        let text = String::from_utf8_lossy(&self.json);
+        if !syntax::begins_as_json(&text, true) && self.yaml_as_json().is_some() {
+            return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
+        }
+        syntax::json_cause(text.trim_start_matches('\u{feff}'), message).unwrap_or_default()
+    }
+
+    pub(super) fn text(node: &Node) -> Self {
+        let text = node.text().unwrap_or_default();
+        let mut tree = Node::parse_as_written(text).ok().and_then(|documents| documents.into_iter().next());
+        tree.iter_mut().for_each(|tree| node.place(tree));
+        Self { json: text.into(), tree, lines_before: node.lines_before_text(), last_line: node.last_line }
+    }
+
+    /// The configuration in an entry of a ConfigMap, if it is one.
+    pub(super) fn of_entry(entry: &Node) -> Option<Self> {
+        let (plugin, text) = (Self::text(entry), entry.text()?);
+        let is_meant_as_json = syntax::begins_as_json(text, false);
+        let Some(tree) = &plugin.tree else {
+            return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
+        };
+        tree.get("store").and(tree.get("rules"))?;
+        Some(if is_meant_as_json { plugin } else { Self::of_yaml(tree.clone()) })
+    }
+
+    /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
+    pub fn tree(node: Option<&Node>, line: usize) -> Self {
+        let json = node.map(|node| node.to_json().to_string().into_bytes()).unwrap_or_default();
+        Self { json, tree: node.cloned(), lines_before: line.saturating_sub(1), last_line: usize::MAX }
+    }
+
+    /// Returns the line that a loader message refers to.
+    pub fn line_of(&self, path: &str, message: &str) -> usize {
+        if let Some((line, column)) = syntax::place_in(message) {
+            // The parser reports a trailing comma at the next token, often lines later.
+            let text = String::from_utf8_lossy(&self.json);
+            let mut read: Vec<&str> = text.lines().take(line).collect();
+            if let Some(last) = read.last_mut() {
+                *last = last.get(..column.saturating_sub(1)).unwrap_or(last);
+            }
+            let has_comma = |line: &&str| line.trim_end().ends_with(',');
+            let comma = read.iter().rposition(has_comma).filter(|_| message.contains("trailing comma"));
+            return self
+                .lines_before
+                .saturating_add(comma.map_or(line, |index| index + 1))
+                .min(self.last_line);
+        }
+        if let Some(line) = syntax::line_of_invalid_utf8(&self.json) {
+            return line;
+        }
+        self.tree.as_ref().map_or(self.lines_before.saturating_add(1), |tree| {
+            let (Ok(node) | Err(node)) = tree.find(path);
+            node.line
+        })
+    }
+
+    /// Whether it gives the module its role in a link of version 0.1.0, and nothing else.
+    pub(super) fn is_of_link(&self) -> bool {
+        let json = serde_json::from_slice::<serde_json::Value>(&self.json);
+        json.is_ok_and(|json| json == serde_json::json!({ "role": "request_end_hold" }))
+    }
+
+    fn has(&self, path: &str) -> bool {
+        self.tree.as_ref().is_some_and(|tree| tree.find(path).is_ok())
+    }
+
+    /// Returns the line of a setting in the rule or in `defaults`, falling back to the rule's line.
+    pub fn setting_line(&self, rule: usize, setting: &str) -> usize {
+        let (own, shared) = (format!("rules[{rule}].{setting}"), format!("defaults.{setting}"));
+        self.line_at(if !self.has(&own) && self.has(&shared) { &shared } else { &own })
+    }
+
+    /// The line of a member, or of its closest ancestor that exists.
+    pub fn line_at(&self, path: &str) -> usize {
+        self.line_of(path, "")
+    }
+}
+
+/// Whether a configuration belongs to this filter, or to the Redis link of version 0.1.
+pub fn is_ours(configuration: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(configuration);
+    text.contains("request_end_hold")
+        || (text.contains("\"rules\"") && (text.contains("\"store\"") || text.contains("\"scope\"")))
+}
