@@ -4,11 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::scan;
 use super::session::{self, Session};
-use super::target::Keys;
 use crate::exit::Failure;
 
 /// How many digits of a store key the access log shows.
 const LOGGED_DIGITS: usize = 8;
+
+/// The keys of the records to change.
+pub struct Keys {
+    pub keys: Vec<String>,
+    /// If set, standard input is not available for the confirmation.
+    pub from_stdin: bool,
+    /// The number of lines that fit several records, and so select none.
+    pub ambiguous: usize,
+}
 
 /// What one line names.
 struct Line {

@@ -11,12 +11,13 @@ use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
 use redis::Value;
 use serde_json::json;
 
+use super::batch::Keys;
 use super::confirm::confirm;
 use super::list::table;
 use super::progress::Progress;
 use super::record::{self, Found, State};
 use super::session::{Node, Session, describe};
-use super::{seal, show, target};
+use super::{seal, show};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -82,7 +83,7 @@ pub struct Job<'a> {
 pub fn run(
     args: &Args,
     job: &Job<'_>,
-    keys: &target::Keys,
+    keys: &Keys,
     session: &mut Session<'_>,
     output: &Output,
 ) -> Result<Exit, Failure> {

@@ -13,6 +13,7 @@ use idempotency::response::reply::fit_a_reply;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
+use super::batch::Keys;
 use super::change::{self, Change, Job};
 use super::record::{self, Found, State};
 use super::session::Session;
@@ -126,7 +127,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 /// The one rule that the records name.
 fn rule_of_records<'a>(
     settings: &'a target::Settings,
-    keys: &target::Keys,
+    keys: &Keys,
     session: &mut Session<'_>,
 ) -> Result<&'a Rc<Rule>, Failure> {
     let mut names = BTreeSet::new();

@@ -16,8 +16,9 @@ use idempotency::request::scope::{attribute_path, label, resolve_scope};
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
+use super::batch::{self, Keys};
+use super::scan;
 use super::session::{self, Session};
-use super::{batch, scan};
 use crate::exit::Failure;
 use crate::manifest;
 
@@ -52,15 +53,6 @@ pub struct Args {
     /// from standard input, one per line, or the output of `list --json`.
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     redis_key: Option<String>,
-}
-
-/// The keys of the records to change.
-pub struct Keys {
-    pub keys: Vec<String>,
-    /// If set, standard input is not available for the confirmation.
-    pub from_stdin: bool,
-    /// The number of lines that fit several records, and so select none.
-    pub ambiguous: usize,
 }
 
 /// The settings that apply to the record.
