@@ -1,12 +1,9 @@
-//! Checks that mesh resources agree on names and namespaces, and that they set sufficient limits.
+//! Checks that mesh resources agree on names and namespaces.
 
-use idempotency::config::{Config, RedisConfig};
+use idempotency::config::RedisConfig;
 
-use super::{Report, active};
-use crate::manifest::{Filter, Host, Manifest, Node, Placed, backend_cluster, filter_name, operations};
-
-/// Envoy Gateway's default for the listener's buffer.
-const GATEWAYS_BUFFER: u64 = 32 * 1024;
+use super::Report;
+use crate::manifest::{Manifest, Node, Placed, backend_cluster, filter_name};
 
 pub fn check(manifest: &Manifest, report: &mut Report) {
     for patch in manifest.of_kind("EnvoyPatchPolicy") {
@@ -147,70 +144,4 @@ fn check_envoy_filter(manifest: &Manifest, filter: &Placed, report: &mut Report)
             );
         }
     }
-}
-
-/// The limits that patches and policies set for the listeners of a mesh.
-pub fn check_limits(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
-    let limits: Vec<(&str, &Node, &str)> = manifest.resources.iter().flat_map(limits).collect();
-    for (name, value, path) in &limits {
-        let room = quantity(value).unwrap_or(u64::MAX);
-        if room < largest {
-            super::surroundings::too_small(name, room, largest, (path, value.line), report);
-        }
-    }
-    let has = |wanted: &str| limits.iter().any(|(name, ..)| *name == wanted);
-    if filter.host == Host::EnvoyGateway && !has("per_connection_buffer_limit_bytes") && !has("bufferLimit") {
-        report.warn(
-            "buffer-limit",
-            (&filter.path, filter.settings.line),
-            format!(
-                "nothing in this file raises the listener's buffer: Envoy Gateway sets {GATEWAYS_BUFFER} bytes, and larger \
-                 requests get 413 before the filter can read them"
-            ),
-            "set it in an EnvoyPatchPolicy, as in envoy/envoy-gateway/, or as connection.bufferLimit of a ClientTrafficPolicy",
-        );
-    }
-}
-
-/// Returns each limit's name, value and resource path.
-fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
-    const BUFFER: &str = "per_connection_buffer_limit_bytes";
-    const WINDOW: &str = "initial_stream_window_size";
-    let Some(spec) = resource.node.get("spec") else { return Vec::new() };
-    let found: Vec<(&str, Option<&Node>)> = match resource.kind() {
-        "EnvoyPatchPolicy" => operations(resource)
-            .filter_map(|operation| {
-                let name = operation.text_of("path")?.strip_prefix('/')?;
-                [BUFFER, WINDOW].contains(&name).then(|| (name, operation.get("value")))
-            })
-            .collect(),
-        "ClientTrafficPolicy" => vec![
-            ("bufferLimit", spec.at(&["connection", "bufferLimit"])),
-            ("initialStreamWindowSize", spec.at(&["http2", "initialStreamWindowSize"])),
-        ],
-        "EnvoyFilter" => {
-            let patches = spec.list("configPatches").iter();
-            patches.map(|patch| (BUFFER, patch.at(&["patch", "value", BUFFER]))).collect()
-        }
-        _ => Vec::new(),
-    };
-    found.into_iter().filter_map(|(name, value)| Some((name, value?, resource.path.as_str()))).collect()
-}
-
-/// A number, or a quantity of Kubernetes such as `64Ki`.
-fn quantity(node: &Node) -> Option<u64> {
-    let Some(text) = node.text() else { return node.integer() };
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text.get(digits.len()..)? {
-        "" => 1,
-        "k" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
 }

@@ -1,5 +1,6 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
+mod buffers;
 mod direct;
 pub mod execution;
 mod link;

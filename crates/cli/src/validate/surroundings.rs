@@ -4,11 +4,8 @@ use std::rc::Rc;
 
 use idempotency::config::{BodyPart, Config, Mode, PathMatcher, Rule, StoreConfig};
 
-use super::{Report, active, did_you_mean, mesh};
+use super::{Report, active, buffers, did_you_mean};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
-
-/// How much of a request Envoy buffers by default.
-const ENVOYS_BUFFER: u64 = 1024 * 1024;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {
@@ -21,11 +18,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         check_capabilities(filter, config, report);
     }
     let Some(chain) = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain)) else {
-        mesh::check_limits(manifest, filter, config, report);
+        buffers::check_mesh(manifest, filter, config, report);
         return;
     };
     let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
-    check_buffers(chain, largest, report);
+    buffers::check_chain(chain, largest, report);
     check_upgrades(chain, filter, report);
     // A bare filter list has no connection manager settings.
     let is_manager = chain.manager.get("stat_prefix").is_some() || chain.manager.get("@type").is_some();
@@ -69,52 +66,6 @@ fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
             );
         }
     }
-}
-
-/// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
-/// stream's window over HTTP/2.
-fn check_buffers(chain: &Chain, largest: u64, report: &mut Report) {
-    const ROUTES: &str = "request_body_buffer_limit";
-    const LISTENERS: &str = "per_connection_buffer_limit_bytes";
-    const WINDOW: &str = "initial_stream_window_size";
-    let mut check = |room: u64, name: &str, at: (&str, usize)| {
-        if room < largest {
-            too_small(name, room, largest, at, report);
-        }
-    };
-    let hosts = chain.manager.list_at(&["route_config", "virtual_hosts"]);
-    let mut has_own_limits = !hosts.is_empty();
-    for (host, route) in
-        hosts.iter().flat_map(|host| host.list("routes").iter().map(move |route| (host, route)))
-    {
-        match route.get(ROUTES).or_else(|| host.get(ROUTES)) {
-            Some(limit) => check(limit.integer().unwrap_or(u64::MAX), ROUTES, (&chain.path, limit.line)),
-            None => has_own_limits = false,
-        }
-    }
-    if has_own_limits {
-        return;
-    }
-    if let Some(listener) = &chain.listener {
-        let room = listener.node.get(LISTENERS).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
-        check(room, LISTENERS, (&listener.path, listener.node.line_at(&[LISTENERS])));
-    }
-    if let Some(window) = chain.manager.at(&["http2_protocol_options", WINDOW]) {
-        check(window.integer().unwrap_or(u64::MAX), WINDOW, (&chain.path, window.line));
-    }
-}
-
-/// Envoy answers before the filter has seen the whole request.
-pub fn too_small(name: &str, room: u64, largest: u64, at: (&str, usize), report: &mut Report) {
-    report.error(
-        "buffer-limit",
-        at,
-        format!(
-            "{name}: Envoy holds {room} bytes of a request, and max_request_body_bytes is {largest}: Envoy answers 413 \
-             before the filter can"
-        ),
-        format!("raise {name} above every max_request_body_bytes"),
-    );
 }
 
 fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {

@@ -1,0 +1,123 @@
+//! Checks that Envoy's buffers hold the largest request that a rule reads.
+
+use idempotency::config::Config;
+
+use super::{Report, active};
+use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
+
+/// How much of a request Envoy buffers by default.
+const ENVOYS_BUFFER: u64 = 1024 * 1024;
+/// Envoy Gateway's default for the listener's buffer.
+const GATEWAYS_BUFFER: u64 = 32 * 1024;
+
+/// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
+/// stream's window over HTTP/2.
+pub fn check_chain(chain: &Chain, largest: u64, report: &mut Report) {
+    const ROUTES: &str = "request_body_buffer_limit";
+    const LISTENERS: &str = "per_connection_buffer_limit_bytes";
+    const WINDOW: &str = "initial_stream_window_size";
+    let mut check = |room: u64, name: &str, at: (&str, usize)| {
+        if room < largest {
+            too_small(name, room, largest, at, report);
+        }
+    };
+    let hosts = chain.manager.list_at(&["route_config", "virtual_hosts"]);
+    let mut has_own_limits = !hosts.is_empty();
+    for (host, route) in
+        hosts.iter().flat_map(|host| host.list("routes").iter().map(move |route| (host, route)))
+    {
+        match route.get(ROUTES).or_else(|| host.get(ROUTES)) {
+            Some(limit) => check(limit.integer().unwrap_or(u64::MAX), ROUTES, (&chain.path, limit.line)),
+            None => has_own_limits = false,
+        }
+    }
+    if has_own_limits {
+        return;
+    }
+    if let Some(listener) = &chain.listener {
+        let room = listener.node.get(LISTENERS).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
+        check(room, LISTENERS, (&listener.path, listener.node.line_at(&[LISTENERS])));
+    }
+    if let Some(window) = chain.manager.at(&["http2_protocol_options", WINDOW]) {
+        check(window.integer().unwrap_or(u64::MAX), WINDOW, (&chain.path, window.line));
+    }
+}
+
+/// The limits that patches and policies set for the listeners of a mesh.
+pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
+    let limits: Vec<(&str, &Node, &str)> = manifest.resources.iter().flat_map(limits).collect();
+    for (name, value, path) in &limits {
+        let room = quantity(value).unwrap_or(u64::MAX);
+        if room < largest {
+            too_small(name, room, largest, (path, value.line), report);
+        }
+    }
+    let has = |wanted: &str| limits.iter().any(|(name, ..)| *name == wanted);
+    if filter.host == Host::EnvoyGateway && !has("per_connection_buffer_limit_bytes") && !has("bufferLimit") {
+        report.warn(
+            "buffer-limit",
+            (&filter.path, filter.settings.line),
+            format!(
+                "nothing in this file raises the listener's buffer: Envoy Gateway sets {GATEWAYS_BUFFER} bytes, and larger \
+                 requests get 413 before the filter can read them"
+            ),
+            "set it in an EnvoyPatchPolicy, as in envoy/envoy-gateway/, or as connection.bufferLimit of a ClientTrafficPolicy",
+        );
+    }
+}
+
+/// Returns each limit's name, value and resource path.
+fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
+    const BUFFER: &str = "per_connection_buffer_limit_bytes";
+    const WINDOW: &str = "initial_stream_window_size";
+    let Some(spec) = resource.node.get("spec") else { return Vec::new() };
+    let found: Vec<(&str, Option<&Node>)> = match resource.kind() {
+        "EnvoyPatchPolicy" => operations(resource)
+            .filter_map(|operation| {
+                let name = operation.text_of("path")?.strip_prefix('/')?;
+                [BUFFER, WINDOW].contains(&name).then(|| (name, operation.get("value")))
+            })
+            .collect(),
+        "ClientTrafficPolicy" => vec![
+            ("bufferLimit", spec.at(&["connection", "bufferLimit"])),
+            ("initialStreamWindowSize", spec.at(&["http2", "initialStreamWindowSize"])),
+        ],
+        "EnvoyFilter" => {
+            let patches = spec.list("configPatches").iter();
+            patches.map(|patch| (BUFFER, patch.at(&["patch", "value", BUFFER]))).collect()
+        }
+        _ => Vec::new(),
+    };
+    found.into_iter().filter_map(|(name, value)| Some((name, value?, resource.path.as_str()))).collect()
+}
+
+/// A number, or a quantity of Kubernetes such as `64Ki`.
+fn quantity(node: &Node) -> Option<u64> {
+    let Some(text) = node.text() else { return node.integer() };
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match text.get(digits.len()..)? {
+        "" => 1,
+        "k" => 1_000,
+        "M" => 1_000_000,
+        "G" => 1_000_000_000,
+        "Ki" => 1 << 10,
+        "Mi" => 1 << 20,
+        "Gi" => 1 << 30,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(unit)
+}
+
+/// Envoy answers before the filter has seen the whole request.
+fn too_small(name: &str, room: u64, largest: u64, at: (&str, usize), report: &mut Report) {
+    report.error(
+        "buffer-limit",
+        at,
+        format!(
+            "{name}: Envoy holds {room} bytes of a request, and max_request_body_bytes is {largest}: Envoy answers 413 \
+             before the filter can"
+        ),
+        format!("raise {name} above every max_request_body_bytes"),
+    );
+}
