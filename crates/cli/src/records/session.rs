@@ -31,15 +31,8 @@ pub struct Args {
     /// Redis is a cluster, and the URL is that of any node.
     #[arg(long)]
     pub cluster: bool,
-    /// Trust only the certificate authorities in this PEM file.
-    #[arg(long, value_name = "FILE")]
-    pub redis_ca: Option<PathBuf>,
-    /// The client certificate, as a PEM file.
-    #[arg(long, value_name = "FILE", requires = "redis_client_key")]
-    pub redis_client_cert: Option<PathBuf>,
-    /// The private key of the client certificate, as a PEM file.
-    #[arg(long, value_name = "FILE", requires = "redis_client_cert")]
-    pub redis_client_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub tls: TlsFiles,
     /// The name of the Redis ACL user.
     #[arg(long, value_name = "NAME")]
     redis_user: Option<String>,
@@ -52,6 +45,21 @@ pub struct Args {
     /// How long to wait for a connection, and for each answer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_argument)]
     timeout: Duration,
+}
+
+/// The files for a TLS connection to Redis.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[group(skip)]
+pub struct TlsFiles {
+    /// Trust only the certificate authorities in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub redis_ca: Option<PathBuf>,
+    /// The client certificate, as a PEM file.
+    #[arg(long, value_name = "FILE", requires = "redis_client_key")]
+    pub redis_client_cert: Option<PathBuf>,
+    /// The private key of the client certificate, as a PEM file.
+    #[arg(long, value_name = "FILE", requires = "redis_client_cert")]
+    pub redis_client_key: Option<PathBuf>,
 }
 
 /// Parses a duration in the format of the configuration.
@@ -184,19 +192,20 @@ impl Args {
             return Err(Failure::usage("--cluster: a Redis Cluster has only database 0"));
         }
         let is_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-        if !is_tls && (self.redis_ca.is_some() || self.redis_client_cert.is_some()) {
+        if !is_tls && (self.tls.redis_ca.is_some() || self.tls.redis_client_cert.is_some()) {
             return Err(Failure::usage("--redis-ca, --redis-client-cert: only with --redis rediss://…"));
         }
         let info = info.set_redis_settings(settings);
         if !is_tls {
             return Ok(info);
         }
-        let client_tls = if let (Some(cert), Some(key)) = (&self.redis_client_cert, &self.redis_client_key) {
-            Some(ClientTlsConfig { client_cert: read(cert)?, client_key: read(key)? })
-        } else {
-            None
-        };
-        let root_cert = self.redis_ca.as_deref().map(read).transpose()?;
+        let client_tls =
+            if let (Some(cert), Some(key)) = (&self.tls.redis_client_cert, &self.tls.redis_client_key) {
+                Some(ClientTlsConfig { client_cert: read(cert)?, client_key: read(key)? })
+            } else {
+                None
+            };
+        let root_cert = self.tls.redis_ca.as_deref().map(read).transpose()?;
         let client = Client::build_with_tls(info, TlsCertificates { client_tls, root_cert })
             .map_err(|error| Failure::usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
         Ok(client.get_connection_info().clone())

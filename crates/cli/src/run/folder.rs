@@ -110,19 +110,22 @@ impl Folder {
         envoy_parts::set_environment(&mut parts, &plugin.config);
 
         let roots = self.path(ROOTS);
-        let redis_needs_roots = |redis: &super::Redis| redis.address.is_tls && args.redis.redis_ca.is_none();
+        let redis_needs_roots =
+            |redis: &super::Redis| redis.address.is_tls && args.redis.tls.redis_ca.is_none();
         if setup.upstream.is_tls || setup.redis.as_ref().is_some_and(redis_needs_roots) {
             self.write(ROOTS, system_roots()?)?;
         }
         envoy_parts::set_upstream(&mut parts, &setup.upstream, &roots.to_string_lossy());
         if let (Some(redis), StoreConfig::Redis(store)) = (&setup.redis, &plugin.config.store) {
-            if let (Some(chain), Some(key)) = (&args.redis.redis_client_cert, &args.redis.redis_client_key) {
+            if let (Some(chain), Some(key)) =
+                (&args.redis.tls.redis_client_cert, &args.redis.tls.redis_client_key)
+            {
                 parts.set("client_chain", quoted(chain)).set("client_key", quoted(key));
                 parts.choose("client_certificate", "own_certificate");
             }
             let (user, source) = (redis.address.user.as_deref(), format!("environment_variable: {PASSWORD}"));
             let login = redis.password().map(|_| Login { user, source });
-            let ca = args.redis.redis_ca.as_ref().unwrap_or(&roots).to_string_lossy();
+            let ca = args.redis.tls.redis_ca.as_ref().unwrap_or(&roots).to_string_lossy();
             let ca = redis.address.is_tls.then_some(&*ca);
             envoy_parts::set_redis(&mut parts, std::slice::from_ref(&redis.address), login, ca);
             envoy_parts::set_certified_names(&mut parts, &redis.names);

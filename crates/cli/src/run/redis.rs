@@ -7,7 +7,7 @@ use redis::Value;
 
 use crate::address::{Address, Protocol};
 use crate::exit::Failure;
-use crate::records::session::{self, Node, PASSWORD, Session, URL};
+use crate::records::session::{self, Node, PASSWORD, Session, TlsFiles, URL};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Redis")]
@@ -23,15 +23,8 @@ pub struct Args {
     /// A file with the password, in place of REDIS_PASSWORD.
     #[arg(long, value_name = "FILE", alias = "password-file")]
     redis_password_file: Option<PathBuf>,
-    /// Trust only the certificate authorities in this PEM file.
-    #[arg(long, value_name = "FILE")]
-    pub redis_ca: Option<PathBuf>,
-    /// The client certificate, as a PEM file.
-    #[arg(long, value_name = "FILE", requires = "redis_client_key")]
-    pub redis_client_cert: Option<PathBuf>,
-    /// The private key of the client certificate, as a PEM file.
-    #[arg(long, value_name = "FILE", requires = "redis_client_cert")]
-    pub redis_client_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub tls: TlsFiles,
     /// Redis is a cluster. This is only needed if its user may not call INFO.
     #[arg(long)]
     cluster: bool,
@@ -54,9 +47,7 @@ impl Args {
         let Some(address) = self.address()? else { return Ok(None) };
         let mut access =
             session::Args::new(address.to_string(), address.user.clone(), address.password.clone());
-        access.redis_ca.clone_from(&self.redis_ca);
-        access.redis_client_cert.clone_from(&self.redis_client_cert);
-        access.redis_client_key.clone_from(&self.redis_client_key);
+        access.tls.clone_from(&self.tls);
         let (is_cluster, slots) = {
             let mut session = Session::open(&access)?;
             let seed = session.node_of("")?;
@@ -98,7 +89,7 @@ impl Args {
         } else if let Some(url) = variable(URL) {
             Address::parse(URL, &url, Protocol::Redis)?
         } else {
-            let files = [&self.redis_password_file, &self.redis_ca, &self.redis_client_cert];
+            let files = [&self.redis_password_file, &self.tls.redis_ca, &self.tls.redis_client_cert];
             if self.cluster || self.redis_user.is_some() || files.iter().any(|file| file.is_some()) {
                 return Err(Failure::usage("the options for Redis need its address: add --redis URL"));
             }
