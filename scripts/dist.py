@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tarfile
 import uuid
+from collections.abc import Collection, Iterable, Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 MODULE = ("envoy-idempotency", ["wasm32-wasip1"])
@@ -380,7 +381,7 @@ RELOCATIONS = [
 ]
 
 
-def examples():
+def examples() -> Iterator[tuple[str, bytes]]:
     """The files of envoy/ and deploy/, with the paths that they have in a release."""
     yield "examples/framing.wat", (ROOT / FRAMING).read_bytes()
     for folder in ("envoy", "deploy"):
@@ -391,13 +392,13 @@ def examples():
             yield name, text.encode()
 
 
-def manual(shipped):
+def manual(shipped: Iterable[str]) -> Iterator[tuple[str, bytes]]:
     """The users' pages. Of a link to something that the release lacks, only the text remains."""
     pages = {name: data for name, data in files_below(ROOT / "docs", "docs/") if not name.startswith("docs/dev/")}
     known = {*pages, *shipped} - {"README.md"}
     known |= {posixpath.dirname(name) for name in known}
 
-    def relinked(link, folder):
+    def relinked(link: re.Match[str], folder: str) -> str:
         text, path, anchor = link.groups()
         target = posixpath.normpath(posixpath.join(folder, path))
         found = [name for name in (target, f"examples/{target}") if name in known]
@@ -410,11 +411,11 @@ def manual(shipped):
         yield name, data
 
 
-def mode_of(data):
+def mode_of(data: bytes) -> int:
     return 0o755 if data.startswith(b"\x7fELF") else 0o644
 
 
-def archives(files, commands, version):
+def archives(files: dict[str, bytes], commands: Collection[str], version: str) -> Iterator[tuple[str, bytes]]:
     """For each command, one folder with that command as `idempotency`, and without the files for other machines."""
     for command in commands:
         platform = command.removeprefix("idempotency-")
