@@ -164,7 +164,7 @@ cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests 
 .PHONY: native-test
 native-test: setup setup-redis build build-test-hooks build-tests ## test the native module, alone and on one Redis with the Wasm module
 	@$(WITH_TEST_MODULE) "$$(scripts/install-envoy.sh)" --mode validate -c envoy/native.yaml -l warning
-	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native*/tests/*.rs))))
+	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native*/tests/*.rs crates/redis-client/tests/*.rs))))
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(ON_NATIVE) $(WASM_ONLY)
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- $(ON_BOTH) records::envoy::
 

@@ -1,4 +1,4 @@
-//! Where the native module keeps records: a [`table`] in Envoy's process, or [`redis`](mod@redis) through a client of its own.
+//! Where the native module keeps records without Redis: a [`table`] in Envoy's process.
 //!
 //! Nothing here calls Envoy, so ordinary test binaries can link it.
 
@@ -6,7 +6,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod redis;
 pub mod table;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

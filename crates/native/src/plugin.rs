@@ -7,7 +7,7 @@ use idempotency::config::{self, StoreConfig};
 use idempotency::request::native_attributes::check_attributes;
 use idempotency::worker::host::CalloutId;
 use idempotency_native_store::lock;
-use idempotency_native_store::redis::Redis;
+use idempotency_redis_client::Redis;
 
 use crate::abi;
 use crate::clock::{Pace, start_clock};

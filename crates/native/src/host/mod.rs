@@ -18,7 +18,7 @@ use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency::record::Owner;
 use idempotency::response::reply::LocalReply;
 use idempotency::worker::host::{CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId};
-use idempotency_native_store::redis::{Outcome, Redis};
+use idempotency_redis_client::{Outcome, Redis};
 use idempotency_native_store::table::TableStore;
 use rustc_hash::FxHashMap;
 

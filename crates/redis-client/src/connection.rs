@@ -6,8 +6,8 @@ use redis::cluster_async::ClusterConnection;
 use redis::{Cmd, RedisResult, Value};
 use tokio::time::timeout;
 
-use super::PATIENCE;
-use super::node::Node;
+use crate::PATIENCE;
+use crate::node::Node;
 
 /// A connection that many commands share.
 #[derive(Clone)]

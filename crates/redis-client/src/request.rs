@@ -3,9 +3,9 @@
 use redis::Cmd;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::Connection;
-use super::connection_slot::{ConnectionSlot, DisconnectReason};
-use super::reply::encode;
+use crate::connection::Connection;
+use crate::connection_slot::{ConnectionSlot, DisconnectReason};
+use crate::reply::encode;
 
 /// The result of a command.
 #[derive(Debug, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::cluster::{Cluster, learn};
-use super::connection::Connection;
-use super::topology::Topology;
-use super::warnings::{Topic, warn};
-use super::{PATIENCE, PAUSE};
+use crate::cluster::{Cluster, learn};
+use crate::connection::Connection;
+use crate::topology::Topology;
+use crate::warnings::{Topic, warn};
+use crate::{PATIENCE, PAUSE};
 
 /// A connection that waits for its replacement is closed once commands of this total size have timed out on it. The cluster client
 /// keeps them in memory while it waits for the slots.

@@ -3,9 +3,12 @@
 //! The library encodes commands, retries them and interprets replies. This module only transports them. A separate task
 //! connects at startup and then at most every 100 ms, so a waiting command can time out.
 
+#![forbid(unsafe_code)]
+
 mod cluster;
 mod connection;
 mod connection_slot;
+pub mod endpoint;
 mod lookup;
 mod node;
 mod reply;

@@ -6,12 +6,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use idempotency_redis_topology::{Endpoint, endpoint_of};
+use crate::endpoint::{Endpoint, endpoint_of};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::PATIENCE;
+use crate::PATIENCE;
 
 pub type Addresses = BTreeSet<SocketAddr>;
 type Lookup = watch::Receiver<Option<Result<Addresses, String>>>;

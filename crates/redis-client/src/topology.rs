@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use idempotency::config::ServerConfig;
-use idempotency_redis_topology::endpoint_of;
+use crate::endpoint::endpoint_of;
 use redis::cluster::ClusterClientBuilder;
 use redis::{ConnectionInfo, IntoConnectionInfo as _, RedisResult};
 use tokio::time::sleep;
 
-use super::PATIENCE;
-use super::connection::Connection;
-use super::lookup::{Addresses, addresses_of};
-use super::node::Node;
-use super::sentinel::{Sentinels, WaitFor};
+use crate::PATIENCE;
+use crate::connection::Connection;
+use crate::lookup::{Addresses, addresses_of};
+use crate::node::Node;
+use crate::sentinel::{Sentinels, WaitFor};
 
 /// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::resp::{Value, decode};
-use idempotency_native_store::redis::{Outcome, Redis};
+use idempotency_redis_client::{Outcome, Redis};
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::redis_cluster::{SHARDS, SLOTS, slot_of};
 use testkit::{RedisServer, Relay, all_at_once, poll_until};

@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::lookup::{Addresses, addresses_of};
-use super::warnings::{Topic, warn};
-use super::{NONCE_WORD, PATIENCE, PAUSE, tls};
+use crate::lookup::{Addresses, addresses_of};
+use crate::warnings::{Topic, warn};
+use crate::{NONCE_WORD, PATIENCE, PAUSE, tls};
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::warnings::{Topic, warn};
+use crate::warnings::{Topic, warn};
 
 /// How long the loaded roots are reused. Loading takes milliseconds, and a replaced file must count without a restart.
 const ROOTS_TTL: Duration = Duration::from_secs(1);

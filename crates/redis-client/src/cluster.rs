@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use idempotency_redis_topology::{SLOTS, SlotRange, moved_to, parse_slot_ranges};
+use crate::endpoint::{SLOTS, SlotRange, moved_to, parse_slot_ranges};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
 
-use super::connection::Connection;
+use crate::connection::Connection;
 
 /// What the connections have learnt about a cluster.
 pub struct Cluster {

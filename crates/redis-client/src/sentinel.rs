@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::io;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use idempotency_redis_topology::{Endpoint, moved_to};
+use crate::endpoint::{Endpoint, moved_to};
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::timeout;
 
-use super::PATIENCE;
-use super::node::Node;
+use crate::PATIENCE;
+use crate::node::Node;
 
 /// The number of a failover.
 type Epoch = Option<u64>;

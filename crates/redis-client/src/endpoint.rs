@@ -3,8 +3,6 @@
 //! Nothing here connects. The command blocks, and stops at the first failure with advice; the native module is asynchronous, and
 //! reconnects.
 
-#![forbid(unsafe_code)]
-
 use std::ops::RangeInclusive;
 
 use redis::ConnectionAddr::{Tcp, TcpTls};
