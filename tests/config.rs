@@ -247,6 +247,7 @@ fn what_is_left_out_of_redis_has_the_documented_default() {
         max_bytes: None,
         streams: 1,
         gateway: None,
+        service: None,
     };
     assert_eq!(redis("redis_minimal"), expected);
 }
@@ -262,6 +263,7 @@ fn every_setting_of_redis_arrives_where_it_belongs() {
         max_bytes: Some(1 << 30),
         streams: 4,
         gateway: None,
+        service: None,
     };
     assert_eq!(redis("redis"), expected);
     assert_eq!(redis("redis_camel_case"), expected);
@@ -270,11 +272,16 @@ fn every_setting_of_redis_arrives_where_it_belongs() {
 #[test]
 fn a_server_is_named_by_its_url() {
     let url = "rediss://filter@redis.example.com:6379/1".to_owned();
-    let server =
-        ServerConfig { urls: vec![url], sentinel: None, password_env: Some("REDIS_PASSWORD".to_owned()) };
+    let server = ServerConfig {
+        urls: vec![url],
+        sentinel: None,
+        password_env: Some("REDIS_PASSWORD".to_owned()),
+        min_replicas: 0,
+    };
     assert_eq!(redis("redis_server").server, Some(server));
     let urls = ["redis://10.0.0.1:26379", "redis://10.0.0.2:26379"].map(str::to_owned).to_vec();
-    let server = ServerConfig { urls, sentinel: Some("payments".to_owned()), password_env: None };
+    let server =
+        ServerConfig { urls, sentinel: Some("payments".to_owned()), password_env: None, min_replicas: 0 };
     assert_eq!(redis("redis_sentinel").server, Some(server));
 }
 

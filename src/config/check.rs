@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::capacity::LEAST_BYTES_PER_RECORD;
 use super::checked::{
-    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig, SharedDataConfig,
-    StoreConfig,
+    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig, ServiceConfig,
+    SharedDataConfig, StoreConfig,
 };
 use super::fingerprint::BodyPart;
 use super::key_source::KeyPart;
@@ -22,8 +22,8 @@ use super::reader::value::{Value, shown};
 use super::scope::{Scope, ScopePart};
 use super::settings::{
     Dialect, ExecutionKind, GatewaySettings, InFlight, KeyPolicy, MatchSettings, Mode, OnAbandoned,
-    PathSettings, PluginSettings, ProtectSettings, RedisSettings, RuleSettings, SharedSettings,
-    StoreSettings, in_rule,
+    PathSettings, PluginSettings, ProtectSettings, RedisSettings, RuleSettings, ServiceSettings,
+    SharedSettings, StoreSettings, in_rule,
 };
 use super::statuses::{ListedStatus, StatusRules};
 use super::warnings::{
@@ -127,7 +127,9 @@ fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
     let redis = store.redis.get()?;
     let urls = redis.urls.value().or_else(|| Some(vec![redis.url.value()?]));
     let (sentinel, password_env) = (redis.sentinel.value(), redis.password_env.value());
-    let server = urls.map(|urls| ServerConfig { urls, sentinel, password_env });
+    let min_replicas = redis.min_replicas.value()?;
+    let server = urls.map(|urls| ServerConfig { urls, sentinel, password_env, min_replicas });
+    let service = if redis.service.is_absent() { None } else { Some(check_service(redis.service.get()?)?) };
     let gateway = if redis.gateway.is_absent() { None } else { Some(check_gateway(redis.gateway.get()?)?) };
     Some(StoreConfig::Redis(RedisConfig {
         cluster: if server.is_some() { String::new() } else { redis.cluster.value()? },
@@ -138,7 +140,12 @@ fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
         max_bytes: redis.max_bytes.value(),
         streams: redis.streams.value()?,
         gateway,
+        service,
     }))
+}
+
+fn check_service(service: &ServiceSettings) -> Option<ServiceConfig> {
+    Some(ServiceConfig { authority: service.authority.value()?, token_env: service.token_env.value() })
 }
 
 fn check_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
@@ -447,6 +454,17 @@ fn compare_store(store: &StoreSettings, rules: &[RuleSettings], problems: &mut P
         && (has_other || url.is_some() && urls.is_some())
     {
         problems.refuse(at, "given beside cluster, gateway or url, expected one way to Redis");
+    }
+    let has_url = !(redis.url.is_absent() && redis.urls.is_absent());
+    if let Some((_, at)) = redis.service.given()
+        && (has_url || !redis.gateway.is_absent())
+    {
+        problems.refuse(at, "given beside gateway or url, expected one way to Redis");
+    }
+    if let Some((1.., at)) = redis.min_replicas.given()
+        && !has_url
+    {
+        problems.refuse(at, "given without url, expected the store service's --min-replicas in its place");
     }
     for rule in rules {
         compare_with_redis(&rule.shared, redis, problems);

@@ -80,6 +80,8 @@ pub struct RedisConfig {
     pub streams: u32,
     /// The HTTP gateway that the cluster leads to; `None` for the link.
     pub gateway: Option<GatewayConfig>,
+    /// The store service that the cluster leads to; `None` for the link.
+    pub service: Option<ServiceConfig>,
 }
 
 /// Connection settings for a host with its own Redis client.
@@ -91,6 +93,16 @@ pub struct ServerConfig {
     pub sentinel: Option<String>,
     /// `None` for no password.
     pub password_env: Option<String>,
+    /// How many replicas must have a write before it is answered.
+    pub min_replicas: u32,
+}
+
+/// The store service in front of Redis.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceConfig {
+    pub authority: String,
+    /// `None` for no token.
+    pub token_env: Option<String>,
 }
 
 /// An HTTP gateway in front of Redis.

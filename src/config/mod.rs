@@ -19,8 +19,8 @@ mod statuses;
 mod warnings;
 
 pub use checked::{
-    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig, SharedDataConfig,
-    StoreConfig,
+    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig, ServiceConfig,
+    SharedDataConfig, StoreConfig,
 };
 pub use fingerprint::{AuthorityPart, BodyPart, FingerprintSpec};
 pub use key_source::{KeyPart, KeySource};

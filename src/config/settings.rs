@@ -250,7 +250,7 @@ settings! {
 settings! {
     /// Records are in Redis, and all Envoys share them.
     RedisSettings: Any "an object such as {\"cluster\": \"redis-link\"}" {
-        /// The Envoy cluster of the link to Redis; not that of Redis itself. It is required, unless there is a `url`.
+        /// The Envoy cluster of the link to Redis or of the `service`; not that of Redis itself. It is required, unless there is a `url`.
         cluster: String [Text::Cluster];
         /// The address of Redis, such as `"rediss://user@redis.example.com:6379/0"`. Only the [native module](native.md) has a Redis
         /// client of its own, and takes this in place of `cluster`.
@@ -261,6 +261,9 @@ settings! {
         sentinel: String [Text::Name];
         /// The environment variable of Envoy that holds the password for `url`.
         password_env: String [Text::Name];
+        /// With `url` or `urls`: a claim or a result counts only when this many replicas have it. It must cover every replica that
+        /// can be promoted.
+        min_replicas: u32 [0..=64] = 0;
         /// How long a command and its retry may take. While Redis answers others, a request waits for its turn
         /// for up to 8 times as long. After that, `on_store_error` decides.
         /// The `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a rule that waits
@@ -279,6 +282,17 @@ settings! {
         /// none.
         streams: u32 [1..=16] = 1;
         gateway: GatewaySettings;
+        service: ServiceSettings;
+    }
+}
+
+settings! {
+    /// `cluster` is an ordinary HTTP/2 cluster that leads to the [store service](store-service.md), and not to the link.
+    ServiceSettings: Any "an object such as {}" {
+        /// The host name in requests to the service.
+        authority: String [Text::Authority] = "idempotency-store";
+        /// The environment variable of the VM (`vm_config.environment_variables`) that holds the service's token.
+        token_env: String [Text::Name];
     }
 }
 

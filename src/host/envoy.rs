@@ -6,6 +6,7 @@ use std::time::Duration;
 use proxy_wasm::hostcalls as sdk;
 use proxy_wasm::types::{MetricType, Status};
 
+use super::grpc_service;
 use super::hostcalls::{self, Buffer, Map};
 use super::shared_data::HostCas;
 use crate::clock::Timestamp;
@@ -16,7 +17,8 @@ use crate::record::Owner;
 use crate::response::reply::LocalReply;
 use crate::store::embedded::SharedDataStore;
 use crate::worker::host::{
-    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, PipeId, StreamId, open_shared_table,
+    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, PipeId, PipeTarget, StreamId,
+    open_shared_table,
 };
 
 /// The host returned data that violates its ABI.
@@ -218,9 +220,9 @@ impl Host for Envoy {
     }
 
     /// Opens a gRPC stream of raw bytes. The receiving listener strips the gRPC framing.
-    fn open_pipe(&mut self, cluster: &str) -> Result<PipeId, CalloutError> {
+    fn open_pipe(&mut self, target: &PipeTarget) -> Result<PipeId, CalloutError> {
         self.act_on(self.root).map_err(|_| CalloutError::Unreachable)?;
-        sdk::open_grpc_stream(cluster, "idempotency", "redis", Vec::new()).map(PipeId).map_err(|status| {
+        grpc_service::open_stream(target).map(PipeId).map_err(|status| {
             if status == Status::ParseFailure {
                 CalloutError::UnknownCluster
             } else {

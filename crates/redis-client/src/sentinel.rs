@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::io;
 
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use crate::endpoint::{Endpoint, moved_to};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::timeout;
 

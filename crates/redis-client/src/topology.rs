@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use idempotency::config::ServerConfig;
 use crate::endpoint::endpoint_of;
+use idempotency::config::ServerConfig;
 use redis::cluster::ClusterClientBuilder;
 use redis::{ConnectionInfo, IntoConnectionInfo as _, RedisResult};
 use tokio::time::sleep;

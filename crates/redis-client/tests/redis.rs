@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 fn open(urls: &[String], sentinel: Option<&str>) -> Redis {
     let sentinel = sentinel.map(str::to_owned);
-    Redis::open(&ServerConfig { urls: urls.to_vec(), sentinel, password_env: None }).unwrap()
+    Redis::open(&ServerConfig { urls: urls.to_vec(), sentinel, password_env: None, min_replicas: 0 }).unwrap()
 }
 
 fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Outcome> {

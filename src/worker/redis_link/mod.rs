@@ -151,7 +151,7 @@ impl Link {
     }
 
     /// A stream ended.
-    pub fn on_end<H: Host>(&mut self, host: &mut H, pipe: PipeId, now: Timestamp) {
+    pub fn on_end<H: Host>(&mut self, host: &mut H, pipe: PipeId, _status: u32, now: Timestamp) {
         if let Transport::Streams(streams) = &mut self.transport {
             streams.on_end(host, &mut self.session, pipe, now);
             self.settle(host, now);

@@ -7,7 +7,7 @@ use crate::clock::Timestamp;
 use crate::config::RedisConfig;
 use crate::store::redis::slot::{part_of, range_of_slot};
 use crate::store::redis::{Cause, PendingCommand, Pipeline};
-use crate::worker::host::{CalloutError, Host, PipeId};
+use crate::worker::host::{CalloutError, Host, PipeId, PipeTarget};
 
 const NO_STREAM: &str = "the stream to Redis can't be opened: store.redis.cluster has no healthy endpoint";
 const NOTHING_ANSWERED: &str = "nothing was answered on the stream to Redis: is Redis up, and does store.redis.cluster lead to the \
@@ -17,7 +17,7 @@ const STRAY_REPLY: &str = "a reply on the stream to Redis was not the expected o
 
 #[derive(Debug)]
 pub(super) struct Streams {
-    cluster: String,
+    target: PipeTarget,
     /// The pause before a stream that has failed is opened again.
     reopen_pause: Duration,
     /// Nothing is sent before this time: see [`Self::on_data`].
@@ -40,8 +40,9 @@ struct Stream {
 impl Streams {
     pub fn new(settings: &RedisConfig) -> Self {
         let streams = (0..settings.streams).map(|_| Stream::default()).collect();
-        let (cluster, reopen_pause) = (settings.cluster.clone(), settings.timeout / 8);
-        Self { cluster, reopen_pause, paused_until: Timestamp::default(), streams }
+        let target = PipeTarget { cluster: settings.cluster.clone(), authority: None, headers: Vec::new() };
+        let reopen_pause = settings.timeout / 8;
+        Self { target, reopen_pause, paused_until: Timestamp::default(), streams }
     }
 
     pub fn submit(&mut self, job: PendingCommand) {
@@ -71,7 +72,7 @@ impl Streams {
             if stream.pipe.is_none() && now >= stream.reopen_at {
                 is_done &= may_open;
                 if may_open {
-                    stream.open(host, session, &self.cluster, now.after(self.reopen_pause));
+                    stream.open(host, session, &self.target, now.after(self.reopen_pause));
                 }
             }
             let Some(pipe) = stream.pipe else { continue };
@@ -142,8 +143,8 @@ impl Streams {
 }
 
 impl Stream {
-    fn open<H: Host>(&mut self, host: &mut H, session: &mut Session, cluster: &str, later: Timestamp) {
-        match host.open_pipe(cluster) {
+    fn open<H: Host>(&mut self, host: &mut H, session: &mut Session, target: &PipeTarget, later: Timestamp) {
+        match host.open_pipe(target) {
             Ok(pipe) => {
                 self.pipe = Some(pipe);
                 self.has_answered = false;

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use idempotency::config::parse_duration;
-use idempotency_redis_client::endpoint::{Endpoint, SLOTS, SlotRange, endpoint_of, moved_to, parse_slot_ranges};
+use idempotency_redis_client::endpoint::{
+    Endpoint, SLOTS, SlotRange, endpoint_of, moved_to, parse_slot_ranges,
+};
 use redis::{
     Client, ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue,
     IntoConnectionInfo as _, Pipeline, RedisError, RedisResult, ServerErrorKind, TlsCertificates, Value,

@@ -18,8 +18,8 @@ use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency::record::Owner;
 use idempotency::response::reply::LocalReply;
 use idempotency::worker::host::{CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId};
-use idempotency_redis_client::{Outcome, Redis};
 use idempotency_native_store::table::TableStore;
+use idempotency_redis_client::{Outcome, Redis};
 use rustc_hash::FxHashMap;
 
 pub use self::callout::{Answer, Callout};

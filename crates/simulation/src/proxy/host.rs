@@ -13,7 +13,7 @@ use idempotency::response::reply::LocalReply;
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::worker::ExchangeId;
 use idempotency::worker::host::{
-    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, StreamId,
+    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, PipeTarget, StreamId,
     open_shared_table,
 };
 
@@ -316,7 +316,7 @@ impl Host for FakeHost {
         Some(self.delivered().trailers.clone())
     }
 
-    fn open_pipe(&mut self, cluster: &str) -> Result<PipeId, CalloutError> {
+    fn open_pipe(&mut self, PipeTarget { cluster, .. }: &PipeTarget) -> Result<PipeId, CalloutError> {
         assert_eq!(
             self.callback, None,
             "a pipe opened in a stream's callback: what arrives on it goes with the stream"

@@ -28,6 +28,9 @@ pub use self::host::{Call, FakeHost};
 use self::host::{LOSES_DATA, Stream};
 use crate::fake_cas::FakeCas;
 
+/// The status with which Envoy reports a stream that broke.
+const GRPC_UNAVAILABLE: u32 = 14;
+
 /// The smallest response buffer that the filter must support, in bytes.
 const SMALLEST_BUFFER: usize = 16 * 1024;
 const TOO_LARGE_TO_HOLD: &str =
@@ -468,7 +471,7 @@ impl Proxy {
     /// A pipe ends, with what was sent on it.
     pub fn end_pipe(&mut self, pipe: PipeId) {
         self.host().pipes.get_mut(&pipe).expect("a pipe that is open").has_ended = true;
-        self.worker.on_pipe_end(pipe);
+        self.worker.on_pipe_end(pipe, GRPC_UNAVAILABLE);
         assert!(!self.host().pipes.contains_key(&pipe), "Envoy keeps an entry for a pipe that nobody closes");
         self.settle();
     }

@@ -1,0 +1,32 @@
+//! Opens the gRPC stream that carries a pipe.
+
+use proxy_wasm::hostcalls as sdk;
+use proxy_wasm::types::Status;
+
+use crate::worker::host::PipeTarget;
+
+pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
+    let PipeTarget { cluster, authority, headers } = target;
+    // Envoy reads the upstream as an `envoy.config.core.v3.GrpcService`, or else as a cluster's name.
+    let upstream = match authority {
+        Some(authority) => field(1, &[field(1, cluster.as_bytes()), field(2, authority.as_bytes())].concat()),
+        None => cluster.clone().into_bytes(),
+    };
+    // SAFETY: a length from 128 on is not UTF-8, but the crate only passes the address and the length to the host. Its function can't
+    // be avoided, because nothing else registers the stream for its callbacks.
+    let upstream = unsafe { str::from_utf8_unchecked(&upstream) };
+    let headers = headers.iter().map(|(name, value)| (*name, value.as_bytes())).collect();
+    sdk::open_grpc_stream(upstream, "idempotency", "redis", headers)
+}
+
+/// A length-delimited protobuf field with a number below 16.
+fn field(number: u8, value: &[u8]) -> Vec<u8> {
+    let (mut bytes, mut length) = (vec![number << 3 | 2], value.len());
+    while length >= 0x80 {
+        bytes.push(length.to_le_bytes()[0] | 0x80);
+        length >>= 7;
+    }
+    bytes.push(length.to_le_bytes()[0]);
+    bytes.extend_from_slice(value);
+    bytes
+}
