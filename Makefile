@@ -17,9 +17,8 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
 WASM_BUILD := cargo build --release --lib --target wasm32-wasip1 --locked
 
-# Every integration test but `e2e`, which has a target of its own.
-ALL_TESTS := $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
-NATIVE_TESTS := $(filter-out e2e,$(ALL_TESTS))
+# The library's integration tests.
+NATIVE_TESTS := $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
 # With one selection of packages and features, Cargo compiles each dependency once for all tests.
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
 CARGO_TEST := cargo test $(WORKSPACE)
