@@ -1,0 +1,10 @@
+//! The Helm chart, rendered for each target and run as far as that is possible without a cluster.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    missing_docs
+)]
