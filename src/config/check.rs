@@ -87,6 +87,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         store: check_store(settings.store.get()?)?,
         on_store_error: settings.on_store_error.value()?,
         execute_cluster: settings.execute_cluster.value(),
+        body_from: settings.body_from.value()?,
         rules,
         key_headers,
         statuses: settings.statuses.get()?.checked()?,

@@ -8,8 +8,8 @@ use super::key_source::KeySource;
 use super::matcher::Matcher;
 use super::scope::Scope;
 use super::settings::{
-    Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError,
-    SealKey, Statuses, Unprotectable, WhenFull,
+    BodyFrom, Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned, OnFailure,
+    OnStoreError, SealKey, Statuses, Unprotectable, WhenFull,
 };
 use super::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
@@ -24,6 +24,8 @@ pub struct Config {
     pub rules: Vec<Rc<Rule>>,
     /// The Envoy cluster for detached executions; set if any rule is detached.
     pub execute_cluster: Option<String>,
+    /// Where the filter gets the body of a request that it holds.
+    pub body_from: BodyFrom,
     /// The HTTP statuses of the filter's own refusals.
     pub statuses: Statuses,
     /// Prefix of the `type` member of every problem detail (RFC 9457 section 3.1.1); ends with `/` or `#`.

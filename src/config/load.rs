@@ -9,6 +9,9 @@ use super::reader::protobuf::parse_struct;
 use super::reader::table::Group;
 use super::settings::PluginSettings;
 
+const ROLE_MISPLACED: &str = "not a setting of the filter. The whole configuration of a body reader is {\"role\": \"body_reader\"}, and only \
+    the Wasm module has one: the native module reads bodies itself";
+
 /// Reads a plugin configuration: JSON, or a serialized `google.protobuf.Struct`.
 ///
 /// # Errors
@@ -34,6 +37,15 @@ pub fn load_with_warnings(bytes: &[u8]) -> Result<(Config, Vec<ConfigWarning>), 
     Ok((config, warnings))
 }
 
+/// Whether a plugin configuration is `{"role": "body_reader"}`, which makes the Wasm module a body reader and not the filter. [`load`]
+/// refuses it.
+#[must_use]
+pub fn is_body_reader(bytes: &[u8]) -> bool {
+    let Ok(Json::Object(mut members)) = parse(bytes) else { return false };
+    members.retain(|(name, _)| name != "$schema");
+    matches!(&*members, [(name, role)] if name == "role" && role.text() == Some("body_reader"))
+}
+
 fn single_error(path: &str, message: &str) -> ConfigErrors {
     ConfigErrors(vec![ConfigError { path: path.to_owned(), message: message.to_owned() }])
 }
@@ -54,6 +66,12 @@ fn read(json: &Json, problems: &mut Problems) -> Option<Config> {
     let mut object = Object::begin(json, "", "an object with store and rules", problems)?;
     // Editors find the JSON Schema by it.
     object.ignore("$schema");
+    if let Json::Object(members) = json
+        && members.iter().any(|(name, _)| name == "role")
+    {
+        problems.refuse("role", ROLE_MISPLACED);
+        return None;
+    }
     let mut settings = PluginSettings::read_from(&mut object, problems);
     object.finish(problems);
     settings.refuse_missing("", problems);

@@ -24,13 +24,13 @@ pub use checked::{
 };
 pub use fingerprint::{AuthorityPart, BodyPart, FingerprintSpec};
 pub use key_source::{KeyPart, KeySource};
-pub use load::load;
+pub use load::{is_body_reader, load};
 pub use matcher::{HostPattern, Matcher, PathMatcher};
 pub use reader::problem::{ConfigError, ConfigErrors};
 pub use scope::{CertificateField, Scope, ScopePart};
 pub use settings::{
-    Commit, Dialect, InFlight, KeyFormat, KeyPolicy, KeySyntax, Limits, MissingKey, Mode, OnAbandoned,
-    OnFailure, OnStoreError, SealKey, Statuses, Unprotectable, WhenFull,
+    BodyFrom, Commit, Dialect, InFlight, KeyFormat, KeyPolicy, KeySyntax, Limits, MissingKey, Mode,
+    OnAbandoned, OnFailure, OnStoreError, SealKey, Statuses, Unprotectable, WhenFull,
 };
 pub use statuses::{StatusMeaning, StatusRules};
 

@@ -35,6 +35,14 @@ words! {
         Allow = "allow",
     }
 
+    /// Where the filter gets the body of a request that it holds. The native module ignores this.
+    pub enum BodyFrom {
+        /// From Envoy, which needs `allow_on_headers_stop_iteration`.
+        Envoy = "envoy",
+        /// From a [body reader](body-reader.md) in front of the filter.
+        Reader = "reader",
+    }
+
     /// What happens to a new key when the table is full.
     pub enum WhenFull {
         /// The request is refused: 503 `store-full`.
@@ -212,6 +220,7 @@ settings! {
         /// The Envoy cluster of the execution listener, see [Detached execution](detached.md). It is required if the
         /// `execution` of a rule is `"detached"`.
         execute_cluster: String [Text::Cluster];
+        body_from: BodyFrom = "envoy";
     }
 }
 
