@@ -1,0 +1,12 @@
+# Install it in the namespace of the gateway's pods.
+target: istio-gateway
+registry: registry.example
+# For a Gateway of the Gateway API, set `gateway: NAME` in place of these two.
+selector: { istio: ingressgateway }
+serviceAccounts: [ istio-ingressgateway-service-account ]
+hosts: [ payments.example.com ]
+paths: [ /payments ]
+scope: [ { header: x-account-id } ]
+redis:
+  url: rediss://redis.example.com:6379
+  passwordSecret: { name: redis }

@@ -1,0 +1,10 @@
+# Install it in the namespace of the service's pods.
+target: istio-sidecar
+registry: registry.example
+selector: { app: payments }
+serviceAccounts: [ payments ]
+paths: [ /payments ]
+scope: [ { header: x-account-id } ]
+redis:
+  url: rediss://redis.example.com:6379
+  passwordSecret: { name: redis }

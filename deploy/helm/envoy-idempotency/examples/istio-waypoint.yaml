@@ -1,0 +1,10 @@
+# Install it in the namespace of the services and their waypoint.
+target: istio-waypoint
+registry: registry.example
+gateway: waypoint
+services: [ payments ]
+paths: [ /payments ]
+scope: [ { header: x-account-id } ]
+redis:
+  url: rediss://redis.example.com:6379
+  passwordSecret: { name: redis }

@@ -1,0 +1,118 @@
+{{/* Of several policies for one target, Envoy Gateway applies one. This looks for those that compete with the chart's. */}}
+{{- define "idempotency.checkEnvoyGateway" -}}
+{{- $namespace := include "idempotency.gatewayNamespace" . }}
+{{- $gateway := lookup "gateway.networking.k8s.io/v1" "Gateway" $namespace .Values.gateway }}
+{{- if not $gateway }}
+  {{- fail (printf "the namespace %s has no Gateway %s: correct `gateway` or `envoyGateway.gatewayNamespace`" $namespace .Values.gateway) }}
+{{- end }}
+{{- range .Values.routes }}
+  {{- include "idempotency.checkRoute" (list $ .) }}
+{{- end }}
+{{- range (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyExtensionPolicy" $namespace "").items }}
+  {{- $isReplaced := gt (len (.spec.wasm | default list)) (len $.Values.envoyGateway.wasmBefore) }}
+  {{- if and $isReplaced (include "idempotency.targets" (list . $gateway)) }}
+    {{- fail (printf "the chart would switch off the Wasm extensions of the EnvoyExtensionPolicy %s on its routes: copy them into `envoyGateway.wasmBefore`" .metadata.name) }}
+  {{- end }}
+{{- end }}
+{{- include "idempotency.checkClientTraffic" (list . $gateway) }}
+{{- include "idempotency.checkEnvoyProxy" (list . $gateway) }}
+{{- end }}
+
+{{/* Takes the root and the name of a route. */}}
+{{- define "idempotency.checkRoute" -}}
+{{- $root := first . }}
+{{- $name := last . }}
+{{- $namespace := $root.Release.Namespace }}
+{{- $route := lookup "gateway.networking.k8s.io/v1" "HTTPRoute" $namespace $name }}
+{{- if not $route }}
+  {{- fail (printf "the namespace %s has no HTTPRoute %s, so nothing would be protected: correct `routes`, or install the chart in the route's namespace" $namespace $name) }}
+{{- end }}
+{{- $gateway := printf "%s/%s" (include "idempotency.gatewayNamespace" $root) $root.Values.gateway }}
+{{- range $route.spec.parentRefs }}
+  {{- $parent := printf "%s/%s" (.namespace | default $namespace) .name }}
+  {{- if and (eq .kind "Gateway") (ne $parent $gateway) }}
+    {{- fail (printf "the HTTPRoute %s belongs to the Gateway %s, but only %s gets the store: correct `gateway`, or split the route" $name $parent $gateway) }}
+  {{- end }}
+{{- end }}
+{{- range (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyExtensionPolicy" $namespace "").items }}
+  {{- if and (ne .metadata.name $root.Release.Name) (include "idempotency.targets" (list . $route)) }}
+    {{- fail (printf "the EnvoyExtensionPolicy %s would win over the chart's on the HTTPRoute %s: move it to the Gateway, or its Wasm extensions to `envoyGateway.wasmBefore`" .metadata.name $name) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root and the Gateway. */}}
+{{- define "idempotency.checkClientTraffic" -}}
+{{- $root := first . }}
+{{- $gateway := last . }}
+{{- $creates := $root.Values.envoyGateway.createClientTrafficPolicy }}
+{{- $found := $creates }}
+{{- range (lookup "gateway.envoyproxy.io/v1alpha1" "ClientTrafficPolicy" $gateway.metadata.namespace "").items }}
+  {{- if and (not (include "idempotency.owns" (list $root .))) (include "idempotency.targets" (list . $gateway)) }}
+    {{- $found = true }}
+    {{- $buffer := dig "connection" "bufferLimit" 0 .spec }}
+    {{- $window := dig "http2" "initialStreamWindowSize" 0 .spec }}
+    {{- $smaller := min (include "idempotency.bytes" $buffer) (include "idempotency.bytes" $window) }}
+    {{- $bytes := int64 $root.Values.bufferBytes }}
+    {{- if or $creates (lt $smaller $bytes) }}
+      {{- fail (printf "the Gateway has the ClientTrafficPolicy %s: set its connection.bufferLimit and http2.initialStreamWindowSize to %d, and `envoyGateway.createClientTrafficPolicy` to false" .metadata.name $bytes) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- if not $found }}
+  {{- fail "the Gateway has no other ClientTrafficPolicy: set `envoyGateway.createClientTrafficPolicy` to true" }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root and the Gateway. */}}
+{{- define "idempotency.checkEnvoyProxy" -}}
+{{- $root := first . }}
+{{- $gateway := last . }}
+{{- $ofClass := dict }}
+{{- with dig "spec" "parametersRef" nil (lookup "gateway.networking.k8s.io/v1" "GatewayClass" "" $gateway.spec.gatewayClassName) }}
+  {{- $ofClass = (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" (.namespace | default "") .name).spec | default dict }}
+{{- end }}
+{{- $name := dig "infrastructure" "parametersRef" "name" "" $gateway.spec }}
+{{- $advice := "copy the fields of `helm template --show-only templates/envoy-proxy.yaml` into it, and set `envoyGateway.createEnvoyProxy` to false" }}
+{{- if $root.Values.envoyGateway.createEnvoyProxy }}
+  {{- if and $name (ne $name $root.Release.Name) }}
+    {{- fail (printf "the Gateway has the EnvoyProxy %s: %s" $name $advice) }}
+  {{- end }}
+  {{- if or $ofClass.mergeGateways $ofClass.bootstrap $ofClass.filterOrder (dig "provider" "kubernetes" "envoyDeployment" "container" "env" nil $ofClass) (dig "provider" "kubernetes" "envoyDaemonSet" nil $ofClass) }}
+    {{- fail (printf "the EnvoyProxy of the GatewayClass has settings that the chart's can't be merged with: %s" $advice) }}
+  {{- end }}
+{{- else }}
+  {{- $spec := $ofClass }}
+  {{- if and $name (not $ofClass.mergeGateways) }}
+    {{- $own := (lookup "gateway.envoyproxy.io/v1alpha1" "EnvoyProxy" $gateway.metadata.namespace $name).spec | default dict }}
+    {{- $spec = ternary $own (merge (deepCopy $own) $ofClass) (eq ($own.mergeType | default "Replace") "Replace") }}
+  {{- end }}
+  {{- $wanted := dict "bootstrap" (include "idempotency.storeCluster" $root) "filterOrder" "envoy.filters.http.wasm" "provider" "IDEMPOTENCY_STORE_TOKEN" }}
+  {{- range $field, $text := $wanted }}
+    {{- if not (contains $text (toJson (get $spec $field))) }}
+      {{- fail (printf "the Gateway's EnvoyProxy lacks %s in `%s`: %s" $text $field $advice) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a policy and a resource. Not empty if the policy targets the resource or a part of it; matchExpressions count as a match. */}}
+{{- define "idempotency.targets" -}}
+{{- $spec := (first .).spec }}
+{{- $resource := last . }}
+{{- range append ($spec.targetRefs | default list) ($spec.targetRef | default dict) }}
+  {{- if and (eq (.kind | default "") $resource.kind) (eq (.name | default "") $resource.metadata.name) }}true{{ end }}
+{{- end }}
+{{- range $spec.targetSelectors }}
+  {{- if eq .kind $resource.kind }}
+    {{- include "idempotency.matches" (list (.matchLabels | default dict) $resource.metadata.labels) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root and a resource. Not empty if this release installed the resource. */}}
+{{- define "idempotency.owns" -}}
+{{- $release := (first .).Release }}
+{{- $owner := dict "meta.helm.sh/release-name" $release.Name "meta.helm.sh/release-namespace" $release.Namespace }}
+{{- include "idempotency.matches" (list $owner (last .).metadata.annotations) }}
+{{- end }}

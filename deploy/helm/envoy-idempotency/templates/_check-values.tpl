@@ -1,0 +1,117 @@
+{{/* Refuses values that would protect less than they seem to. The schema checks their form. */}}
+{{- define "idempotency.checkValues" -}}
+{{- $values := .Values }}
+{{- $target := required "set `target` to istio-gateway, istio-sidecar, istio-waypoint or envoy-gateway" $values.target }}
+{{- $_ := required "set `registry` to where you pushed the images of the release, such as registry.example/team" $values.registry }}
+{{- $_ := required "set `redis.url`, such as rediss://redis.example.com:6379" $values.redis.url }}
+{{- /* Not in the schema, whose message would show the password. */}}
+{{- if regexMatch "://[^/]*:[^/]*@|[?]" $values.redis.url }}
+  {{- fail "remove the password and the query from `redis.url`, and set `redis.passwordSecret.name`" }}
+{{- end }}
+{{- if not (regexMatch "^rediss?://[^/]" $values.redis.url) }}
+  {{- fail "begin `redis.url` with redis:// or rediss://" }}
+{{- end }}
+
+{{- $needed := get (dict
+  "istio-gateway" (ternary (list "gateway" "hosts") (list "selector" "serviceAccounts" "hosts") (not (empty $values.gateway)))
+  "istio-sidecar" (list "selector" "serviceAccounts")
+  "istio-waypoint" (list "gateway" "services")
+  "envoy-gateway" (list "gateway" "routes")) $target }}
+{{- $meanings := dict
+  "gateway" "the name of the Gateway"
+  "hosts" "the hosts to protect, or to [\"*\"] for all hosts of the gateway"
+  "selector" "the labels of the proxies' pods"
+  "serviceAccounts" "the service accounts of the proxies' pods, which alone may call the store"
+  "services" "the names of the Services to protect"
+  "routes" "the names of the HTTPRoutes to protect" }}
+{{- range $needed }}
+  {{- if not (get $values .) }}
+    {{- fail (printf "for %s, set `%s` to %s" $target . (get $meanings .)) }}
+  {{- end }}
+{{- end }}
+{{- range list "selector" "gateway" "services" "routes" }}
+  {{- if and (get $values .) (not (has . $needed)) }}
+    {{- fail (printf "remove `%s`: it has no effect here, where %s uses %s" . $target (join " and " $needed)) }}
+  {{- end }}
+{{- end }}
+{{- if and $values.hosts (has $target (list "istio-sidecar" "istio-waypoint")) }}
+  {{- fail "remove `hosts`: inside the mesh a request reaches the service with any Host header, and would run unprotected" }}
+{{- end }}
+{{- if and $values.selector (include "idempotency.matches" (list $values.selector (include "idempotency.storePodLabels" . | fromYaml))) }}
+  {{- fail "`selector` also matches the store's own pods: set it to labels that only your proxies have" }}
+{{- end }}
+
+{{- if eq $target "envoy-gateway" }}
+  {{- $_ := required "set `store.tokenSecret.name`: without a mesh, only a token is sure to keep others away from the store" $values.store.tokenSecret.name }}
+  {{- if and $values.filter.protect $values.envoyGateway.createEnvoyProxy }}
+    {{- $_ := required "set `envoyGateway.protectSecret` to the Secret with the keys of `filter.protect`" $values.envoyGateway.protectSecret }}
+  {{- end }}
+  {{- if $values.serviceAccounts }}
+    {{- fail "remove `serviceAccounts`: only Istio can check them" }}
+  {{- end }}
+{{- end }}
+
+{{- if and $values.detachedDirect (ne $target "istio-gateway") }}
+  {{- $reasons := dict
+    "istio-sidecar" "a sidecar's inbound cluster has no host without the client's connection"
+    "istio-waypoint" "a waypoint's clusters need the state of the client's connection"
+    "envoy-gateway" "no policy except a patch removes x-envoy-internal from the filter's requests" }}
+  {{- fail (printf "remove `detachedDirect`, which only istio-gateway supports: %s" (get $reasons $target)) }}
+{{- end }}
+{{- include "idempotency.checkFilter" . }}
+{{- end }}
+
+{{- define "idempotency.checkFilter" -}}
+{{- $filter := .Values.filter }}
+{{- range list "role" "body_from" "execute_cluster" }}
+  {{- if hasKey $filter . }}
+    {{- fail (printf "remove `filter.%s`: the chart decides it" .) }}
+  {{- end }}
+{{- end }}
+{{- if omit ($filter.store | default dict) "redis" }}
+  {{- fail "`filter.store` may only have `redis`: with another store, a retry that reaches another pod runs again" }}
+{{- end }}
+{{- range list "cluster" "service" "gateway" "url" "urls" "sentinel" "password_env" "min_replicas" }}
+  {{- if hasKey (dig "store" "redis" dict $filter) . }}
+    {{- fail (printf "remove `filter.store.redis.%s`: the filter reaches Redis through the store, so set `redis`" .) }}
+  {{- end }}
+{{- end }}
+{{- $config := include "idempotency.filter" . | fromJson }}
+{{- if not $config.rules }}
+  {{- fail "set `paths` to the paths to protect, such as [/payments], or write `filter.rules`" }}
+{{- end }}
+{{- range $config.rules }}
+  {{- $rule := merge (deepCopy .) $config.defaults }}
+  {{- if not $rule.scope }}
+    {{- fail "set `scope` to what identifies a caller, such as [{header: x-account-id}]" }}
+  {{- end }}
+  {{- $execution := $rule.execution | default "inline" }}
+  {{- if not (or (eq $execution "inline") (and (eq $execution "detached_direct") $.Values.detachedDirect)) }}
+    {{- fail (printf "remove `execution: %s` from `filter`: the chart can detach requests only with `detachedDirect`" $execution) }}
+  {{- end }}
+  {{- $body := include "idempotency.bytes" ($rule.max_request_body_bytes | default 1048576) | int64 }}
+  {{- if ge $body (int64 $.Values.bufferBytes) }}
+    {{- fail (printf "set `bufferBytes` above %d, the max_request_body_bytes of the rule %v" $body $rule.name) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The bytes of a size such as 1048576, "256KB" or "2Mi". */}}
+{{- define "idempotency.bytes" -}}
+{{- if kindIs "string" . }}
+  {{- $units := dict "kb" 1e3 "mb" 1e6 "gb" 1e9 "ki" 1024 "mi" 1048576 "gi" 1073741824 }}
+  {{- mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[kmg][bi]" (lower .)) | default 1) | int64 }}
+{{- else }}
+  {{- int64 . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a selector and labels. Not empty if the labels have all that the selector asks for. */}}
+{{- define "idempotency.matches" -}}
+{{- $labels := last . | default dict }}
+{{- $matches := true }}
+{{- range $name, $value := first . }}
+  {{- $matches = and $matches (hasKey $labels $name) (eq (get $labels $name) $value) }}
+{{- end }}
+{{- if $matches }}true{{ end }}
+{{- end }}

@@ -1,0 +1,51 @@
+{{/* The filter's configuration, as JSON. */}}
+{{- define "idempotency.filter" -}}
+{{- /* A mesh stops a proxy during every rollout, and may cut off a request that then takes effect. */}}
+{{- $defaults := dict "on_abandoned" "retain" }}
+{{- with .Values.scope }}
+  {{- $_ := set $defaults "scope" . }}
+{{- end }}
+{{- if .Values.detachedDirect }}
+  {{- $_ := set $defaults "execution" "detached_direct" }}
+  {{- $_ := set $defaults "execute_timeout" "30s" }}
+{{- end }}
+{{- $service := dict }}
+{{- if .Values.store.tokenSecret.name }}
+  {{- $_ := set $service "token_env" "IDEMPOTENCY_STORE_TOKEN" }}
+{{- end }}
+{{- $redis := dict "cluster" (include "idempotency.storeCluster" .) "service" $service }}
+{{- $config := dict "body_from" "reader" "store" (dict "redis" $redis) "defaults" $defaults }}
+{{- $config = mergeOverwrite $config (deepCopy .Values.filter) }}
+{{- $rules := $config.rules | default list }}
+{{- range .Values.paths }}
+  {{- $name := regexReplaceAll "[^A-Za-z0-9_.]+" . "-" | trimAll "-" | trunc 64 | default "all" }}
+  {{- $rules = append $rules (dict "name" $name "match" (dict "path" (dict "prefix" .))) }}
+{{- end }}
+{{- if .Values.hosts }}
+  {{- range $rules }}
+    {{- $_ := set . "match" (merge (.match | default dict) (dict "hosts" $.Values.hosts)) }}
+  {{- end }}
+{{- end }}
+{{- set $config "rules" $rules | toJson }}
+{{- end }}
+
+{{/* The environment variables with the keys of `filter.protect`, as JSON. */}}
+{{- define "idempotency.protectVariables" -}}
+{{- $names := list }}
+{{- with .Values.filter.protect }}
+  {{- $names = list .hash_key_env }}
+  {{- range .keys }}
+    {{- $names = append $names .env }}
+  {{- end }}
+{{- end }}
+{{- $names | compact | uniq | toJson }}
+{{- end }}
+
+{{/* All environment variables that the filter takes from its proxy, as JSON. */}}
+{{- define "idempotency.variables" -}}
+{{- $names := include "idempotency.protectVariables" . | fromJsonArray }}
+{{- if .Values.store.tokenSecret.name }}
+  {{- $names = prepend $names "IDEMPOTENCY_STORE_TOKEN" }}
+{{- end }}
+{{- toJson $names }}
+{{- end }}

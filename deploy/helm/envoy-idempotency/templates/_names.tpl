@@ -1,0 +1,112 @@
+{{/* Names, labels and images that several resources share. */}}
+
+{{- define "idempotency.store" -}}
+{{ .Release.Name }}-store
+{{- end }}
+
+{{- define "idempotency.storeHost" -}}
+{{ include "idempotency.store" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* Envoy's name of the store's cluster. */}}
+{{- define "idempotency.storeCluster" -}}
+{{- if eq .Values.target "envoy-gateway" -}}
+{{ include "idempotency.store" . }}.{{ .Release.Namespace }}
+{{- else -}}
+outbound|9000||{{ include "idempotency.storeHost" . }}
+{{- end }}
+{{- end }}
+
+{{- define "idempotency.gatewayNamespace" -}}
+{{ .Values.envoyGateway.gatewayNamespace | default .Release.Namespace }}
+{{- end }}
+
+{{/* Not empty if the store's pods have a sidecar. */}}
+{{- define "idempotency.storeHasSidecar" -}}
+{{ if has .Values.target (list "istio-gateway" "istio-sidecar") }}true{{ end }}
+{{- end }}
+
+{{- define "idempotency.labels" -}}
+app.kubernetes.io/name: {{ .Chart.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* With the namespace, because a policy in Istio's root namespace selects pods in all namespaces. */}}
+{{- define "idempotency.storeSelector" -}}
+app.kubernetes.io/name: {{ .Chart.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/component: store
+envoy-idempotency/namespace: {{ .Release.Namespace | quote }}
+{{- end }}
+
+{{- define "idempotency.storePodLabels" -}}
+{{- $labels := include "idempotency.storeSelector" . | fromYaml }}
+{{- if include "idempotency.storeHasSidecar" . }}
+  {{- $_ := set $labels "sidecar.istio.io/inject" "true" }}
+{{- else if eq .Values.target "istio-waypoint" }}
+  {{- $_ := set $labels "sidecar.istio.io/inject" "false" }}
+  {{- $_ := set $labels "istio.io/dataplane-mode" "ambient" }}
+  {{- $_ := set $labels "istio.io/use-waypoint" "none" }}
+{{- end }}
+{{- merge $labels .Values.store.podLabels | toYaml }}
+{{- end }}
+
+{{/* The labels of the proxies' pods. */}}
+{{- define "idempotency.proxySelector" -}}
+{{- if eq .Values.target "envoy-gateway" -}}
+app.kubernetes.io/component: proxy
+app.kubernetes.io/managed-by: envoy-gateway
+{{- else if .Values.gateway -}}
+gateway.networking.k8s.io/gateway-name: {{ .Values.gateway | quote }}
+{{- else -}}
+{{ toYaml .Values.selector }}
+{{- end }}
+{{- end }}
+
+{{/* The service accounts of Istio's proxies, as JSON. The defaults are the names that Istio gives those of a Gateway. */}}
+{{- define "idempotency.proxyAccounts" -}}
+{{- $suffix := ternary "" "-istio" (eq .Values.target "istio-waypoint") }}
+{{- .Values.serviceAccounts | default (list (print .Values.gateway $suffix)) | toJson }}
+{{- end }}
+
+{{- define "idempotency.moduleImage" -}}
+{{ .Values.registry }}/{{ .Values.module.repository }}:{{ .Chart.AppVersion }}
+{{- end }}
+
+{{- define "idempotency.commandImage" -}}
+{{ .Values.registry }}/{{ .Values.store.repository }}:{{ .Chart.AppVersion }}{{ with .Values.store.digest }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* What the pods that run the command have in common. */}}
+{{- define "idempotency.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  seccompProfile: { type: RuntimeDefault }
+{{- with .Values.imagePullSecret }}
+imagePullSecrets: [ { name: {{ quote . }} } ]
+{{- end }}
+{{- with .Values.store.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.store.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- with .Values.store.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "idempotency.container" -}}
+image: {{ include "idempotency.commandImage" . | quote }}
+resources: {{ toJson .Values.store.resources }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities: { drop: [ ALL ] }
+{{- end }}

@@ -1,0 +1,31 @@
+{{- include "idempotency.checkValues" . }}
+{{- /* Without a cluster, as in `helm template`, every lookup is empty. */}}
+{{- if and .Values.checkCluster (lookup "v1" "Namespace" "" "kube-system") }}
+  {{- /* Switching the filter off must work whatever the cluster looks like. */}}
+  {{- if and .Values.enabled (eq .Values.target "envoy-gateway") }}
+    {{- include "idempotency.checkEnvoyGateway" . }}
+  {{- else if .Values.enabled }}
+    {{- include "idempotency.checkIstio" . }}
+  {{- end }}
+  {{- $here := .Release.Namespace }}
+  {{- $redis := .Values.redis }}
+  {{- $token := .Values.store.tokenSecret }}
+  {{- $secrets := list
+    (list $here $redis.passwordSecret.name $redis.passwordSecret.key)
+    (list $here $redis.caSecret "ca.crt")
+    (list $here $redis.clientSecret "tls.key")
+    (list $here $token.name $token.key) }}
+  {{- if and (eq .Values.target "envoy-gateway") .Values.envoyGateway.createEnvoyProxy }}
+    {{- $there := .Values.envoyGateway.proxyNamespace }}
+    {{- $secrets = append $secrets (list $there $token.name $token.key) }}
+    {{- range include "idempotency.protectVariables" . | fromJsonArray }}
+      {{- $secrets = append $secrets (list $there $.Values.envoyGateway.protectSecret .) }}
+    {{- end }}
+  {{- end }}
+  {{- range $secrets }}
+    {{- $name := index . 1 }}
+    {{- if and $name (not (dig "data" (last .) "" (lookup "v1" "Secret" (first .) $name))) }}
+      {{- fail (printf "create the Secret %s with the key %s in the namespace %s" $name (last .) (first .)) }}
+    {{- end }}
+  {{- end }}
+{{- end }}

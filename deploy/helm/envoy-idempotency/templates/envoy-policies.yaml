@@ -1,0 +1,57 @@
+{{- if eq .Values.target "envoy-gateway" }}
+{{- if .Values.enabled }}
+{{- $image := dict "url" (include "idempotency.moduleImage" .) }}
+{{- with .Values.module.digest }}
+  {{- $_ := set $image "sha256" (trimPrefix "sha256:" .) }}
+{{- end }}
+{{- with .Values.imagePullSecret }}
+  {{- $_ := set $image "pullSecretRef" (dict "name" .) }}
+{{- end }}
+---
+apiVersion: gateway.envoyproxy.io/v1alpha1
+kind: EnvoyExtensionPolicy
+metadata:
+  name: {{ .Release.Name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+spec:
+  targetRefs:
+  {{- range .Values.routes }}
+  - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: {{ quote . }} }
+  {{- end }}
+  # Keeps the ext_proc, Lua and dynamic modules of the Gateway's policy on these routes.
+  mergeType: JSONMerge
+  wasm:
+  {{- with .Values.envoyGateway.wasmBefore }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+  - name: idempotency-body-reader
+    rootID: idempotency-body-reader
+    failOpen: false
+    code: { type: Image, image: {{ toJson $image }} }
+    config: { role: body_reader }
+  - name: idempotency
+    rootID: idempotency
+    failOpen: false
+    code: { type: Image, image: {{ toJson $image }} }
+    env:
+      hostKeys: {{ include "idempotency.variables" . }}
+    config: {{- include "idempotency.filter" . | fromJson | toYaml | nindent 6 }}
+{{- end }}
+{{- if .Values.envoyGateway.createClientTrafficPolicy }}
+---
+# Envoy holds the whole request body while the filter waits for it.
+apiVersion: gateway.envoyproxy.io/v1alpha1
+kind: ClientTrafficPolicy
+metadata:
+  name: {{ .Release.Name }}
+  namespace: {{ include "idempotency.gatewayNamespace" . | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+spec:
+  targetRefs:
+  - { group: gateway.networking.k8s.io, kind: Gateway, name: {{ quote .Values.gateway }} }
+  {{- $size := printf "%dKi" (div (add .Values.bufferBytes 1023) 1024) }}
+  connection: { bufferLimit: {{ $size }} }
+  http2: { initialStreamWindowSize: {{ $size }} }
+{{- end }}
+{{- end }}

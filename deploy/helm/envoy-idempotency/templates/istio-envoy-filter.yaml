@@ -1,0 +1,67 @@
+{{- if hasPrefix "istio-" .Values.target }}
+{{- $isGateway := eq .Values.target "istio-gateway" -}}
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata:
+  name: {{ .Release.Name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+  annotations:
+    # A waypoint, and a gateway with filtered clusters, has the store's cluster only because of this.
+    envoyfilter.istio.io/referenced-services: {{ include "idempotency.storeHost" . }}
+spec:
+  {{- if .Values.gateway }}
+  targetRefs:
+  - { group: gateway.networking.k8s.io, kind: Gateway, name: {{ quote .Values.gateway }} }
+  {{- else }}
+  workloadSelector:
+    labels: {{ toJson .Values.selector }}
+  {{- end }}
+  configPatches:
+  # Envoy holds the whole request body while the filter waits for it. A waypoint takes the patches of SIDECAR_INBOUND.
+  - applyTo: LISTENER
+    match: { context: {{ ternary "GATEWAY" "SIDECAR_INBOUND" $isGateway }} }
+    patch:
+      operation: MERGE
+      value:
+        per_connection_buffer_limit_bytes: {{ int64 .Values.bufferBytes }}
+  {{- if $isGateway }}
+  # Over HTTP/2 the limit is the stream's window, which Istio's EDGE profile lowers to 64 KiB.
+  - applyTo: NETWORK_FILTER
+    match:
+      context: GATEWAY
+      listener:
+        filterChain:
+          filter: { name: envoy.filters.network.http_connection_manager }
+    patch:
+      operation: MERGE
+      value:
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          http2_protocol_options: { initial_stream_window_size: {{ int64 .Values.bufferBytes }} }
+  {{- end }}
+  {{- range .Values.detachedDirect }}
+  # Envoy marks the filter's requests as internal. Istio replaces the cluster's HTTP options as a whole with these.
+  - applyTo: CLUSTER
+    match:
+      context: GATEWAY
+      cluster: { service: {{ quote . }} }
+    patch:
+      operation: MERGE
+      value:
+        typed_extension_protocol_options:
+          envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+            "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+            explicit_http_config: { http_protocol_options: {} }
+            http_filters:
+            - name: not_internal
+              typed_config:
+                "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+                mutations:
+                  request_mutations:
+                  - remove: x-envoy-internal
+            - name: envoy.filters.http.upstream_codec
+              typed_config:
+                "@type": type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec
+  {{- end }}
+{{- end }}

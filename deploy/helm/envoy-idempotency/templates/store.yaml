@@ -1,0 +1,145 @@
+{{- $name := include "idempotency.store" . }}
+{{- $redis := .Values.redis }}
+{{- $store := .Values.store }}
+{{- $hasSidecar := include "idempotency.storeHasSidecar" . }}
+{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9001" "prometheus.io/path" "/metrics" }}
+{{- if $hasSidecar }}
+  {{- /* By default a sidecar ends after 5 seconds, before the store has drained. */}}
+  {{- $_ := set $annotations "proxy.istio.io/config" (toJson (dict "terminationDrainDuration" "20s" "holdApplicationUntilProxyStarts" true)) }}
+{{- end -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+spec:
+  replicas: {{ $store.replicas }}
+  strategy:
+    rollingUpdate: { maxUnavailable: 0, maxSurge: 1 }
+  selector:
+    matchLabels: {{- include "idempotency.storeSelector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "idempotency.storePodLabels" . | nindent 8 }}
+      annotations: {{- mergeOverwrite $annotations $store.podAnnotations | toYaml | nindent 8 }}
+    spec:
+      {{- include "idempotency.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      terminationGracePeriodSeconds: 30
+      topologySpreadConstraints:
+      {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+      - topologyKey: {{ . }}
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
+        matchLabelKeys: [ pod-template-hash ]
+        labelSelector:
+          matchLabels: {{- include "idempotency.storeSelector" $ | nindent 12 }}
+      {{- end }}
+      containers:
+      - name: store
+        {{- include "idempotency.container" . | nindent 8 }}
+        args:
+        - serve-store
+        {{- if $hasSidecar }}
+        # Only the sidecar reaches this address, so a pod that got no sidecar serves nobody.
+        - --listen=127.0.0.1:9000
+        {{- else }}
+        - --listen={{ $store.bindAddress }}:9000
+        {{- end }}
+        {{- if not (or $hasSidecar $store.tokenSecret.name) }}
+        # The AuthorizationPolicy and the NetworkPolicy keep others away.
+        - --no-token
+        {{- end }}
+        - --admin-listen={{ $store.bindAddress }}:9001
+        - --drain-time=10s
+        - {{ print "--key-prefix=" (dig "store" "redis" "key_prefix" "idem:" .Values.filter) | quote }}
+        {{- with $redis.user }}
+        - {{ print "--redis-user=" . | quote }}
+        {{- end }}
+        {{- with $redis.sentinel }}
+        - {{ print "--sentinel=" . | quote }}
+        {{- end }}
+        {{- with $redis.minReplicas }}
+        - --min-replicas={{ . }}
+        {{- end }}
+        {{- if $redis.caSecret }}
+        - --redis-ca=/etc/redis/ca/ca.crt
+        {{- end }}
+        {{- if $redis.clientSecret }}
+        - --redis-client-cert=/etc/redis/client/tls.crt
+        - --redis-client-key=/etc/redis/client/tls.key
+        {{- end }}
+        env:
+        - { name: IDEMPOTENCY_REDIS_URL, value: {{ quote $redis.url }} }
+        {{- range $variable, $secret := dict "REDIS_PASSWORD" $redis.passwordSecret "IDEMPOTENCY_STORE_TOKEN" $store.tokenSecret }}
+        {{- if $secret.name }}
+        - name: {{ $variable }}
+          valueFrom: { secretKeyRef: {{ toJson $secret }} }
+        {{- end }}
+        {{- end }}
+        ports:
+        - { name: grpc, containerPort: 9000 }
+        - { name: http-admin, containerPort: 9001 }
+        livenessProbe:
+          httpGet: { path: /healthz, port: 9001 }
+          timeoutSeconds: 3
+        readinessProbe:
+          httpGet: { path: /readyz, port: 9001 }
+          periodSeconds: 2
+          timeoutSeconds: 2
+        lifecycle:
+          # The proxies learn a moment later that the pod is leaving, and still open streams to it.
+          preStop: { sleep: { seconds: 5 } }
+      {{- if or $redis.caSecret $redis.clientSecret }}
+        {{- $secrets := dict "ca" $redis.caSecret "client" $redis.clientSecret }}
+        volumeMounts:
+        {{- range $volume, $secret := $secrets }}
+        {{- if $secret }}
+        - { name: {{ $volume }}, mountPath: /etc/redis/{{ $volume }}, readOnly: true }
+        {{- end }}
+        {{- end }}
+      volumes:
+      {{- range $volume, $secret := $secrets }}
+      {{- if $secret }}
+      - { name: {{ $volume }}, secret: { secretName: {{ quote $secret }} } }
+      {{- end }}
+      {{- end }}
+      {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "idempotency.labels" . | nindent 4 }}
+    {{- if ne .Values.target "envoy-gateway" }}
+    # A waypoint in between would hide the caller from the store's policy.
+    istio.io/use-waypoint: none
+    {{- end }}
+spec:
+  selector: {{- include "idempotency.storeSelector" . | nindent 4 }}
+  ports:
+  - { name: grpc, port: 9000, targetPort: 9000, appProtocol: grpc }
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+automountServiceAccountToken: false
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "idempotency.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  # While Redis is down no pod is ready, which must not block the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{- include "idempotency.storeSelector" . | nindent 6 }}

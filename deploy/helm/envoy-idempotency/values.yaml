@@ -1,0 +1,98 @@
+# Install the chart in the namespace of what it protects: the gateway, the workload, the services or the routes.
+# examples/ has a working file for each target.
+
+# istio-gateway, istio-sidecar, istio-waypoint or envoy-gateway.
+target: ""
+# Where you pushed the two images of the release, such as registry.example/team.
+registry: ""
+# The name of a Secret with the password of that registry.
+imagePullSecret: ""
+
+# The labels of the proxies' pods: istio-sidecar, and istio-gateway without the Gateway API.
+selector: {}
+# The name of the Gateway: istio-gateway with the Gateway API, istio-waypoint and envoy-gateway.
+gateway: ""
+# The service accounts of the proxies' pods, which alone may call the store. Istio needs them with `selector`.
+serviceAccounts: []
+# istio-waypoint: the Services to protect.
+services: []
+# envoy-gateway: the HTTPRoutes to protect.
+routes: []
+
+# What identifies a caller, such as [ { header: x-account-id } ].
+scope: []
+# POST and PATCH requests are protected if their path begins with one of these.
+paths: []
+# The hosts to protect, or "*". istio-gateway needs them.
+hosts: []
+
+redis:
+  # Without a password, such as rediss://redis.example.com:6379.
+  url: ""
+  user: ""
+  passwordSecret: { name: "", key: password }
+  # The name of a Secret with ca.crt, if no public authority signed the certificate of Redis.
+  caSecret: ""
+  # The name of a Secret with tls.crt and tls.key, if Redis asks for a certificate.
+  clientSecret: ""
+  # The primary's name, if `url` is that of a Sentinel.
+  sentinel: ""
+  # How many replicas must have a write before it counts.
+  minReplicas: 0
+
+# Any settings of the filter, in snake_case. The chart sets `defaults.on_abandoned: retain`, the way to the store and
+# `body_from`. `rules` come before those of `paths`.
+filter: {}
+# istio-gateway: the full host names of all services behind the protected paths, such as
+# payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.
+# Read "Clients that disconnect" in the guide for Istio first.
+detachedDirect: []
+# The buffer of a connection and of an HTTP/2 stream in the proxies: above every max_request_body_bytes.
+bufferBytes: 2097152
+
+# false installs everything except the filter, so that the store and the proxies can get ready first.
+enabled: true
+# Compares the values with the cluster. It needs the right to read the resources that they name.
+checkCluster: true
+# Runs `idempotency validate` in a Job before each install and upgrade.
+checkFilter: true
+clusterDomain: cluster.local
+
+# The tag of both images is the chart's version. The chart of a release has their digests.
+module:
+  repository: envoy-idempotency
+  digest: ""
+
+store:
+  repository: envoy-idempotency-command
+  digest: ""
+  # The token that the proxies present. envoy-gateway needs it, also in the namespace of the proxies' pods.
+  tokenSecret: { name: "", key: token }
+  replicas: 2
+  # "[::]" in a cluster with IPv6.
+  bindAddress: 0.0.0.0
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 1Gi }
+  podLabels: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+istio:
+  # The filter's priority among the plugins. The body reader has the next higher one.
+  priority: 10
+
+envoyGateway:
+  # The namespace of the Gateway, if it isn't that of the routes.
+  gatewayNamespace: ""
+  # The namespace of the proxies' pods.
+  proxyNamespace: envoy-gateway-system
+  # false if the Gateway has its own. Copy the fields of the chart's resource into that one.
+  createEnvoyProxy: true
+  createClientTrafficPolicy: true
+  # The `wasm` entries of the Gateway's EnvoyExtensionPolicy, which the chart's policy replaces on its routes.
+  wasmBefore: []
+  # The name of a Secret in proxyNamespace with the variables that `filter.protect` names.
+  protectSecret: ""
