@@ -14,6 +14,7 @@ mod manifest;
 mod module;
 mod output;
 mod records;
+mod redis_args;
 mod run;
 mod schema;
 mod snippet;

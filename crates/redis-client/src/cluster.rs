@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::endpoint::{SLOTS, SlotRange, moved_to, parse_slot_ranges};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
 
 use crate::connection::Connection;
+use crate::endpoint::{SLOTS, parse_shards};
 
 /// What the connections have learnt about a cluster.
 pub struct Cluster {
@@ -49,14 +49,10 @@ pub async fn learn(
     to: watch::Sender<Cluster>,
 ) -> Option<()> {
     let reply = from.ask(redis::cmd("CLUSTER").arg("SLOTS")).await.ok()?;
-    let (mut ranges, mut primaries, mut shards) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-    for SlotRange { slots, primary } in parse_slot_ranges(&reply)? {
-        ranges.insert(*slots.start(), moved_to(seeds.first()?, primary));
-    }
-    for (first, primary) in ranges {
-        let known = primaries.iter().position(|known: &ConnectionInfo| known.addr() == primary.addr());
-        shards.insert(first, known.unwrap_or(primaries.len()));
-        primaries.extend(known.is_none().then_some(primary));
+    let (mut primaries, mut shards) = (Vec::new(), BTreeMap::new());
+    for shard in parse_shards(&reply, seeds.first()?)? {
+        shards.extend(shard.slots.iter().map(|slots| (*slots.start(), primaries.len())));
+        primaries.push(shard.primary);
     }
     to.send_modify(|cluster| {
         cluster.shards.set(&shards);

@@ -1,11 +1,8 @@
-//! The addresses of Redis servers and the slots of a cluster, for the command's client and the native module's.
-//!
-//! Nothing here connects. The command blocks, and stops at the first failure with advice; the native module is asynchronous, and
-//! reconnects.
+//! The addresses of Redis servers, and the slots of a cluster.
 
 use std::ops::RangeInclusive;
 
-use redis::ConnectionAddr::{Tcp, TcpTls};
+use redis::ConnectionAddr::{Tcp, TcpTls, Unix};
 use redis::{ConnectionInfo, Value};
 
 /// The number of hash slots in a cluster.
@@ -14,12 +11,12 @@ pub const SLOTS: usize = 16_384;
 /// A host and a port.
 pub type Endpoint = (String, u16);
 
-/// Adjacent slots that one primary owns.
-#[derive(Debug, PartialEq, Eq)]
-pub struct SlotRange {
-    pub slots: RangeInclusive<u16>,
-    /// The host is empty if the node that replied doesn't know it.
-    pub primary: Endpoint,
+/// The nodes of a cluster that have the same slots.
+#[derive(Debug, Clone)]
+pub struct Shard {
+    pub primary: ConnectionInfo,
+    pub replicas: Vec<Endpoint>,
+    pub slots: Vec<RangeInclusive<u16>>,
 }
 
 /// Returns `None` for a Unix socket.
@@ -29,32 +26,55 @@ pub fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
     Some((host.clone(), *port))
 }
 
-/// Returns the same credentials and TLS settings for another host and port. A Unix socket keeps its path.
+/// Returns the same credentials and TLS settings for a server that `info` has announced. An empty host is that of `info`.
 #[must_use]
-pub fn moved_to(info: &ConnectionInfo, endpoint: Endpoint) -> ConnectionInfo {
+pub fn moved_to(info: &ConnectionInfo, (new_host, new_port): Endpoint) -> ConnectionInfo {
     let mut address = info.addr().clone();
     if let Tcp(host, port) | TcpTls { host, port, .. } = &mut address {
-        (*host, *port) = endpoint;
+        if !new_host.is_empty() {
+            *host = new_host;
+        }
+        *port = new_port;
+    } else if let Unix(_) = address {
+        address = Tcp(new_host, new_port);
     }
     info.clone().set_addr(address)
 }
 
-/// Parses the reply to `CLUSTER SLOTS`. Returns `None` if any range is malformed.
+/// Parses the reply of `seed` to `CLUSTER SLOTS`. Returns `None` if any range is malformed.
+///
+/// The shards are in the order of their first slots, which a failover doesn't change.
 #[must_use]
-pub fn parse_slot_ranges(reply: &Value) -> Option<Vec<SlotRange>> {
+pub fn parse_shards(reply: &Value, seed: &ConnectionInfo) -> Option<Vec<Shard>> {
     let Value::Array(ranges) = reply else { return None };
-    ranges.iter().map(parse_slot_range).collect()
+    let mut ranges = ranges.iter().map(|range| parse_range(range, seed)).collect::<Option<Vec<_>>>()?;
+    ranges.sort_by_key(|range| range.slots.first().map(|slots| *slots.start()));
+    let mut shards = Vec::<Shard>::new();
+    for range in ranges {
+        match shards.iter_mut().find(|shard| shard.primary.addr() == range.primary.addr()) {
+            Some(shard) => shard.slots.extend(range.slots),
+            None => shards.push(range),
+        }
+    }
+    Some(shards)
 }
 
-/// A range lists its primary before its replicas.
-fn parse_slot_range(range: &Value) -> Option<SlotRange> {
-    let [Value::Int(first), Value::Int(last), primary, ..] = range.as_sequence()? else { return None };
-    let [host, Value::Int(port), ..] = primary.as_sequence()? else { return None };
-    let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
-    Some(SlotRange {
-        slots: u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?,
-        primary: (host.unwrap_or_default(), u16::try_from(*port).ok()?),
+fn parse_range(range: &Value, seed: &ConnectionInfo) -> Option<Shard> {
+    let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = range.as_sequence()? else {
+        return None;
+    };
+    Some(Shard {
+        primary: moved_to(seed, parse_node(primary)?),
+        replicas: replicas.iter().filter_map(parse_node).collect(),
+        slots: vec![u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?],
     })
+}
+
+/// The host is empty if the node that replied doesn't know it.
+fn parse_node(node: &Value) -> Option<Endpoint> {
+    let [host, Value::Int(port), ..] = node.as_sequence()? else { return None };
+    let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
+    Some((host.unwrap_or_default(), u16::try_from(*port).ok()?))
 }
 
 #[cfg(test)]
@@ -73,19 +93,30 @@ mod tests {
         Value::BulkString(text.into())
     }
 
+    fn seed() -> ConnectionInfo {
+        "redis://seed:6379".into_connection_info().unwrap()
+    }
+
     #[test]
-    fn a_range_has_its_primary_whose_host_may_be_unknown() {
-        let reply = Value::Array(vec![range(10, 16_383, text("a"), 7000), range(0, 9, Value::Nil, 7001)]);
-        let expected = vec![
-            SlotRange { slots: 10..=16_383, primary: ("a".to_owned(), 7000) },
-            SlotRange { slots: 0..=9, primary: (String::new(), 7001) },
+    fn shards_are_in_the_order_of_their_slots_and_an_unknown_host_is_the_seeds() {
+        let ranges = vec![
+            range(10, 19, text("a"), 7000),
+            range(20, 16_383, Value::Nil, 7001),
+            range(0, 9, Value::Nil, 7001),
         ];
-        assert_eq!(parse_slot_ranges(&reply), Some(expected));
+        let shards = parse_shards(&Value::Array(ranges), &seed()).unwrap();
+        let found: Vec<_> =
+            shards.iter().map(|shard| (shard.primary.addr().to_string(), shard.slots.clone())).collect();
+        assert_eq!(
+            found,
+            [("seed:7001".to_owned(), vec![0..=9, 20..=16_383]), ("a:7000".to_owned(), vec![10..=19])]
+        );
+        assert_eq!(shards[0].replicas, [("replica".to_owned(), 1)]);
     }
 
     #[test]
     fn one_malformed_range_spoils_the_reply() {
-        assert_eq!(parse_slot_ranges(&Value::Nil), None);
+        assert!(parse_shards(&Value::Nil, &seed()).is_none());
         for malformed in [
             range(-1, 9, text("a"), 7000),
             range(0, 65_536, text("a"), 7000),
@@ -94,7 +125,7 @@ mod tests {
             Value::Array(vec![Value::Int(0), Value::Int(9)]),
         ] {
             let reply = Value::Array(vec![range(10, 19, text("a"), 7000), malformed]);
-            assert_eq!(parse_slot_ranges(&reply), None, "{reply:?}");
+            assert!(parse_shards(&reply, &seed()).is_none(), "{reply:?}");
         }
     }
 
@@ -111,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn a_unix_socket_has_no_endpoint_and_keeps_its_path() {
+    fn a_unix_socket_has_no_endpoint_and_what_it_announces_is_reached_by_tcp() {
         let socket = "unix:///redis.sock".into_connection_info().unwrap();
         assert_eq!(endpoint_of(&socket), None);
-        assert_eq!(moved_to(&socket, ("b".to_owned(), 7001)).addr(), socket.addr());
+        assert_eq!(moved_to(&socket, ("b".to_owned(), 7001)).addr(), &Tcp("b".to_owned(), 7001));
     }
 }

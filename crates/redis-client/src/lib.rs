@@ -1,10 +1,13 @@
-//! The Redis client thread, shared by all workers of a configuration.
+//! Finds and reaches Redis, for the native module, the store service and the record commands.
 //!
-//! The library encodes commands, retries them and interprets replies. This module only transports them. A separate task
-//! connects at startup and then at most every 100 ms, so a waiting command can time out.
+//! [`Redis`] is a thread that many workers share. The library encodes commands, retries them and interprets replies; the thread only
+//! transports them. A separate task connects at startup and then at most every 100 ms, so a waiting command can time out.
+//! [`blocking`] has the same connections for a command that runs once.
 
 #![forbid(unsafe_code)]
 
+mod access;
+pub mod blocking;
 mod cluster;
 mod connection;
 mod connection_slot;
@@ -25,13 +28,15 @@ use idempotency::config::ServerConfig;
 use idempotency::store::redis::slot::slot_of;
 use redis::Cmd;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+pub use self::access::{Access, Role};
 use self::cluster::{Cluster, Shards};
 use self::connection_slot::ConnectionSlot;
 pub use self::request::{OnOutcome, Outcome};
 use self::request::{Request, carry};
+pub use self::tls::Certificates;
 use self::topology::Topology;
 
 /// The connect timeout, including server discovery.
@@ -52,12 +57,17 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts the thread, which connects. An error is a message for the operator.
+    /// Starts the thread for the native module's settings. An error is a message for the operator.
     pub fn open(server: &ServerConfig) -> Result<Self, String> {
-        let (topology, hosts) = Topology::of(server)?;
+        Self::start(Access::of(server)?, server.min_replicas)
+    }
+
+    /// Starts the thread, which connects. An error is a message for the operator.
+    pub fn start(access: Access, _min_replicas: u32) -> Result<Self, String> {
+        let topology = Topology::of(&access).ok_or("Redis has no address")?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
-        let serve = serve(topology, hosts, inbox, shards.clone());
+        let serve = serve(topology, access, inbox, shards.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let thread = thread::Builder::new().name("idempotency-redis".to_owned());
         let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
@@ -81,15 +91,17 @@ impl Redis {
         // If the thread has exited, dropping the request runs its callback.
         let _ = self.requests.send(Request { command, size, slot, deadline, outcome, on_outcome });
     }
+
+    /// Whether Redis, or any node of a cluster, runs a script within `timeout`. It can be awaited on any runtime.
+    pub async fn is_reachable(&self, timeout: Duration) -> bool {
+        let (sender, outcome) = oneshot::channel();
+        self.send(&["EVAL", "return 1", "0"], timeout, Box::new(|outcome| drop(sender.send(outcome))));
+        matches!(outcome.await, Ok(Outcome::Reply(reply)) if reply == b":1\r\n")
+    }
 }
 
-async fn serve(
-    topology: Topology,
-    hosts: Vec<String>,
-    mut requests: UnboundedReceiver<Request>,
-    shards: Shards,
-) {
-    tls::set_configured_hosts(hosts);
+async fn serve(topology: Topology, access: Access, mut requests: UnboundedReceiver<Request>, shards: Shards) {
+    node::prepare_thread(&access);
     let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
     let mut connection_slots = vec![ConnectionSlot::open(topology, cluster.clone())];
     while let Some(request) = requests.recv().await {

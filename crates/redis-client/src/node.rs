@@ -1,5 +1,6 @@
 //! One connection to one server: a single Redis, a Sentinel or a node of a cluster.
 
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,9 +20,23 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
+use crate::access::Access;
+use crate::endpoint::endpoint_of;
 use crate::lookup::{Addresses, addresses_of};
 use crate::warnings::{Topic, warn};
 use crate::{NONCE_WORD, PATIENCE, PAUSE, tls};
+
+// The cluster client passes no state to the connections that it opens, and each configuration has its own thread.
+thread_local! {
+    static LOGIN_ADVICE: Cell<&'static str> = Cell::default();
+}
+
+/// Applies `access` to the connections that this thread opens.
+pub fn prepare_thread(access: &Access) {
+    let hosts = access.servers.iter().filter_map(endpoint_of).map(|(host, _)| host);
+    tls::prepare_thread(hosts.collect(), access.certificates.clone());
+    LOGIN_ADVICE.set(access.login_advice);
+}
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
@@ -49,6 +64,12 @@ impl Node {
     /// Connects. The caller sets the timeouts, also those of the commands.
     pub async fn open(info: &ConnectionInfo) -> RedisResult<Self> {
         Self::open_with(info, &AsyncConnectionConfig::new().set_response_timeout(None)).await
+    }
+
+    /// Like [`Self::open`], with a single attempt.
+    pub async fn open_once(info: &ConnectionInfo) -> RedisResult<Self> {
+        let config = AsyncConnectionConfig::new().set_response_timeout(None);
+        Self::attempt(info, &addresses_of(info).await?, &config).await
     }
 
     /// Starts an attempt every [`PAUSE`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
@@ -80,11 +101,10 @@ impl Node {
             MultiplexedConnection::new_with_config(info.redis_settings(), socket, config.clone()).await;
         let (connection, driver) = opened.inspect_err(|error| {
             if error.kind() == ErrorKind::AuthenticationFailed {
-                const ADVICE: &str = "check the user in the URL, and the password that password_env names";
-                let server = info.addr();
+                let (server, advice) = (info.addr(), LOGIN_ADVICE.get());
                 warn(
                     Topic::Authentication,
-                    format_args!("no connection to {server}: authentication failed: {ADVICE}"),
+                    format_args!("no connection to {server}: authentication failed: {advice}"),
                 );
             }
         })?;
@@ -92,6 +112,11 @@ impl Node {
         let closing = is_closed.clone();
         let task = tokio::spawn(driver.map(move |()| closing.send_replace(true))).abort_handle();
         Ok(Self { connection, driver: Arc::new(Driver { task, is_closed }) })
+    }
+
+    /// The connection for commands other than the filter's, whose replies need no checks.
+    pub const fn unchecked(&mut self) -> &mut MultiplexedConnection {
+        &mut self.connection
     }
 
     pub fn is_closed(&self) -> bool {

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::time::Duration;
 
-use crate::endpoint::{Endpoint, moved_to};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::timeout;
 
-use crate::PATIENCE;
+use crate::endpoint::{Endpoint, moved_to};
 use crate::node::Node;
 
 /// The number of a failover.
@@ -20,6 +20,8 @@ pub struct Sentinels {
     sentinels: Vec<Sentinel>,
     /// The latest known failover.
     epoch: Epoch,
+    /// How long each may take to answer.
+    patience: Duration,
 }
 
 /// Which Sentinels to wait for. The slowest may be the only one that knows of a failover.
@@ -39,19 +41,19 @@ struct Sentinel {
 }
 
 impl Sentinels {
-    pub fn new(name: String, infos: Vec<ConnectionInfo>) -> Self {
+    pub fn new(name: String, infos: Vec<ConnectionInfo>, patience: Duration) -> Self {
         let sentinels = infos.into_iter().map(|info| Sentinel { info, connection: None, hangs: false });
-        Self { name, sentinels: sentinels.collect(), epoch: None }
+        Self { name, sentinels: sentinels.collect(), epoch: None, patience }
     }
 
     /// Returns the primary of the newest failover.
     pub async fn primary(&mut self, wait_for: WaitFor) -> RedisResult<ConnectionInfo> {
-        let Self { name, sentinels, epoch: known } = self;
+        let Self { name, sentinels, epoch: known, patience } = self;
         let is_awaited = |sentinel: &Sentinel| wait_for == WaitFor::All || !sentinel.hangs;
         let (count, mut awaited) = (sentinels.len(), sentinels.iter().filter(|one| is_awaited(one)).count());
         let mut requests = FuturesUnordered::new();
         for sentinel in sentinels {
-            requests.push(sentinel.primary(name));
+            requests.push(sentinel.primary(name, *patience));
         }
         let (mut replies, mut error) = (Vec::new(), io::Error::other("no Sentinel").into());
         while let Some((sentinel, reply)) = requests.next().await {
@@ -78,8 +80,12 @@ impl Sentinels {
 
 impl Sentinel {
     /// Returns this Sentinel's failover epoch and primary.
-    async fn primary(&mut self, name: &str) -> (&mut Self, RedisResult<(Epoch, ConnectionInfo)>) {
-        let reply = timeout(PATIENCE / 2, self.request(name)).await;
+    async fn primary(
+        &mut self,
+        name: &str,
+        patience: Duration,
+    ) -> (&mut Self, RedisResult<(Epoch, ConnectionInfo)>) {
+        let reply = timeout(patience, self.request(name)).await;
         (self, reply.unwrap_or_else(|late| Err(io::Error::from(late).into())))
     }
 

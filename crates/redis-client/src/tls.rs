@@ -2,10 +2,12 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -14,18 +16,50 @@ use tokio_rustls::client::TlsStream;
 
 use crate::warnings::{Topic, warn};
 
-/// How long the loaded roots are reused. Loading takes milliseconds, and a replaced file must count without a restart.
-const ROOTS_TTL: Duration = Duration::from_secs(1);
+/// How long the loaded certificates are reused. Loading takes milliseconds, and a replaced file must count without a restart.
+const CERTIFICATES_TTL: Duration = Duration::from_secs(1);
 
-// The cluster client passes no state to the connections that it opens, and each configuration has its own thread.
 thread_local! {
     static CONFIGURED_HOSTS: RefCell<Vec<String>> = RefCell::default();
+    static CERTIFICATES: RefCell<Certificates> = RefCell::default();
     static CONNECTOR: RefCell<Option<(Instant, TlsConnector)>> = RefCell::default();
 }
 
-/// Sets the hosts of the configured URLs for this thread.
-pub fn set_configured_hosts(hosts: Vec<String>) {
+/// The PEM files for TLS.
+#[derive(Debug, Clone, Default)]
+pub struct Certificates {
+    /// The only authorities to trust. `None` trusts those in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's.
+    pub authorities: Option<PathBuf>,
+    /// The client's certificate and its private key.
+    pub client: Option<(PathBuf, PathBuf)>,
+}
+
+impl Certificates {
+    /// Reads the files, so that a mistake shows before the first connection.
+    pub fn check(&self) -> io::Result<()> {
+        self.load().map(drop)
+    }
+
+    fn load(&self) -> io::Result<ClientConfig> {
+        let roots = self.authorities.as_deref().map_or_else(load_system_roots, load_roots)?;
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots);
+        let Some((certificate, key)) = &self.client else { return Ok(config.with_no_client_auth()) };
+        let chain = load_certificates(certificate)?;
+        // The parser's errors can quote the key.
+        let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
+            .map_err(|_| wrong(key, "no private key in PEM format"))?;
+        config.with_client_auth_cert(chain, secret).map_err(|error| wrong(key, error))
+    }
+}
+
+/// Sets the hosts of the configured URLs, and the files, for this thread.
+pub fn prepare_thread(hosts: Vec<String>, certificates: Certificates) {
     CONFIGURED_HOSTS.set(hosts);
+    CERTIFICATES.set(certificates);
+    CONNECTOR.set(None);
 }
 
 /// Returns the names that the certificate of `host` may have.
@@ -49,22 +83,37 @@ pub async fn handshake(socket: TcpStream, name: String) -> io::Result<TlsStream<
 
 fn connector() -> io::Result<TlsConnector> {
     if let Some((loaded_at, connector)) = CONNECTOR.with_borrow(Clone::clone)
-        && loaded_at.elapsed() < ROOTS_TTL
+        && loaded_at.elapsed() < CERTIFICATES_TTL
     {
         return Ok(connector);
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_root_certificates(load_roots()?)
-        .with_no_client_auth();
-    let connector = TlsConnector::from(Arc::new(config));
+    let connector = TlsConnector::from(Arc::new(CERTIFICATES.with_borrow(Certificates::load)?));
     CONNECTOR.set(Some((Instant::now(), connector.clone())));
     Ok(connector)
 }
 
-/// Loads the roots in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's.
-fn load_roots() -> io::Result<RootCertStore> {
+fn wrong(file: &Path, why: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{}: {why}", file.display()))
+}
+
+fn read(file: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(file).map_err(|error| wrong(file, error))
+}
+
+fn load_certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(file)?).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| wrong(file, "no certificate in PEM format"))
+}
+
+fn load_roots(file: &Path) -> io::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    for certificate in load_certificates(file)? {
+        roots.add(certificate).map_err(|error| wrong(file, error))?;
+    }
+    Ok(roots)
+}
+
+fn load_system_roots() -> io::Result<RootCertStore> {
     let (found, mut roots) = (rustls_native_certs::load_native_certs(), RootCertStore::empty());
     let (_, invalid) = roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use crate::endpoint::endpoint_of;
-use idempotency::config::ServerConfig;
 use redis::cluster::ClusterClientBuilder;
-use redis::{ConnectionInfo, IntoConnectionInfo as _, RedisResult};
+use redis::{ConnectionInfo, RedisResult};
 use tokio::time::sleep;
 
 use crate::PATIENCE;
+use crate::access::{Access, Role};
 use crate::connection::Connection;
 use crate::lookup::{Addresses, addresses_of};
 use crate::node::Node;
@@ -26,18 +25,16 @@ pub enum Topology {
 }
 
 impl Topology {
-    /// Also returns the hosts of the URLs. An error is a message for the operator.
-    pub fn of(server: &ServerConfig) -> Result<(Self, Vec<String>), String> {
-        let password = server.password_env.as_deref().map(password).transpose()?;
-        let infos = server.urls.iter().map(|url| connection_info(url, password.as_deref()));
-        let mut infos = infos.collect::<Result<Vec<_>, _>>()?;
-        let hosts = infos.iter().filter_map(endpoint_of).map(|(host, _)| host).collect();
-        let topology = match &server.sentinel {
-            Some(name) => Self::Primary(Sentinels::new(name.clone(), infos)),
-            None if infos.len() > 1 => Self::Cluster(infos),
-            None => Self::Server(infos.pop().ok_or("store.redis.url is missing")?),
-        };
-        Ok((topology, hosts))
+    /// Returns `None` without an address.
+    pub fn of(access: &Access) -> Option<Self> {
+        let first = access.servers.first()?;
+        Some(match &access.role {
+            Role::Server => Self::Server(first.clone()),
+            Role::ClusterNodes => Self::Cluster(access.servers.clone()),
+            Role::Sentinels(name) => {
+                Self::Primary(Sentinels::new(name.clone(), access.servers.clone(), PATIENCE / 2))
+            }
+        })
     }
 
     /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
@@ -72,21 +69,4 @@ impl Topology {
             }
         }
     }
-}
-
-fn password(variable: &str) -> Result<String, String> {
-    std::env::var(variable)
-        .ok()
-        .filter(|password| !password.is_empty())
-        .ok_or_else(|| format!("store.redis.password_env: Envoy's environment has no password in {variable}"))
-}
-
-fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
-    let info = url.into_connection_info().map_err(|error| format!("store.redis.url: {error}"))?;
-    let settings = info.redis_settings().clone();
-    if settings.password().is_some() {
-        return Err("store.redis.url: the password belongs in the variable that password_env names".into());
-    }
-    let Some(password) = password else { return Ok(info) };
-    Ok(info.set_redis_settings(settings.set_password(password)))
 }

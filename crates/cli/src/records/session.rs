@@ -1,67 +1,29 @@
-//! Connections to one Redis server or to the primaries of a cluster. Sentinel is not supported.
+//! Connections to the servers that hold records, and advice when one fails.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use idempotency::config::parse_duration;
-use idempotency_redis_client::endpoint::{
-    Endpoint, SLOTS, SlotRange, endpoint_of, moved_to, parse_slot_ranges,
-};
+use idempotency_redis_client::blocking::{Client, Connection};
+use idempotency_redis_client::endpoint::{SLOTS, Shard, parse_shards};
+use idempotency_redis_client::{Access, Role};
 use redis::{
-    Client, ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue,
-    IntoConnectionInfo as _, Pipeline, RedisError, RedisResult, ServerErrorKind, TlsCertificates, Value,
+    Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, Pipeline, RedisError, RedisResult,
+    ServerErrorKind, Value,
 };
 
 use crate::exit::Failure;
+use crate::redis_args::{LOGIN_ADVICE, PASSWORD, RedisArgs, URL, is_tls};
 
-/// The environment variable checked first for a password.
-pub const PASSWORD: &str = "REDIS_PASSWORD";
-/// The environment variable that replaces --redis.
-pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
-
-/// The address of Redis and the credentials.
-#[derive(Debug, Default, clap::Args)]
+/// The way to Redis, and the patience with it.
+#[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Redis")]
 #[group(skip)]
 pub struct Args {
-    /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, or unix:///PATH. Put the password into the
-    /// environment variable REDIS_PASSWORD or a file: every user of the machine can read the arguments of a process.
-    #[arg(long, value_name = "URL", env = "IDEMPOTENCY_REDIS_URL", hide_env_values = true)]
-    redis: String,
-    /// Redis is a cluster, and the URL is that of any node.
-    #[arg(long)]
-    pub cluster: bool,
     #[command(flatten)]
-    pub tls: TlsFiles,
-    /// The name of the Redis ACL user.
-    #[arg(long, value_name = "NAME")]
-    redis_user: Option<String>,
-    /// A file with the password, in place of REDIS_PASSWORD.
-    #[arg(long, value_name = "FILE")]
-    redis_password_file: Option<PathBuf>,
-    /// A password that the caller has already read.
-    #[arg(skip)]
-    password: Option<String>,
+    pub redis: RedisArgs,
     /// How long to wait for a connection, and for each answer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_argument)]
     timeout: Duration,
-}
-
-/// The files for a TLS connection to Redis.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[group(skip)]
-pub struct TlsFiles {
-    /// Trust only the certificate authorities in this PEM file.
-    #[arg(long, value_name = "FILE")]
-    pub redis_ca: Option<PathBuf>,
-    /// The client certificate, as a PEM file.
-    #[arg(long, value_name = "FILE", requires = "redis_client_key")]
-    pub redis_client_cert: Option<PathBuf>,
-    /// The private key of the client certificate, as a PEM file.
-    #[arg(long, value_name = "FILE", requires = "redis_client_cert")]
-    pub redis_client_key: Option<PathBuf>,
 }
 
 /// Parses a duration in the format of the configuration.
@@ -87,7 +49,8 @@ struct Peer {
 /// Every server that holds records.
 pub struct Session<'a> {
     args: &'a Args,
-    /// The server in the URL.
+    client: Client,
+    /// The server in the URL, or the primary that the Sentinels name.
     seed: Node,
     /// Used only for a cluster.
     primaries: Option<Vec<Primary>>,
@@ -95,28 +58,33 @@ pub struct Session<'a> {
 
 /// A cluster node. The connection opens when one of its keys is first needed.
 struct Primary {
-    info: ConnectionInfo,
-    slots: Vec<RangeInclusive<u16>>,
+    shard: Shard,
     node: Option<Node>,
 }
 
 impl<'a> Session<'a> {
-    /// Connects to the server that the URL names.
+    /// Connects to the server that the options name.
     pub fn open(args: &'a Args) -> Result<Self, Failure> {
-        // The command installs no other provider, so this can't conflict.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let info = args.info()?;
-        let mut seed = args.connect(&info)?;
-        if !args.cluster {
-            return Ok(Self { args, seed, primaries: None });
+        let access = args.redis.access()?;
+        let client = Client::new(&access, args.timeout).map_err(|error| Failure::store(error.to_string()))?;
+        let (info, mut seed) = args.connect_to_seed(&client, &access)?;
+        if access.role != Role::ClusterNodes {
+            return Ok(Self { args, client, seed, primaries: None });
         }
+        let option = if args.redis.cluster { "--cluster" } else { "several URLs without --sentinel" };
         let slots: Value = seed
             .query(redis::cmd("CLUSTER").arg("SLOTS"))
-            .map_err(|failure| Failure { message: format!("--cluster: {failure}"), ..failure })?;
-        let primaries = primaries(&slots, &info).ok_or_else(|| {
+            .map_err(|failure| Failure { message: format!("{option}: {failure}"), ..failure })?;
+        let shards = parse_shards(&slots, &info).ok_or_else(|| {
             Failure::store(format!("{}: CLUSTER SLOTS: {}", seed.peer.name, describe(&slots)))
         })?;
-        Ok(Self { args, seed, primaries: Some(primaries) })
+        let primaries = shards.into_iter().map(|shard| Primary { shard, node: None }).collect();
+        Ok(Self { args, client, seed, primaries: Some(primaries) })
+    }
+
+    /// The shards of a cluster; none for a single server.
+    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.primaries.iter().flatten().map(|primary| &primary.shard)
     }
 
     /// Fails unless all servers are available, because a partial result would mislead.
@@ -133,104 +101,68 @@ impl<'a> Session<'a> {
             return Ok(vec![self.seed]);
         };
         let owned: usize =
-            primaries.iter().flat_map(|primary| &primary.slots).map(ExactSizeIterator::len).sum();
+            primaries.iter().flat_map(|primary| &primary.shard.slots).map(ExactSizeIterator::len).sum();
         if owned != SLOTS {
             return Err(Failure::store(format!(
                 "Redis at {}: {owned} of {SLOTS} slots of the cluster have a primary: the cluster is incomplete",
                 self.seed.peer.name
             )));
         }
-        primaries.iter().map(|primary| self.args.connect(&primary.info)).collect()
+        primaries.iter().map(|primary| self.args.connect(&self.client, &primary.shard.primary)).collect()
     }
 
     /// The server that owns a key.
     pub fn node_of(&mut self, key: &str) -> Result<&mut Node, Failure> {
         let Some(primaries) = &mut self.primaries else { return Ok(&mut self.seed) };
         let slot: u16 = self.seed.query(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key))?;
-        let owner = primaries.iter_mut().find(|primary| primary.slots.iter().any(|own| own.contains(&slot)));
+        let owner =
+            primaries.iter_mut().find(|primary| primary.shard.slots.iter().any(|own| own.contains(&slot)));
         let owner = owner.ok_or_else(|| Failure::store("no primary of the cluster owns the key's slot"))?;
         let node = match owner.node.take() {
             Some(node) => node,
-            None => self.args.connect(&owner.info)?,
+            None => self.args.connect(&self.client, &owner.shard.primary)?,
         };
         Ok(owner.node.insert(node))
     }
 }
 
 impl Args {
-    /// The access for a subcommand that has options of its own.
-    pub fn new(url: String, user: Option<String>, password: Option<String>) -> Self {
-        Self { redis: url, redis_user: user, password, timeout: Duration::from_secs(5), ..Self::default() }
+    /// The default timeout, for a subcommand that has options of its own.
+    pub const fn new(redis: RedisArgs) -> Self {
+        Self { redis, timeout: Duration::from_secs(5) }
     }
 
-    fn info(&self) -> Result<ConnectionInfo, Failure> {
-        // The message omits the URL, which may contain a password.
-        let info = self.redis.as_str().into_connection_info().map_err(|error| {
-            let why = error.detail().map_or_else(|| error.to_string(), str::to_owned);
-            Failure::usage(format!("--redis or {URL}: expected redis://, rediss:// or unix:///: {why}"))
-        })?;
-        let mut settings = info.redis_settings().clone().set_skip_set_lib_name();
-        if settings.password().is_some() {
-            eprintln!(
-                "warning: --redis has a password, which every user can read in the list of processes: use {PASSWORD} or \
-                 --redis-password-file"
-            );
+    /// Connects to the Sentinels' primary, or to the first server that answers.
+    fn connect_to_seed(&self, client: &Client, access: &Access) -> Result<(ConnectionInfo, Node), Failure> {
+        let candidates = match &access.role {
+            Role::Server | Role::ClusterNodes => access.servers.clone(),
+            Role::Sentinels(name) => vec![client.find_primary(name, &access.servers).map_err(|error| {
+                let failure = self.peer(&access.servers).failure(&error);
+                Failure { message: format!("--sentinel {name}: {failure}"), ..failure }
+            })?],
+        };
+        let mut failures = Vec::new();
+        for info in candidates {
+            match self.connect(client, &info) {
+                Ok(node) => return Ok((info, node)),
+                Err(failure) => failures.push(failure.message),
+            }
         }
-        if let Some(user) = &self.redis_user {
-            settings = settings.set_username(user);
-        }
-        if let Some(password) = &self.password {
-            settings = settings.set_password(password);
-        } else if let Some(file) = &self.redis_password_file {
-            let password = String::from_utf8(read(file)?)
-                .map_err(|_| Failure::usage(format!("{}: the password is not UTF-8", file.display())))?;
-            settings = settings.set_password(password.trim_end_matches(['\r', '\n']));
-        } else if let Ok(password) = std::env::var(PASSWORD)
-            && !password.is_empty()
-        {
-            settings = settings.set_password(password);
-        }
-        if self.cluster && settings.db() != 0 {
-            return Err(Failure::usage("--cluster: a Redis Cluster has only database 0"));
-        }
-        let is_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-        if !is_tls && (self.tls.redis_ca.is_some() || self.tls.redis_client_cert.is_some()) {
-            return Err(Failure::usage("--redis-ca, --redis-client-cert: only with --redis rediss://…"));
-        }
-        let info = info.set_redis_settings(settings);
-        if !is_tls {
-            return Ok(info);
-        }
-        let client_tls =
-            if let (Some(cert), Some(key)) = (&self.tls.redis_client_cert, &self.tls.redis_client_key) {
-                Some(ClientTlsConfig { client_cert: read(cert)?, client_key: read(key)? })
-            } else {
-                None
-            };
-        let root_cert = self.tls.redis_ca.as_deref().map(read).transpose()?;
-        let client = Client::build_with_tls(info, TlsCertificates { client_tls, root_cert })
-            .map_err(|error| Failure::usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
-        Ok(client.get_connection_info().clone())
+        Err(Failure::store(failures.join("; ")))
     }
 
-    fn connect(&self, info: &ConnectionInfo) -> Result<Node, Failure> {
-        let is_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-        let peer = Peer { name: name_of(info.addr()), timeout: self.timeout, is_tls };
-        let connected = Client::open(info.clone()).and_then(|client| {
-            let connection = client.get_connection_with_timeout(self.timeout)?;
-            connection.set_read_timeout(Some(self.timeout))?;
-            connection.set_write_timeout(Some(self.timeout))?;
-            Ok(connection)
-        });
-        match connected {
+    fn connect(&self, client: &Client, info: &ConnectionInfo) -> Result<Node, Failure> {
+        let peer = self.peer(std::slice::from_ref(info));
+        match client.connect(info) {
             Ok(connection) => Ok(Node { peer, connection }),
             Err(error) => Err(peer.failure(&error)),
         }
     }
-}
 
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
+    fn peer(&self, servers: &[ConnectionInfo]) -> Peer {
+        let names: Vec<String> = servers.iter().map(|server| name_of(server.addr())).collect();
+        Peer { name: names.join(", "), timeout: self.timeout, is_tls: servers.iter().any(is_tls) }
+    }
 }
 
 impl Node {
@@ -239,12 +171,12 @@ impl Node {
     }
 
     pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
-        command.query(&mut self.connection).map_err(|error| self.peer.failure(&error))
+        self.connection.query(command).map_err(|error| self.peer.failure(&error))
     }
 
     /// Sends a pipeline, in which each command can fail separately.
     pub fn query_each(&mut self, commands: &mut Pipeline) -> Result<Vec<RedisResult<Value>>, Failure> {
-        let answers = commands.ignore_errors().query(&mut self.connection);
+        let answers = self.connection.query_pipeline(commands.ignore_errors());
         answers.map_err(|error| self.peer.failure(&error))
     }
 
@@ -276,7 +208,7 @@ impl Peer {
             format!("it asks for a password: set {PASSWORD}, or name a file with --redis-password-file")
         }
         () if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed => format!(
-            "the user or the password is refused: check --redis-user, and {PASSWORD} or --redis-password-file ({said})"
+            "the user or the password is refused: {LOGIN_ADVICE} ({said})"
         ),
         () if code == "NOPERM" => {
             format!("the user may not do this: give it the rights that docs/command.md lists ({said})")
@@ -312,24 +244,4 @@ fn name_of(addr: &ConnectionAddr) -> String {
         return "an unknown kind of address".to_owned();
     };
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// Groups the reply to CLUSTER SLOTS by primary. A missing host means that of the seed.
-fn primaries(reply: &Value, seed: &ConnectionInfo) -> Option<Vec<Primary>> {
-    let seed_host = endpoint_of(seed).map(|(host, _)| host).unwrap_or_default();
-    let mut owned = BTreeMap::<Endpoint, Vec<_>>::new();
-    for SlotRange { slots, primary: (host, port) } in parse_slot_ranges(reply)? {
-        let host = if host.is_empty() { seed_host.clone() } else { host };
-        owned.entry((host, port)).or_default().push(slots);
-    }
-    let primary = |(endpoint, slots)| Primary { info: info_of(seed, endpoint), slots, node: None };
-    Some(owned.into_iter().map(primary).collect())
-}
-
-/// The seed's settings for a primary. If the seed is a Unix socket, the primaries are reached by TCP.
-fn info_of(seed: &ConnectionInfo, (host, port): Endpoint) -> ConnectionInfo {
-    if matches!(seed.addr(), ConnectionAddr::Unix(_)) {
-        return seed.clone().set_addr(ConnectionAddr::Tcp(host, port));
-    }
-    moved_to(seed, (host, port))
 }

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal};
 
 use super::folder::{ADMIN_ADDRESS, BOOTSTRAP, Folder};
 use crate::exit::Failure;
-use crate::records::session::{PASSWORD, URL};
+use crate::redis_args::{PASSWORD, URL};
 
 /// How many lines may wait to be printed.
 const BACKLOG: usize = 4096;

@@ -16,7 +16,7 @@ use super::Setup;
 use super::plugin::Plugin;
 use crate::envoy_parts::{self, Login};
 use crate::exit::Failure;
-use crate::records::session::PASSWORD;
+use crate::redis_args::PASSWORD;
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
 pub const ADMIN_SOCKET: &str = "admin.sock";

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use redis::Value;
+use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 
 use crate::address::{Address, Protocol};
 use crate::exit::Failure;
-use crate::records::session::{self, Node, PASSWORD, Session, TlsFiles, URL};
+use crate::records::session::{self, Node, Session};
+use crate::redis_args::{PASSWORD, RedisArgs, TlsFiles, URL};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Redis")]
@@ -45,23 +46,20 @@ impl Args {
     /// Checks that the filter can work with Redis. `None` if no Redis is named.
     pub fn connect(&self) -> Result<Option<Redis>, Failure> {
         let Some(address) = self.address()? else { return Ok(None) };
+        let (user, password) = (address.user.clone(), address.password.clone());
         let mut access =
-            session::Args::new(address.to_string(), address.user.clone(), address.password.clone());
-        access.tls.clone_from(&self.tls);
-        let (is_cluster, slots) = {
+            session::Args::new(RedisArgs::new(address.to_string(), user, password, self.tls.clone()));
+        let is_cluster = {
             let mut session = Session::open(&access)?;
             let seed = session.node_of("")?;
             seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0))?;
-            let is_cluster = self.cluster
-                || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1");
-            (
-                is_cluster,
-                if is_cluster { seed.query(redis::cmd("CLUSTER").arg("SLOTS"))? } else { Value::Nil },
-            )
+            self.cluster || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1")
         };
-        access.cluster = is_cluster;
+        access.redis.cluster = is_cluster;
+        let session = Session::open(&access)?;
+        let names = names(&address, session.shards());
         let mut limits = Vec::new();
-        for node in &mut Session::open(&access)?.into_nodes()? {
+        for node in &mut session.into_nodes()? {
             if info(node, "replication", "role").is_some_and(|role| role == "slave") {
                 let name = node.name();
                 return Err(Failure::store(format!(
@@ -73,7 +71,7 @@ impl Args {
         // Keys spread evenly, so the smallest shard fills first.
         let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
-        Ok(Some(Redis { names: names(&address, &slots), address, is_cluster, max_bytes }))
+        Ok(Some(Redis { names, address, is_cluster, max_bytes }))
     }
 
     fn address(&self) -> Result<Option<Address>, Failure> {
@@ -113,15 +111,12 @@ impl Redis {
     }
 }
 
-/// The seed's name, and those in a reply to CLUSTER SLOTS. Replicas count, because a failover promotes them.
-fn names(seed: &Address, slots: &Value) -> Vec<Address> {
-    let ranges = slots.as_sequence().unwrap_or_default().iter().filter_map(Value::as_sequence);
-    let announced = ranges.flatten().filter_map(|node| {
-        let Value::BulkString(host) = node.as_sequence()?.first()? else { return None };
-        str::from_utf8(host).ok()
-    });
-    let hosts: BTreeSet<&str> = announced.chain([seed.host.as_str()]).collect();
-    hosts.into_iter().filter_map(|host| seed.with_host(host)).collect()
+/// The names of the seed and of all nodes. Replicas count, because a failover promotes them.
+fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Address> {
+    let nodes =
+        shards.flat_map(|shard| endpoint_of(&shard.primary).into_iter().chain(shard.replicas.clone()));
+    let hosts: BTreeSet<String> = nodes.map(|(host, _)| host).chain([seed.host.clone()]).collect();
+    hosts.iter().filter_map(|host| seed.with_host(host)).collect()
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -146,6 +141,9 @@ fn info(node: &mut Node, section: &str, field: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use idempotency_redis_client::endpoint::parse_shards;
+    use redis::{IntoConnectionInfo as _, Value};
+
     use super::*;
 
     #[test]
@@ -154,9 +152,10 @@ mod tests {
         let range =
             |primary, replica| Value::Array(vec![Value::Int(0), Value::Int(1), node(primary), node(replica)]);
         let slots =
-            Value::Array(vec![range("a.test", "127.0.0.2"), range("a.test", "?"), range("", "b.test")]);
+            Value::Array(vec![range("a.test", "127.0.0.2"), range("127.0.0.2", "?"), range("", "b.test")]);
         let seed = Address::verbatim("seed.test:6379", Protocol::Redis).unwrap();
-        let hosts: Vec<String> = names(&seed, &slots).into_iter().map(|name| name.host).collect();
+        let shards = parse_shards(&slots, &seed.to_string().into_connection_info().unwrap()).unwrap();
+        let hosts: Vec<String> = names(&seed, shards.iter()).into_iter().map(|name| name.host).collect();
         assert_eq!(hosts, ["127.0.0.2", "a.test", "b.test", "seed.test"]);
     }
 }

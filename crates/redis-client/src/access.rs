@@ -1,0 +1,70 @@
+//! Where a Redis is, and what it takes to be let in.
+
+use idempotency::config::ServerConfig;
+use redis::{ConnectionInfo, IntoConnectionInfo as _};
+
+use crate::tls::Certificates;
+
+/// The way to one Redis.
+#[derive(Debug, Clone)]
+pub struct Access {
+    /// The addresses, each with the credentials.
+    pub servers: Vec<ConnectionInfo>,
+    pub role: Role,
+    pub certificates: Certificates,
+    /// Tells the operator where the user and the password are set, if Redis refuses them.
+    pub login_advice: &'static str,
+}
+
+/// What the servers of an [`Access`] are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Role {
+    /// One server. It may turn out to be a node of a cluster.
+    Server,
+    ClusterNodes,
+    /// The Sentinels of the primary with this name.
+    Sentinels(String),
+}
+
+impl Role {
+    /// The role of `count` addresses: several are nodes of a cluster, unless `sentinel` names their primary.
+    #[must_use]
+    pub fn of(count: usize, sentinel: Option<String>) -> Self {
+        match sentinel {
+            Some(name) => Self::Sentinels(name),
+            None if count > 1 => Self::ClusterNodes,
+            None => Self::Server,
+        }
+    }
+}
+
+impl Access {
+    /// Reads the native module's settings. An error is a message for the operator.
+    pub(crate) fn of(server: &ServerConfig) -> Result<Self, String> {
+        let password = server.password_env.as_deref().map(password).transpose()?;
+        let servers = server.urls.iter().map(|url| connection_info(url, password.as_deref()));
+        Ok(Self {
+            servers: servers.collect::<Result<_, _>>()?,
+            role: Role::of(server.urls.len(), server.sentinel.clone()),
+            certificates: Certificates::default(),
+            login_advice: "check the user in the URL, and the password that password_env names",
+        })
+    }
+}
+
+fn password(variable: &str) -> Result<String, String> {
+    std::env::var(variable)
+        .ok()
+        .filter(|password| !password.is_empty())
+        .ok_or_else(|| format!("store.redis.password_env: Envoy's environment has no password in {variable}"))
+}
+
+fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
+    let info = url.into_connection_info().map_err(|error| format!("store.redis.url: {error}"))?;
+    let settings = info.redis_settings().clone();
+    if settings.password().is_some() {
+        return Err("store.redis.url: the password belongs in the variable that password_env names".into());
+    }
+    let Some(password) = password else { return Ok(info) };
+    Ok(info.set_redis_settings(settings.set_password(password)))
+}

@@ -1,0 +1,59 @@
+//! Connections for a command that waits for each reply, and stops at the first failure instead of connecting again.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, RedisResult};
+use tokio::runtime::Runtime;
+
+use crate::access::Access;
+use crate::node::{self, Node};
+use crate::sentinel::{Sentinels, WaitFor};
+
+/// Opens connections on the calling thread. A thread uses one [`Access`] at a time.
+#[derive(Clone)]
+pub struct Client {
+    runtime: Rc<Runtime>,
+    timeout: Duration,
+}
+
+/// A connection to one server.
+pub struct Connection {
+    node: Node,
+    client: Client,
+}
+
+impl Client {
+    /// `timeout` limits the wait for each connection and each reply.
+    pub fn new(access: &Access, timeout: Duration) -> io::Result<Self> {
+        node::prepare_thread(access);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(Self { runtime: Rc::new(runtime), timeout })
+    }
+
+    /// Asks all Sentinels, and returns the primary of the newest failover.
+    pub fn find_primary(&self, name: &str, sentinels: &[ConnectionInfo]) -> RedisResult<ConnectionInfo> {
+        let mut sentinels = Sentinels::new(name.to_owned(), sentinels.to_vec(), self.timeout);
+        self.runtime.block_on(sentinels.primary(WaitFor::All))
+    }
+
+    pub fn connect(&self, server: &ConnectionInfo) -> RedisResult<Connection> {
+        Ok(Connection { node: self.wait_for(Node::open_once(server))?, client: self.clone() })
+    }
+
+    fn wait_for<T>(&self, result: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
+        let in_time = async { tokio::time::timeout(self.timeout, result).await };
+        self.runtime.block_on(in_time).map_err(io::Error::from)?
+    }
+}
+
+impl Connection {
+    pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
+        self.client.wait_for(command.query_async(self.node.unchecked()))
+    }
+
+    pub fn query_pipeline<T: FromRedisValue>(&mut self, commands: &Pipeline) -> RedisResult<T> {
+        self.client.wait_for(commands.query_async(self.node.unchecked()))
+    }
+}
