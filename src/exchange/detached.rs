@@ -12,7 +12,7 @@ use super::request::Request;
 use super::reservation::ExecutionMemory;
 use super::saving::Delivery;
 use super::target::Report;
-use super::{ATTEMPT_HEADER, Effect, ExchangeEnv, State, StepContext, Target, Warning};
+use super::{ATTEMPT_HEADER, Effect, ExchangeEnv, HeldBody, State, StepContext, Target, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
 pub use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
@@ -119,7 +119,8 @@ impl Request {
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
         let before = if protected { lease::end(asked_at, &self.rule) } else { cx.now.after(timeout) };
-        cx.push(Effect::Execute { target, timeout, before, attempt: claim.attempt, protected, body_bytes });
+        let body = self.copy.map_or(HeldBody::Buffered(body_bytes), HeldBody::Copied);
+        cx.push(Effect::Execute { target, timeout, before, attempt: claim.attempt, protected, body });
         State::Executing(Box::new(Executing {
             request_origin: self.origin,
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),

@@ -32,8 +32,7 @@ pub enum Effect {
         attempt: u32,
         /// A claim is held.
         protected: bool,
-        /// The length of the held body.
-        body_bytes: u64,
+        body: HeldBody,
     },
     /// Send this local reply to the client.
     Reply(LocalReply),
@@ -57,6 +56,15 @@ pub enum Effect {
     Warn(Warning),
     /// Log a warning about a rule.
     WarnOfRule(Warning, String),
+}
+
+/// Where the body of a held request is.
+#[derive(Debug)]
+pub enum HeldBody {
+    /// In the proxy's buffer, with this length.
+    Buffered(u64),
+    /// A body reader has provided it. The filter can't read the proxy's buffer then.
+    Copied(Vec<u8>),
 }
 
 /// A store operation of an exchange.
@@ -84,6 +92,12 @@ impl StoreOp {
 pub enum Warning {
     /// `allow_on_headers_stop_iteration` is probably missing.
     StopIterationMissing,
+    /// No body reader is in front of the filter.
+    ReaderMissing,
+    /// The body passed the reader before the filter saw the head.
+    ReaderPassed,
+    /// Envoy refused a body that the reader held.
+    BufferTooSmall,
     /// A record can't be read.
     UnreadableRecord,
     /// A record's encryption key is missing.
@@ -137,7 +151,19 @@ impl Warning {
             Self::StopIterationMissing => {
                 "no byte of a request body was seen for body_timeout, and this worker has never seen a body before \
                  it resumed a request: set allow_on_headers_stop_iteration: true in this filter's PluginConfig \
-                 (Envoy 1.35 or later), or \"fingerprint\": {\"body\": false} where it can't be set"
+                 (Envoy 1.35 or later), or use a body reader (\"body_from\": \"reader\") where it can't be set"
+            }
+            Self::ReaderMissing => {
+                "requests are refused, because no body reader is in front of this filter: with \"body_from\": \"reader\", \
+                 the same module must run before it with the configuration {\"role\": \"body_reader\"}"
+            }
+            Self::ReaderPassed => {
+                "requests are refused, because their body passed the body reader before this filter saw their headers: a \
+                 filter between the two holds requests. Put a reader right in front of this filter"
+            }
+            Self::BufferTooSmall => {
+                "Envoy refused a request body with 413, because it exceeds Envoy's buffer: raise \
+                 per_connection_buffer_limit_bytes and HTTP/2's initial_stream_window_size above max_request_body_bytes"
             }
             Self::UnreadableRecord => {
                 "a record in the store is of an unknown format; the request was refused, because it may have run before"

@@ -7,7 +7,7 @@ use super::Effect;
 use super::records::Records;
 use super::reservation::reserve_for;
 use super::shadow::ShadowTable;
-use crate::config::{Config, Rule, StoreConfig};
+use crate::config::{BodyFrom, Config, Execution, Rule, StoreConfig};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Budget;
 use crate::record::Provenance;
@@ -48,6 +48,8 @@ pub struct ExchangeEnv {
     pub(super) spare_effects: Vec<Effect>,
 }
 
+/// The default of `limits.held_bytes`, and a quarter of what V8 gives one VM.
+const MOST_COPIED_BYTES: u64 = 256 << 20;
 const LONGEST_SAMPLE: Duration = Duration::from_secs(30);
 const FIRST_USUAL_MILLIS: u64 = 1000;
 
@@ -57,7 +59,7 @@ impl ExchangeEnv {
         Self {
             captured: Budget::new(config.limits.captured_bytes),
             detached: Budget::new(config.limits.detached_bytes),
-            held: Budget::new(config.limits.held_bytes),
+            held: Budget::new(held_bytes(&config)),
             reserve: reserve_for(config.limits.detached_bytes),
             shadow_held: Budget::new(config.limits.held_bytes),
             shadow_table: None,
@@ -107,4 +109,11 @@ impl ExchangeEnv {
     pub(super) fn logged_time(&self) -> Option<u64> {
         self.config.log_fields.then_some(self.unix_seconds)
     }
+}
+
+/// The limit of the held bodies. Those that a reader copies for detached executions are in the VM, where they have to fit.
+fn held_bytes(config: &Config) -> u64 {
+    let keeps_copies = config.body_from == BodyFrom::Reader
+        && config.rules.iter().any(|rule| rule.execution != Execution::Inline);
+    if keeps_copies { config.limits.held_bytes.min(MOST_COPIED_BYTES) } else { config.limits.held_bytes }
 }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{ExecutionAnswer, Handover};
+use super::{ExecutionAnswer, Handover, Warning};
 use crate::config::Rule;
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::record::Owner;
@@ -41,6 +41,15 @@ pub enum Event<'a> {
         /// All of the body, where [`super::Body::Whole`] is needed.
         body: &'a [u8],
     },
+    /// A body reader provided the whole body, which ends the request.
+    RequestCopied {
+        body: Vec<u8>,
+        /// How many of its bytes no [`Self::RequestBody`] has announced.
+        arrived: usize,
+        has_trailers: bool,
+    },
+    /// No body reader can provide the body, for this reason.
+    ReaderUnavailable(Warning),
     /// The store answered the operation that is pending.
     StoreAnswered(StoreAnswer),
     /// Response headers arrived from the service or Envoy.

@@ -9,7 +9,7 @@ use super::request::{HeadersToStrip, Request};
 use super::shadow::Shadow;
 use super::{Body, Effect, State, StepContext, Target, Warning};
 use crate::clock::Timestamp;
-use crate::config::{Mode, Rule};
+use crate::config::{BodyFrom, Mode, Rule};
 use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
@@ -70,6 +70,7 @@ pub(super) fn on_head(
             .map(<[u8]>::to_vec),
         marks: HeadersToStrip::of_covered(&rule, head.headers),
         held: cx.env.held.begin(key.caller()),
+        copy: None,
         is_body_open: false,
         target: Target::of(&rule, head),
         rule,
@@ -136,6 +137,10 @@ impl Request {
 }
 
 impl Reading {
+    pub fn max_bytes(&self) -> u64 {
+        self.request.rule.max_request_body_bytes
+    }
+
     pub fn on_body(
         mut self: Box<Self>,
         chunk: &[u8],
@@ -162,11 +167,35 @@ impl Reading {
         claim(self.request, self.unread, self.hasher, cx)
     }
 
+    pub fn on_copied(
+        mut self: Box<Self>,
+        body: Vec<u8>,
+        arrived: usize,
+        has_trailers: bool,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        if let Err((problem, counter)) = hold(&mut self.request.held, &self.request.rule, arrived) {
+            return cx.refuse(problem, counter, Some(&self.request.rule));
+        }
+        if has_trailers {
+            return self.on_trailers(&body, cx);
+        }
+        self.hasher.update_body(&body);
+        self.request.copy = self.request.target.is_some().then_some(body);
+        claim(self.request, self.unread, self.hasher, cx)
+    }
+
+    pub fn on_reader_unavailable(&self, why: Warning, cx: &mut StepContext<'_>) -> State {
+        cx.count(Counter::StopIterationMissing);
+        cx.push(Effect::Warn(why));
+        cx.refuse(Problem::Misconfigured, Counter::RejectedMisconfigured, Some(&self.request.rule))
+    }
+
     pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if cx.now.since(self.progress_at) < self.request.rule.body_timeout && cx.now < self.until {
             return State::Reading(self);
         }
-        if !cx.env.has_seen_body {
+        if !cx.env.has_seen_body && cx.env.config.body_from == BodyFrom::Envoy {
             cx.count(Counter::StopIterationMissing);
             cx.push(Effect::Warn(Warning::StopIterationMissing));
         }

@@ -22,6 +22,8 @@ pub(super) struct Request {
     pub marks: HeadersToStrip,
     /// The reservation for the buffered body.
     pub held: Reservation,
+    /// The body from a reader, kept for a detached execution. `held` covers it.
+    pub copy: Option<Vec<u8>>,
     /// Part of the body is buffered, and more is expected.
     pub is_body_open: bool,
     /// Where a detached execution goes. `None` if the request runs inline.

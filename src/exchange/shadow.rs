@@ -115,6 +115,8 @@ impl Shadow {
             Event::RequestHead { .. }
             | Event::Adopted(_)
             | Event::RouteMisconfigured
+            | Event::RequestCopied { .. }
+            | Event::ReaderUnavailable(_)
             | Event::Executed(_) => cx.count(Counter::UnexpectedEvents),
             Event::RequestUnreadable => return State::Done,
             Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),

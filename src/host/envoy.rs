@@ -10,7 +10,7 @@ use super::grpc_service;
 use super::hostcalls::{self, Buffer, Map};
 use super::shared_data::HostCas;
 use crate::clock::Timestamp;
-use crate::config::{Config, SharedDataConfig};
+use crate::config::{BodyFrom, Config, SharedDataConfig};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::{Counter, Gauge, Histogram, Ids, Kind};
 use crate::record::Owner;
@@ -35,6 +35,8 @@ pub struct Envoy {
     /// The root's wake-up queue. Items trigger a callback on its thread, outside stream callbacks.
     queue: u32,
     is_woken: bool,
+    /// The queue for the reports of body readers, if the configuration has `body_from: reader`.
+    report_queue: Option<u32>,
     /// The replies and resumes of the running callback of the root; absent in other callbacks.
     postponed: Option<Vec<(StreamId, StreamAction)>>,
     /// A request's route has had metadata, of any filter.
@@ -52,14 +54,15 @@ impl Envoy {
     /// # Errors
     /// Fails if the host provides no random bytes or no queue.
     pub fn new(root: u32, config: &Config) -> Result<Self, String> {
-        let mut random = [0; 16];
-        if !hostcalls::fill_random(&mut random) {
-            return Err("the host gives no random bytes".to_owned());
-        }
         // Names made of the time and context ids collide between workers, and then one worker gets all the wakes.
-        let name = u128::from_le_bytes(random);
-        let queue = sdk::register_shared_queue(&format!("idempotency:{name:032x}"))
-            .map_err(|status| format!("the host gives no queue ({status:?})"))?;
+        let name = u128::from_le_bytes(random()?);
+        let register = |purpose| {
+            sdk::register_shared_queue(&format!("idempotency:{name:032x}{purpose}"))
+                .map_err(|status| format!("the host gives no queue ({status:?})"))
+        };
+        let queue = register("")?;
+        let report_queue =
+            (config.body_from == BodyFrom::Reader).then(|| register(":reports")).transpose()?;
         let handover_state = format!("idempotency_handover_{name:032x}");
         declare_request_state(&handover_state);
         Ok(Self {
@@ -69,6 +72,7 @@ impl Envoy {
             handover_state,
             queue,
             is_woken: false,
+            report_queue,
             postponed: None,
             has_seen_route_metadata: Cell::new(false),
         })
@@ -140,6 +144,16 @@ impl Envoy {
     }
 }
 
+/// Returns random bytes, or a message for the operator.
+pub fn random<const N: usize>() -> Result<[u8; N], String> {
+    let mut bytes = [0; N];
+    if hostcalls::fill_random(&mut bytes) {
+        Ok(bytes)
+    } else {
+        Err("the host gives no random bytes".to_owned())
+    }
+}
+
 const fn map_of(map: HeaderMap) -> Map {
     match map {
         HeaderMap::Request => Map::Request,
@@ -184,6 +198,14 @@ impl Host for Envoy {
             // If this fails, the next tick does the work.
             self.is_woken = sdk::enqueue_shared_queue(self.queue, None).is_ok();
         }
+    }
+
+    fn report_queue(&self) -> Option<u32> {
+        self.report_queue
+    }
+
+    fn next_report(&mut self) -> Option<Vec<u8>> {
+        sdk::dequeue_shared_queue(self.report_queue?).ok()?
     }
 
     fn callout(

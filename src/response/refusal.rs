@@ -269,7 +269,7 @@ impl Problem {
                 "Nothing was executed. Send the request again later with the same key.".to_owned()
             }
             Self::Misconfigured => {
-                "The route's metadata names an idempotency rule that does not exist. Nothing was forwarded."
+                "The proxy's idempotency filter is misconfigured for this route. Nothing was forwarded."
                     .to_owned()
             }
         }

@@ -37,9 +37,9 @@ impl<H: Host> Io for Effects<'_, H> {
         match effect {
             // `settle` passes these to `ask`.
             Effect::Store(_) => {}
-            Effect::Execute { target, timeout, before, attempt, protected, body_bytes } => {
+            Effect::Execute { target, timeout, before, attempt, protected, body } => {
                 let host = &self.shared.host;
-                let read = |stream| HeldRequest::read(host, stream, target, attempt, protected, body_bytes);
+                let read = |stream| HeldRequest::read(host, stream, target, attempt, protected, body);
                 let request = self.stream.and_then(read);
                 self.shared.executions.submit(self.id, request, timeout, before);
                 self.sent = self.sent.saturating_add(1);

@@ -20,6 +20,11 @@ impl Effort {
         self.actions = self.actions.saturating_add(1 + bytes / BYTES_PER_ACTION);
     }
 
+    /// Counts the hashing of a body of this size.
+    pub const fn add_bytes(&mut self, bytes: usize) {
+        self.actions = self.actions.saturating_add(bytes / BYTES_PER_ACTION);
+    }
+
     pub const fn add_step(&mut self) {
         self.steps = self.steps.saturating_add(1);
     }

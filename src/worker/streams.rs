@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::effects::Effects;
+use super::entry::Entry;
 use super::host::{Action, Direction, HeaderMap, Host, StreamId};
 use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
@@ -11,7 +11,7 @@ use crate::clock::Timestamp;
 use crate::config::Mode;
 use crate::encoding::digits::parse_decimal;
 use crate::exchange::{
-    self, Body, Event, Exchange, Gate, Head, LogEntry, LogOutcome, ROUTE_MISCONFIGURED, Step,
+    Body, Event, Exchange, Head, LogEntry, LogOutcome, ROUTE_MISCONFIGURED, Step, Warning,
 };
 use crate::http::authority::Authority;
 use crate::http::header_names::REMOVED;
@@ -21,114 +21,8 @@ use crate::request::policy::{Bypass, Coverage, RouteOverride, decide_coverage, i
 use crate::response::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
 use crate::response::replay::are_remarks;
 
-/// The largest part of a response's body that is held back, in bytes. Envoy resets a response of which it holds more than its buffer bound,
-/// and no attribute tells that bound. It is the listener's `per_connection_buffer_limit_bytes` for HTTP/1, for which 32 KiB is the least that
-/// Envoy's documentation recommends, and the stream's window for HTTP/2, which is never below 64 KiB.
-const MOST_HELD_BYTES: usize = 16 * 1024;
-
-/// An exchange and its stream state.
-pub struct Entry {
-    id: ExchangeId,
-    exchange: Exchange,
-    /// Absent once the stream has closed.
-    stream: Option<StreamId>,
-    /// The filter answered the stream: nothing may be sent or resumed any more.
-    replied: bool,
-    /// The number of pending operations.
-    out: u32,
-    /// Bytes of the held body that the exchange has seen.
-    request_seen: usize,
-    response_seen: usize,
-}
-
-impl Entry {
-    const fn new(id: ExchangeId, exchange: Exchange, stream: StreamId) -> Self {
-        Self { id, exchange, stream: Some(stream), replied: false, out: 0, request_seen: 0, response_seen: 0 }
-    }
-
-    /// Feeds an event in a callback of the stream's own: the returned [`Action`] releases what is no longer held.
-    fn feed<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        let step = self.exchange.handle(event, now, refs.env);
-        self.settle(step, now, refs);
-    }
-
-    fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        let Self { id, stream, replied, .. } = *self;
-        let mut effects = Effects { shared: refs.shared, id, stream, now, replied, sent: 0 };
-        exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
-        self.replied = effects.replied;
-        self.out = self.out.saturating_add(effects.sent);
-    }
-
-    /// Feeds an event in any other callback, and resumes what is no longer held.
-    pub fn feed_outside<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        refs.shared.effort.add_step();
-        let before = self.exchange.needs().gate;
-        self.feed(event, now, refs);
-        let held = match before {
-            Gate::HoldRequest => Direction::Request,
-            Gate::HoldResponse => Direction::Response,
-            Gate::Pass => return,
-        };
-        if let Some(stream) = self.stream
-            && before != self.exchange.needs().gate
-            && !self.replied
-        {
-            refs.shared.effort.add_action(0);
-            let resumed = refs.shared.host.resume(stream, held);
-            refs.shared.note(resumed);
-        }
-    }
-
-    /// Delivers the reply to a pending operation.
-    pub fn answer<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        self.out = self.out.saturating_sub(1);
-        self.feed_outside(event, now, refs);
-    }
-
-    /// Reserves memory for a detached response body; returns `false` on failure.
-    pub fn make_room(&mut self, bytes: usize) -> bool {
-        self.exchange.make_room(u64::try_from(bytes).unwrap_or(u64::MAX))
-    }
-
-    pub fn running_since(&self) -> Option<Timestamp> {
-        self.exchange.running_since()
-    }
-
-    /// The stream has closed.
-    pub const fn close(&mut self) {
-        self.stream = None;
-    }
-
-    /// Whether the stream is closed and no operation is pending.
-    pub const fn is_over(&self) -> bool {
-        self.stream.is_none() && self.out == 0
-    }
-
-    const fn request_action(&self) -> Action {
-        // Never forward the request after a local reply.
-        let is_held = self.replied || matches!(self.exchange.needs().gate, Gate::HoldRequest);
-        if is_held { Action::Pause } else { Action::Continue }
-    }
-
-    const fn response_action(&self) -> Action {
-        if matches!(self.exchange.needs().gate, Gate::HoldResponse) {
-            Action::Pause
-        } else {
-            Action::Continue
-        }
-    }
-
-    /// Decides whether to hold the `size` buffered response bytes.
-    fn response_body_action(&mut self, size: usize) -> Action {
-        if size > MOST_HELD_BYTES {
-            self.exchange.let_response_go();
-        }
-        let action = self.response_action();
-        self.response_seen = if action == Action::Pause { size } else { 0 };
-        action
-    }
-}
+/// The `response.code_details` of Envoy's own 413.
+const BUFFER_EXCEEDED: &[u8] = b"request_payload_too_large";
 
 struct StreamAttributes<'a, H>(&'a H, StreamId);
 
@@ -230,7 +124,9 @@ impl<H: Host> Worker<H> {
         self.last_id = self.last_id.wrapping_add(1);
         let id = ExchangeId(self.last_id);
         let mut entry = Entry::new(id, exchange, stream);
-        entry.settle(step, now, &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared });
+        let refs = &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared };
+        entry.settle(step, now, refs);
+        entry.ask_for_body(stream, now, refs);
         let action = entry.request_action();
         if entry.exchange.is_inert() && !entry.replied {
             return (action, None);
@@ -283,7 +179,8 @@ impl<H: Host> Worker<H> {
     pub fn on_request_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
         self.on_stream(id, Action::Pause, |entry, refs, stream| {
             let needs = entry.exchange.needs().request;
-            if needs == Body::Unseen {
+            // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's report.
+            if needs == Body::Unseen || entry.awaits_reader(refs).is_some() {
                 return entry.request_action();
             }
             let host = &mut refs.shared.host;
@@ -315,7 +212,7 @@ impl<H: Host> Worker<H> {
     pub fn on_request_trailers(&mut self, id: ExchangeId) -> Action {
         self.on_stream(id, Action::Pause, |entry, refs, stream| {
             let needs = entry.exchange.needs().request;
-            if needs != Body::Unseen {
+            if needs != Body::Unseen && entry.awaits_reader(refs).is_none() {
                 let host = &refs.shared.host;
                 let now = host.now();
                 let body = if needs == Body::Whole {
@@ -342,6 +239,10 @@ impl<H: Host> Worker<H> {
             let needs = entry.exchange.needs().response_head;
             if needs == Head::Unseen {
                 return Action::Continue;
+            }
+            if entry.awaits_reader(refs).is_some() && source(&refs.shared.host, stream).0 == BUFFER_EXCEEDED {
+                let (text, now) = (Warning::BufferTooSmall.as_str(), refs.shared.host.now());
+                refs.shared.warn(text, text, now);
             }
             let host = &refs.shared.host;
             let headers =

@@ -44,7 +44,7 @@ pub use deployment::{
     Deployment, Running, Store, ask, ask_until_decided, assert_replayed, assert_runs_once, begin,
     first_payment, linked, new_payment, on_redis,
 };
-pub use envoy::{Envoy, FilterSpec, ListenerSpec, Wasm};
+pub use envoy::{BodyWay, Envoy, FilterSpec, ListenerSpec, Wasm};
 pub use envoy_configuration as configuration;
 pub use execution::{
     default_routes, execution_cluster, execution_listener, with_changed_execution, with_direct_execution,

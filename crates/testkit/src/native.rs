@@ -53,16 +53,24 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     {
         listener.insert("address".to_owned(), execution["address"].clone());
     }
-    if let Some(filters) = part.get_mut("http_filters").and_then(Value::as_array_mut)
-        && let Some(at) = filters.iter().rposition(|filter| filter["name"] == "envoy.filters.http.jwt_authn")
-    {
-        filters.insert(at + 1, claims_filter());
+    if let Some(filters) = part.get_mut("http_filters").and_then(Value::as_array_mut) {
+        filters.retain(|filter| !is_body_reader(filter));
+        if let Some(at) = filters.iter().rposition(|filter| filter["name"] == "envoy.filters.http.jwt_authn") {
+            filters.insert(at + 1, claims_filter());
+        }
     }
     match part {
         Value::Array(items) => items.iter_mut().for_each(|item| convert_in(item, redis, execution)),
         Value::Object(fields) => fields.values_mut().for_each(|field| convert_in(field, redis, execution)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
+}
+
+/// The native module needs none.
+fn is_body_reader(filter: &Value) -> bool {
+    let value = &filter["typed_config"]["config"]["configuration"]["value"];
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    idempotency::config::is_body_reader(text.as_bytes())
 }
 
 /// The filter that copies the claims of `jwt_authn` to where the native module can read them.

@@ -9,6 +9,7 @@ use testkit::*;
 async fn envoy(rule: Value) -> (Envoy, Origin) {
     let builder = Envoy::builder()
         .plugin(plugin_with(rule))
+        .body_way(BodyWay::Envoy)
         .main(|main| main.filter_mut().headers_stop_iteration = false);
     builder.workers(1).with_origin().await
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::{Envoy, FilterSpec, ListenerSpec, MAIN, Wasm, binary_version};
+use super::{BodyWay, Envoy, FilterSpec, ListenerSpec, MAIN, Wasm, binary_version};
 use crate::merge::deep_merge;
 use crate::port::Port;
 use crate::process::tail;
@@ -94,6 +94,12 @@ impl Builder {
     /// Selects the native or the Wasm module. The default comes from `make … HOST=…`.
     pub fn native(mut self, is_native: bool) -> Builder {
         self.is_native = is_native;
+        self
+    }
+
+    /// Selects how the Wasm module gets bodies. The default comes from `IDEMPOTENCY_BODY`.
+    pub fn body_way(mut self, way: BodyWay) -> Builder {
+        self.main.filter_mut().body_way = way;
         self
     }
 

@@ -44,6 +44,29 @@ pub fn repository() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
+/// How a Wasm filter gets the bodies of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BodyWay {
+    /// With `allow_on_headers_stop_iteration`.
+    Envoy,
+    /// From a reader in its own VM, as under Istio.
+    Reader,
+    /// From a reader in another VM, as under Envoy Gateway.
+    ReaderApart,
+}
+
+impl BodyWay {
+    /// The way that `IDEMPOTENCY_BODY` selects.
+    fn asked_for() -> BodyWay {
+        match std::env::var("IDEMPOTENCY_BODY").as_deref() {
+            Err(_) | Ok("" | "envoy") => BodyWay::Envoy,
+            Ok("reader") => BodyWay::Reader,
+            Ok("reader-apart") => BodyWay::ReaderApart,
+            Ok(way) => panic!("IDEMPOTENCY_BODY={way}: expected envoy, reader or reader-apart"),
+        }
+    }
+}
+
 /// One instance of the filter in a chain.
 #[derive(Clone, Debug)]
 pub struct FilterSpec {
@@ -57,6 +80,8 @@ pub struct FilterSpec {
     pub vm_id: Option<String>,
     pub wasm: Wasm,
     pub headers_stop_iteration: bool,
+    /// A listener puts the reader right in front of the filter, sets `body_from`, and leaves out `allow_on_headers_stop_iteration`.
+    pub body_way: BodyWay,
     /// Environment of the VM. The first filter of a VM decides.
     pub vm_env: BTreeMap<String, String>,
     /// Merged into the plugin's `PluginConfig` message.
@@ -74,8 +99,43 @@ impl FilterSpec {
             vm_id: None,
             wasm: Wasm::Dist,
             headers_stop_iteration: true,
+            body_way: BodyWay::asked_for(),
             vm_env: BTreeMap::new(),
             patch: json!({}),
+        }
+    }
+
+    /// A body reader in this filter's VM, or in one of its own.
+    pub fn reader(&self, is_apart: bool) -> FilterSpec {
+        let name = format!("{}-reader", self.name);
+        let vm_id = if is_apart { &name } else { self.vm_id.as_ref().unwrap_or(&self.name) };
+        FilterSpec {
+            vm_id: Some(vm_id.clone()),
+            plugin: json!({"role": "body_reader"}),
+            plugin_name: None,
+            headers_stop_iteration: false,
+            name,
+            ..self.clone()
+        }
+    }
+
+    /// This filter, set to get bodies from a reader.
+    pub fn behind_reader(&self) -> FilterSpec {
+        let mut filter = FilterSpec { headers_stop_iteration: false, ..self.clone() };
+        if let Some(plugin) = filter.plugin.as_object_mut() {
+            plugin.insert("body_from".to_owned(), json!("reader"));
+        }
+        filter
+    }
+
+    /// The HTTP filters that `body_way` needs.
+    fn chain(&self) -> Vec<Value> {
+        match self.body_way {
+            BodyWay::Envoy => vec![self.to_json()],
+            BodyWay::Reader | BodyWay::ReaderApart => {
+                let reader = self.reader(self.body_way == BodyWay::ReaderApart);
+                vec![reader.to_json(), self.behind_reader().to_json()]
+            }
         }
     }
 
@@ -148,7 +208,7 @@ impl ListenerSpec {
 
     pub fn to_json(&self, addr: SocketAddr, access_log: &Path) -> Value {
         let mut filters = self.filters_before.clone();
-        filters.extend(self.filter.iter().map(FilterSpec::to_json));
+        filters.extend(self.filter.iter().flat_map(FilterSpec::chain));
         filters.extend(self.filters_after.iter().cloned());
         filters.push(json!({
             "name": "envoy.filters.http.router",

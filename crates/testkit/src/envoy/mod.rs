@@ -18,7 +18,7 @@ use tempfile::TempDir;
 pub use self::binary::{binary, binary_version};
 pub use self::builder::Builder;
 use self::config::repository;
-pub use self::config::{FilterSpec, ListenerSpec, Wasm};
+pub use self::config::{BodyWay, FilterSpec, ListenerSpec, Wasm};
 use self::reload::ListenerStats;
 use crate::native;
 use crate::port::Port;

@@ -1,0 +1,37 @@
+//! The filter's side: asks a reader for a body, and passes its reports to the exchange.
+
+use super::messages::{Ask, Progress, Report, STATE, State};
+use crate::exchange::{Event, Warning};
+use crate::worker::host::{Host, StreamId};
+
+/// Asks the nearest reader in front for the body of a request whose head has just arrived.
+///
+/// # Errors
+/// Returns why no reader can provide it.
+pub fn ask_reader<H: Host>(host: &mut H, stream: StreamId, ask: Ask) -> Result<(), Warning> {
+    match host.attribute(stream, &[STATE]).ok().flatten().as_deref().and_then(State::decode) {
+        Some(State::Offer { reader }) => host
+            .publish(stream, STATE, &State::Ask { reader, ask }.encode())
+            .map_err(|_| Warning::ReaderMissing),
+        Some(State::Ask { .. } | State::Passed) => Err(Warning::ReaderPassed),
+        None => Err(Warning::ReaderMissing),
+    }
+}
+
+impl Report {
+    /// Returns the event for an exchange that knows of `seen` bytes.
+    pub fn into_event(self, seen: usize) -> Event<'static> {
+        let arrived = usize::try_from(self.size).unwrap_or(usize::MAX).saturating_sub(seen);
+        match self.progress {
+            Progress::Partial => Event::RequestBody { chunk: &[], arrived, end: false },
+            Progress::Ended | Progress::EndedWithTrailers if self.body.len() as u64 != self.size => {
+                Event::RequestUnreadable
+            }
+            Progress::Ended | Progress::EndedWithTrailers => Event::RequestCopied {
+                body: self.body,
+                arrived,
+                has_trailers: self.progress != Progress::Ended,
+            },
+        }
+    }
+}

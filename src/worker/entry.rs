@@ -1,0 +1,146 @@
+//! An exchange with the state of its stream: feeds it events, and applies its effects.
+
+use super::ExchangeId;
+use super::body_reader::{Ask, Report, ask_reader};
+use super::effects::Effects;
+use super::host::{Action, Direction, Host, StreamId};
+use super::services::WorkerRefs;
+use crate::clock::Timestamp;
+use crate::config::BodyFrom;
+use crate::exchange::{self, Event, Exchange, Gate, Step};
+
+/// The largest part of a response's body that is held back, in bytes. Envoy resets a response of which it holds more than its buffer bound,
+/// and no attribute tells that bound. It is the listener's `per_connection_buffer_limit_bytes` for HTTP/1, for which 32 KiB is the least that
+/// Envoy's documentation recommends, and the stream's window for HTTP/2, which is never below 64 KiB.
+const MOST_HELD_BYTES: usize = 16 * 1024;
+
+/// An exchange and its stream state.
+pub struct Entry {
+    id: ExchangeId,
+    pub exchange: Exchange,
+    /// Absent once the stream has closed.
+    pub stream: Option<StreamId>,
+    /// The filter answered the stream: nothing may be sent or resumed any more.
+    pub replied: bool,
+    /// The number of pending operations.
+    out: u32,
+    /// Bytes of the held body that the exchange has seen.
+    pub request_seen: usize,
+    pub response_seen: usize,
+}
+
+impl Entry {
+    pub const fn new(id: ExchangeId, exchange: Exchange, stream: StreamId) -> Self {
+        Self { id, exchange, stream: Some(stream), replied: false, out: 0, request_seen: 0, response_seen: 0 }
+    }
+
+    /// Feeds an event in a callback of the stream's own: the returned [`Action`] releases what is no longer held.
+    pub fn feed<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        let step = self.exchange.handle(event, now, refs.env);
+        self.settle(step, now, refs);
+    }
+
+    pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        let Self { id, stream, replied, .. } = *self;
+        let mut effects = Effects { shared: refs.shared, id, stream, now, replied, sent: 0 };
+        exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
+        self.replied = effects.replied;
+        self.out = self.out.saturating_add(effects.sent);
+    }
+
+    /// Feeds an event in any other callback, and resumes what is no longer held.
+    pub fn feed_outside<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        refs.shared.effort.add_step();
+        let before = self.exchange.needs().gate;
+        self.feed(event, now, refs);
+        let held = match before {
+            Gate::HoldRequest => Direction::Request,
+            Gate::HoldResponse => Direction::Response,
+            Gate::Pass => return,
+        };
+        if let Some(stream) = self.stream
+            && before != self.exchange.needs().gate
+            && !self.replied
+        {
+            refs.shared.effort.add_action(0);
+            let resumed = refs.shared.host.resume(stream, held);
+            refs.shared.note(resumed);
+        }
+    }
+
+    /// Delivers the reply to a pending operation.
+    pub fn answer<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        self.out = self.out.saturating_sub(1);
+        self.feed_outside(event, now, refs);
+    }
+
+    /// The longest body that the exchange accepts from a reader; `None` unless it waits for one.
+    pub fn awaits_reader<H: Host>(&self, refs: &WorkerRefs<'_, H>) -> Option<u64> {
+        self.exchange.awaited_bytes().filter(|_| refs.env.config.body_from == BodyFrom::Reader)
+    }
+
+    /// Asks a reader for the body if the exchange needs one, and refuses the request if none can provide it.
+    pub fn ask_for_body<H: Host>(&mut self, stream: StreamId, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        if let Some(max_bytes) = self.awaits_reader(refs)
+            && let Some(queue) = refs.shared.host.report_queue()
+            && let Err(why) =
+                ask_reader(&mut refs.shared.host, stream, Ask { queue, exchange: self.id.into(), max_bytes })
+        {
+            self.feed(Event::ReaderUnavailable(why), now, refs);
+        }
+    }
+
+    /// Delivers a reader's report, unless the request has ended meanwhile.
+    pub fn take_report<H: Host>(&mut self, report: Report, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+        if self.stream.is_none() || self.awaits_reader(refs).is_none() {
+            return;
+        }
+        refs.shared.effort.add_bytes(report.body.len());
+        let seen =
+            std::mem::replace(&mut self.request_seen, usize::try_from(report.size).unwrap_or(usize::MAX));
+        self.feed_outside(report.into_event(seen), now, refs);
+    }
+
+    /// Reserves memory for a detached response body; returns `false` on failure.
+    pub fn make_room(&mut self, bytes: usize) -> bool {
+        self.exchange.make_room(u64::try_from(bytes).unwrap_or(u64::MAX))
+    }
+
+    pub fn running_since(&self) -> Option<Timestamp> {
+        self.exchange.running_since()
+    }
+
+    /// The stream has closed.
+    pub const fn close(&mut self) {
+        self.stream = None;
+    }
+
+    /// Whether the stream is closed and no operation is pending.
+    pub const fn is_over(&self) -> bool {
+        self.stream.is_none() && self.out == 0
+    }
+
+    pub const fn request_action(&self) -> Action {
+        // Never forward the request after a local reply.
+        let is_held = self.replied || matches!(self.exchange.needs().gate, Gate::HoldRequest);
+        if is_held { Action::Pause } else { Action::Continue }
+    }
+
+    pub const fn response_action(&self) -> Action {
+        if matches!(self.exchange.needs().gate, Gate::HoldResponse) {
+            Action::Pause
+        } else {
+            Action::Continue
+        }
+    }
+
+    /// Decides whether to hold the `size` buffered response bytes.
+    pub fn response_body_action(&mut self, size: usize) -> Action {
+        if size > MOST_HELD_BYTES {
+            self.exchange.let_response_go();
+        }
+        let action = self.response_action();
+        self.response_seen = if action == Action::Pause { size } else { 0 };
+        action
+    }
+}
