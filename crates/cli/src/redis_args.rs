@@ -142,7 +142,12 @@ impl TlsFiles {
         if !is_tls {
             return Err(Failure::usage("--redis-ca, --redis-client-cert: only with --redis rediss://…"));
         }
-        certificates.check().map_err(|error| Failure::usage(error.to_string()))?;
+        for file in [&self.redis_client_cert, &self.redis_client_key, &self.redis_ca].into_iter().flatten() {
+            read(file)?;
+        }
+        certificates
+            .check()
+            .map_err(|error| Failure::usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
         Ok(certificates)
     }
 }

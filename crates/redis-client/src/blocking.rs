@@ -4,12 +4,13 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, RedisResult};
+use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, RedisError, RedisResult};
 use tokio::runtime::Runtime;
 
 use crate::access::Access;
 use crate::node::{self, Node};
 use crate::sentinel::{Sentinels, WaitFor};
+use crate::tls_socket::take_refusal;
 
 /// Opens connections on the calling thread. A thread uses one [`Access`] at a time.
 #[derive(Clone)]
@@ -44,7 +45,8 @@ impl Client {
 
     fn wait_for<T>(&self, result: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
         let in_time = async { tokio::time::timeout(self.timeout, result).await };
-        self.runtime.block_on(in_time).map_err(io::Error::from)?
+        let result = self.runtime.block_on(in_time).map_err(io::Error::from)?;
+        result.map_err(|error| take_refusal().map_or(error, RedisError::from))
     }
 }
 

@@ -7,13 +7,13 @@ use redis::{Cmd, RedisResult, Value};
 use tokio::time::timeout;
 
 use crate::PATIENCE;
-use crate::node::Node;
+use crate::primary::Primary;
 
 /// A connection that many commands share.
 #[derive(Clone)]
 pub enum Connection {
-    Server(Node),
-    Cluster(ClusterConnection<Node>),
+    Server(Primary),
+    Cluster(ClusterConnection<Primary>),
 }
 
 impl Connection {
@@ -26,13 +26,13 @@ impl Connection {
     }
 
     pub fn is_closed(&self) -> bool {
-        matches!(self, Self::Server(server) if server.is_closed())
+        matches!(self, Self::Server(server) if server.node.is_closed())
     }
 
     /// Waits until a single server's connection has closed. The cluster client reopens its connections itself.
     pub async fn closed(&self) {
         match self {
-            Self::Server(server) => server.closed().await,
+            Self::Server(server) => server.node.closed().await,
             Self::Cluster(_) => std::future::pending().await,
         }
     }

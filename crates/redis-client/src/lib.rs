@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod barrier;
 pub mod blocking;
 mod cluster;
 mod connection;
@@ -14,10 +15,13 @@ mod connection_slot;
 pub mod endpoint;
 mod lookup;
 mod node;
+mod primary;
 mod reply;
 mod request;
 mod sentinel;
+mod shortage;
 mod tls;
+mod tls_socket;
 mod topology;
 mod warnings;
 
@@ -63,11 +67,14 @@ impl Redis {
     }
 
     /// Starts the thread, which connects. An error is a message for the operator.
-    pub fn start(access: Access, _min_replicas: u32) -> Result<Self, String> {
+    ///
+    /// A write of the filter's scripts is answered only when `min_replicas` replicas have it. If they are late, its outcome is the
+    /// error `NOREPLICAS` or [`Outcome::Missing`].
+    pub fn start(access: Access, min_replicas: u32) -> Result<Self, String> {
         let topology = Topology::of(&access).ok_or("Redis has no address")?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
-        let serve = serve(topology, access, inbox, shards.clone());
+        let serve = serve(topology, access, min_replicas, inbox, shards.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let thread = thread::Builder::new().name("idempotency-redis".to_owned());
         let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
@@ -100,8 +107,15 @@ impl Redis {
     }
 }
 
-async fn serve(topology: Topology, access: Access, mut requests: UnboundedReceiver<Request>, shards: Shards) {
+async fn serve(
+    topology: Topology,
+    access: Access,
+    min_replicas: u32,
+    mut requests: UnboundedReceiver<Request>,
+    shards: Shards,
+) {
     node::prepare_thread(&access);
+    primary::prepare_thread(min_replicas);
     let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
     let mut connection_slots = vec![ConnectionSlot::open(topology, cluster.clone())];
     while let Some(request) = requests.recv().await {

@@ -9,10 +9,8 @@ use futures_util::future::{FutureExt as _, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use redis::ConnectionAddr::{TcpTls, Unix};
 use redis::aio::{ConnectionLike, MultiplexedConnection};
-use redis::cluster_async::Connect;
 use redis::{
-    Arg, AsyncConnectionConfig, Cmd, ConnectionInfo, ErrorKind, IntoConnectionInfo, Pipeline, RedisFuture,
-    RedisResult, Value,
+    Arg, AsyncConnectionConfig, Cmd, ConnectionInfo, ErrorKind, Pipeline, RedisFuture, RedisResult, Value,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -23,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::access::Access;
 use crate::endpoint::endpoint_of;
 use crate::lookup::{Addresses, addresses_of};
+use crate::tls_socket::TlsSocket;
 use crate::warnings::{Topic, warn};
 use crate::{NONCE_WORD, PATIENCE, PAUSE, tls};
 
@@ -70,6 +69,12 @@ impl Node {
     pub async fn open_once(info: &ConnectionInfo) -> RedisResult<Self> {
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
         Self::attempt(info, &addresses_of(info).await?, &config).await
+    }
+
+    /// Connects for the cluster client, which sets no timeout for that.
+    pub async fn open_in_cluster(info: &ConnectionInfo, config: &AsyncConnectionConfig) -> RedisResult<Self> {
+        let opened = timeout(PATIENCE / 2, Self::open_with(info, config)).await;
+        fail_slowly(opened.unwrap_or_else(|late| Err(io::Error::from(late).into()))).await
     }
 
     /// Starts an attempt every [`PAUSE`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
@@ -144,7 +149,7 @@ async fn open_socket(info: &ConnectionInfo, address: SocketAddr) -> io::Result<B
     let mut errors = Vec::new();
     for name in tls::names_of(host) {
         match tls::handshake(open_tcp(address).await?, name).await {
-            Ok(socket) => return Ok(Box::new(socket)),
+            Ok(stream) => return Ok(Box::new(TlsSocket { stream, server: server.to_string() })),
             Err(error) => errors.push(error.to_string()),
         }
     }
@@ -163,16 +168,20 @@ async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
+pub fn word_of(command: &Cmd, index: usize) -> Option<&[u8]> {
+    let Arg::Simple(word) = command.args_iter().nth(index)? else { return None };
+    Some(word)
+}
+
+/// Returns `None` unless the command calls a script as the filter does.
+pub fn nonce_of(command: &Cmd) -> Option<u64> {
+    word_of(command, 0).filter(|name| name.starts_with(b"EVAL"))?;
+    str::from_utf8(word_of(command, NONCE_WORD)?).ok()?.parse().ok()
+}
+
 /// Whether the command has a nonce, and the reply is neither an error nor an array that begins with that nonce.
 fn is_stray(command: &Cmd, reply: &Value) -> bool {
-    let word = |index| {
-        let Arg::Simple(word) = command.args_iter().nth(index)? else { return None };
-        str::from_utf8(word).ok()
-    };
-    let is_script = word(0).is_some_and(|name| name.starts_with("EVAL"));
-    let Some(nonce) = word(NONCE_WORD).and_then(|word| word.parse::<u64>().ok()).filter(|_| is_script) else {
-        return false;
-    };
+    let Some(nonce) = nonce_of(command) else { return false };
     let first = reply.as_sequence().and_then(<[Value]>::first);
     !matches!(reply, Value::ServerError(_))
         && first.and_then(|first| redis::from_redis_value_ref(first).ok()) != Some(nonce)
@@ -185,19 +194,6 @@ async fn fail_slowly<T>(result: RedisResult<T>) -> RedisResult<T> {
         sleep(PAUSE / 5).await;
     }
     result
-}
-
-impl Connect for Node {
-    fn connect_with_config<'a, T>(info: T, config: AsyncConnectionConfig) -> RedisFuture<'a, Self>
-    where
-        T: IntoConnectionInfo + Send + 'a,
-    {
-        let open = async move {
-            let info = info.into_connection_info()?;
-            timeout(PATIENCE / 2, Self::open_with(&info, &config)).await.map_err(io::Error::from)?
-        };
-        Box::pin(open.then(fail_slowly))
-    }
 }
 
 impl ConnectionLike for Node {

@@ -11,6 +11,7 @@ use crate::access::{Access, Role};
 use crate::connection::Connection;
 use crate::lookup::{Addresses, addresses_of};
 use crate::node::Node;
+use crate::primary::Primary;
 use crate::sentinel::{Sentinels, WaitFor};
 
 /// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
@@ -57,7 +58,7 @@ impl Topology {
             return Ok((Connection::Cluster(cluster), Addresses::new()));
         }
         let (server, addresses) = self.find(WaitFor::Responsive).await?;
-        Ok((Connection::Server(Node::open(&server).await?), addresses))
+        Ok((Connection::Server(Primary::new(Node::open(&server).await?, server)), addresses))
     }
 
     /// Waits until the server loses one of these addresses. Failed lookups are ignored.

@@ -16,6 +16,10 @@ pub enum Topic {
     Authentication,
     Tls,
     Roots,
+    /// Too few replicas confirm writes.
+    Replicas,
+    /// Redis refuses `WAIT`.
+    Wait,
     /// Any failed connection.
     Connection,
 }

@@ -29,6 +29,7 @@ pub mod redis;
 pub mod redis_cluster;
 pub mod redis_store;
 pub mod relay;
+pub mod replicated;
 pub mod shipped;
 pub mod tls;
 pub mod wait;

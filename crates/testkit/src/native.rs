@@ -55,7 +55,8 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     }
     if let Some(filters) = part.get_mut("http_filters").and_then(Value::as_array_mut) {
         filters.retain(|filter| !is_body_reader(filter));
-        if let Some(at) = filters.iter().rposition(|filter| filter["name"] == "envoy.filters.http.jwt_authn") {
+        if let Some(at) = filters.iter().rposition(|filter| filter["name"] == "envoy.filters.http.jwt_authn")
+        {
             filters.insert(at + 1, claims_filter());
         }
     }

@@ -98,6 +98,11 @@ impl Redis {
         self.0.addr()
     }
 
+    /// The same server with its blocking interface.
+    pub fn blocking(&self) -> &RedisServer {
+        &self.0
+    }
+
     /// Runs an inline command and returns the raw reply.
     pub async fn command(&self, line: &str) -> String {
         let (addr, body) = (self.addr(), format!("{line}\r\nQUIT\r\n"));

@@ -8,4 +8,5 @@ pub mod redis_eviction;
 pub mod redis_faults;
 pub mod redis_pair;
 pub mod redis_requests;
+pub mod replicas;
 pub mod transports;

@@ -1,4 +1,4 @@
-//! Connects to Redis with a password, TLS or a cluster, and to an unresponsive server.
+//! Connects to Redis with a password, TLS, Sentinels or a cluster, and to an unresponsive server.
 
 use std::time::{Duration, Instant};
 
@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::records::command::{Config, run, run_with};
 use testkit::record::{LEASE, claim_for, claim_ref, failure, name};
+use testkit::redis::{PRIMARY, Sentinel};
 use testkit::{PATIENCE, Port, RedisServer, Tls, wait_until};
 
 #[test]
@@ -84,6 +85,27 @@ fn tls_trusts_the_given_authority_alone() {
     run(&[&inspect[..], &["none.crt"]].concat()).expect(2, "none.crt");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
+    let redis = testkit::Redis::start().await;
+    let (sentinel, nobody) = (Sentinel::of(&redis).await, Port::new());
+    let key = redis.blocking().failed(1);
+    let [down, up] = [nobody.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
+    run(&["list", "--sentinel", PRIMARY, "--redis", &down, "--redis", &up]).expect(0, "1 of 1");
+    run(&["list", "--sentinel", "other", "--redis", &up]).expect(3, "No such master");
+    run(&["list", "--sentinel", PRIMARY, "--redis", &down]).expect(3, "nothing accepts connections there");
+    run(&["list", "--sentinel", PRIMARY, "--redis", &up, "--cluster"]).expect(2, "--cluster");
+    run(&["list", "--sentinel", PRIMARY, "--redis", &format!("{up},rediss://{}", nobody.addr())])
+        .expect(2, "rediss://");
+    run(&["list", "--redis", &format!("{down},redis://{}", redis.addr())])
+        .expect(3, "several URLs without --sentinel");
+    run_with(&["forget", "--yes", "--sentinel", PRIMARY, "--redis-key", &key], b"", |command| {
+        command.env("IDEMPOTENCY_REDIS_URL", format!("{down},{up}"));
+    })
+    .expect(0, "Removed");
+    assert_eq!(redis.ask(&["EXISTS", &key]).await, "0");
+}
+
 /// Three primaries and no replica.
 fn cluster() -> Vec<RedisServer> {
     let buses: Vec<Port> = (0..3).map(|_| Port::new()).collect();
@@ -137,6 +159,8 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         assert_eq!(node.command(&["EXISTS", key]), "0");
     }
     assert_eq!(list().len(), made.len() - 12);
+    let nobody = Port::new();
+    run(&["list", "--redis", &format!("redis://{},{url}", nobody.addr())]).expect(0, "48 of 48");
 
     // A single node is never mistaken for the whole cluster.
     run(&["list", "--redis", &url]).expect(2, "--cluster");

@@ -1,0 +1,64 @@
+//! Waits until replicas have everything that a primary has written so far.
+//!
+//! `WAIT` alone can't: since Redis 7.2, and in Valkey, it covers only the writes of its own connection. A retried claim or result finds
+//! its record and writes nothing, so `WAIT` would return at once. Replication is one ordered stream, so a replica that has a new write
+//! has all earlier ones.
+
+use std::time::Duration;
+
+use redis::{ErrorKind, RedisError, RedisResult, ServerErrorKind, Value};
+
+use crate::node::Node;
+
+/// How long `WAIT` may block its connection. It ends before the cluster client gives the reply up.
+const MAX_WAIT: Duration = Duration::from_millis(800);
+
+/// A write that leaves the record as it is. A full Redis allows `HSET` only after another write of the same script.
+const WRITE: &str = "redis.call('HDEL', KEYS[1], 'barrier') \
+    redis.call('HSET', KEYS[1], 'barrier', '') \
+    return redis.call('HDEL', KEYS[1], 'barrier')";
+
+pub enum Verdict {
+    Replicated,
+    TooFewReplicas,
+    /// Redis has refused `WAIT`.
+    NoWait(RedisError),
+    /// Redis has refused the write. The cause may be this key alone.
+    NoWrite(RedisError),
+}
+
+/// `key` is any key of this server, with a record or without. An error is one of the connection.
+pub async fn pass(node: &mut Node, key: &[u8], min_replicas: u32) -> RedisResult<Verdict> {
+    match write_and_wait(node, key, min_replicas, false).await? {
+        // A node that imports the key's slot serves it only after `ASKING`.
+        Verdict::NoWrite(error) if error.kind() == ErrorKind::Server(ServerErrorKind::Moved) => {
+            write_and_wait(node, key, min_replicas, true).await
+        }
+        verdict @ (Verdict::Replicated
+        | Verdict::TooFewReplicas
+        | Verdict::NoWait(_)
+        | Verdict::NoWrite(_)) => Ok(verdict),
+    }
+}
+
+async fn write_and_wait(
+    node: &mut Node,
+    key: &[u8],
+    min_replicas: u32,
+    is_asking: bool,
+) -> RedisResult<Verdict> {
+    let mut commands = redis::pipe();
+    if is_asking {
+        commands.cmd("ASKING");
+    }
+    commands.cmd("EVAL").arg(WRITE).arg(1).arg(key);
+    commands.cmd("WAIT").arg(min_replicas).arg(MAX_WAIT.as_millis());
+    let replies: Vec<Value> = commands.ignore_errors().query_async(node.unchecked()).await?;
+    match replies.as_slice() {
+        [.., Value::ServerError(error), _] => Ok(Verdict::NoWrite(error.clone().into())),
+        [.., Value::Int(1), Value::ServerError(error)] => Ok(Verdict::NoWait(error.clone().into())),
+        [.., Value::Int(1), Value::Int(count)] if *count >= min_replicas.into() => Ok(Verdict::Replicated),
+        [.., Value::Int(1), Value::Int(_)] => Ok(Verdict::TooFewReplicas),
+        _ => Err(std::io::Error::other("an unexpected reply to WAIT").into()),
+    }
+}

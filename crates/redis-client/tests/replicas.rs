@@ -1,0 +1,187 @@
+//! `min_replicas` with the filter's scripts, on a single primary, behind a Sentinel and in a cluster.
+
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "a test ends by panicking")]
+
+use std::time::Duration;
+
+use idempotency::config::ServerConfig;
+use idempotency::store::redis::script::{SCRIPTS, Script};
+use idempotency_redis_client::{Access, Certificates, Outcome, Redis, Role};
+use redis::IntoConnectionInfo as _;
+use testkit::redis::{PRIMARY, Sentinel};
+use testkit::redis_cluster::{SHARDS, slot_of};
+use testkit::replicated::Replicated;
+use testkit::{PATIENCE, RedisCluster, all_at_once, eventually};
+
+const REFUSED: &str = "NOREPLICAS";
+
+fn open(url: String, sentinel: Option<&str>, min_replicas: u32) -> Redis {
+    let sentinel = sentinel.map(str::to_owned);
+    Redis::open(&ServerConfig { urls: vec![url], sentinel, password_env: None, min_replicas }).unwrap()
+}
+
+/// Returns the word of the script's reply, the code of an error, or the outcome without a reply.
+async fn call(client: &Redis, script: Script, key: &str, arguments: &[&str], timeout: Duration) -> String {
+    let words = [&["EVAL", script.source, "1", key, "7", "99999999999999"], arguments].concat();
+    let (sender, outcome) = tokio::sync::oneshot::channel();
+    client.send(&words, timeout, Box::new(|outcome| drop(sender.send(outcome))));
+    let outcome = outcome.await.unwrap();
+    let Outcome::Reply(reply) = outcome else { return format!("{outcome:?}") };
+    let reply = String::from_utf8(reply).unwrap();
+    let word = reply.strip_prefix('-').map_or_else(|| reply.lines().nth(6), |error| error.split(' ').next());
+    word.unwrap().to_owned()
+}
+
+async fn claim_within(client: &Redis, key: &str, owner: &str, timeout: Duration) -> String {
+    call(client, SCRIPTS.claim, key, &[owner, "f", "1", "600000", "600000", "retain", "", "", ""], timeout)
+        .await
+}
+
+async fn claim(client: &Redis, key: &str, owner: &str) -> String {
+    claim_within(client, key, owner, PATIENCE).await
+}
+
+async fn complete(client: &Redis, key: &str, owner: &str) -> String {
+    call(client, SCRIPTS.complete, key, &[owner, "f", "1", "1", "600000", "response"], PATIENCE).await
+}
+
+async fn until_claimed(client: &Redis, key: &str) {
+    eventually("the claim is granted", async || claim(client, key, "a").await == "claimed").await;
+}
+
+async fn calls(server: &testkit::Redis, command: &str) -> usize {
+    let info = server.ask(&["INFO", "commandstats"]).await;
+    let count =
+        info.split(&format!("cmdstat_{command}:calls=")).nth(1).and_then(|rest| rest.split(',').next());
+    count.map_or(0, |count| count.parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
+    let redis = Replicated::start(&[]).await;
+    let [client, for_claim, for_result, hasty] = [(); 4].map(|()| open(redis.url(), None, 1));
+    until_claimed(&client, "running").await;
+    assert_eq!(redis.replica.ask(&["HGET", "running", "owner"]).await, "a");
+    // The replica stays connected, and has confirmed all that the other connections have written.
+    redis.replica.pause();
+    let first = tokio::join!(claim(&client, "new", "a"), complete(&client, "running", "a"));
+    assert_eq!(first, (REFUSED.into(), REFUSED.into()));
+    // From Redis 7.2 on, `WAIT` covers a retry only if its connection writes. The count shows that on any version.
+    let writes = calls(&redis.primary, "hset").await;
+    let retries = tokio::join!(claim(&for_claim, "new", "a"), complete(&for_result, "running", "a"));
+    assert_eq!(retries, (REFUSED.into(), REFUSED.into()));
+    assert!(calls(&redis.primary, "hset").await >= writes + 2);
+    assert_eq!(claim(&client, "new", "b").await, "in_flight");
+    assert_eq!(claim(&client, "running", "b").await, "completed");
+    assert_eq!(claim(&client, "unwritten", "a").await, REFUSED);
+    assert_eq!(redis.primary.ask(&["EXISTS", "unwritten"]).await, "0");
+
+    // A timeout that is shorter than the wait begins a shortage, too.
+    eventually("a prompt refusal", async || {
+        let key = testkit::unique_key();
+        let word = claim_within(&hasty, &key, "a", Duration::from_millis(125)).await;
+        let is_written = redis.primary.ask(&["EXISTS", &key]).await == "1";
+        assert!(word == "Missing" || !is_written, "{word}");
+        word == REFUSED
+    })
+    .await;
+
+    redis.replica.resume();
+    until_claimed(&client, "new").await;
+    eventually("the result is stored", async || complete(&client, "running", "a").await == "applied").await;
+    assert_eq!(redis.replica.ask(&["HGET", "running", "state"]).await, "completed");
+    assert_eq!(redis.replica.ask(&["HEXISTS", "running", "barrier"]).await, "0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
+    let redis = Replicated::start(&[]).await;
+    let user =
+        "ACL SETUSER filter on nopass ~idem:* +eval +time +hmget +hget +exists +hset +hdel +del +pexpire";
+    assert!(redis.primary.command(user).await.starts_with("+OK"));
+    let open_as_filter = |min_replicas| {
+        let info = format!("redis://filter:x@{}", redis.addr()).into_connection_info();
+        let access = Access {
+            servers: vec![info.unwrap()],
+            role: Role::Server,
+            certificates: Certificates::default(),
+            login_advice: "",
+        };
+        Redis::start(access, min_replicas).unwrap()
+    };
+    assert_eq!(claim(&open_as_filter(0), "idem:off", "a").await, "claimed");
+    let client = open_as_filter(1);
+    assert!(client.is_reachable(PATIENCE).await);
+    assert_eq!(claim(&client, "idem:on", "a").await, REFUSED);
+    redis.primary.ask(&["ACL", "SETUSER", "filter", "+wait"]).await;
+    until_claimed(&client, "idem:on").await;
+
+    // The first wait holds the connection until all claims are queued behind it.
+    let (before, keys) = (calls(&redis.primary, "wait").await, (0..200).map(|key| format!("idem:{key}")));
+    redis.replication.delay(Duration::from_millis(100));
+    let words = all_at_once(keys.map(async |key| claim(&client, &key, "a").await)).await;
+    assert!(words.iter().all(|word| word == "claimed"), "{words:?}");
+    assert_eq!(redis.replica.ask(&["DBSIZE"]).await, "202");
+    let waits = calls(&redis.primary, "wait").await - before;
+    assert!((1..=50).contains(&waits), "{waits} waits for 200 claims");
+
+    redis.primary.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    assert_eq!(call(&client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await, "applied");
+    assert_eq!(redis.replica.ask(&["EXISTS", "idem:on"]).await, "0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
+    let no_delay = ["--repl-diskless-sync-delay", "0"];
+    let mut old = testkit::Redis::start_with(&no_delay).await;
+    let new = testkit::Redis::replica_of(old.addr()).await;
+    new.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).await;
+    let sentinel = Sentinel::of(&old).await;
+    let client = open(format!("redis://{}", sentinel.addr()), Some(PRIMARY), 1);
+    until_claimed(&client, "kept").await;
+    eventually("the Sentinel knows the replica", async || {
+        sentinel.command(&["SENTINEL", "REPLICAS", PRIMARY]).await.contains("master-link-status\r\n$2\r\nok")
+    })
+    .await;
+    old.kill();
+    eventually("the new primary has the claim", async || claim(&client, "kept", "b").await == "in_flight")
+        .await;
+    assert_eq!(claim(&client, "new", "a").await, REFUSED);
+    let replica = testkit::Redis::replica_of(new.addr()).await;
+    until_claimed(&client, "new").await;
+    assert_eq!(replica.ask(&["EXISTS", "new"]).await, "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_moves() {
+    let cluster = RedisCluster::start(&[]).await;
+    let client = open(format!("redis://{}", cluster.nodes[0].addr()), None, 1);
+    let keys: Vec<String> = (0..30).map(|key| format!("idem:{key}")).collect();
+    all_at_once(keys.iter().map(|key| until_claimed(&client, key))).await;
+    let counts = cluster.keys().await;
+    assert!(counts[..SHARDS] == counts[SHARDS..] && !counts.contains(&0), "{counts:?}");
+
+    let slot = slot_of(b"idem:moving");
+    let from = cluster.owner_of(slot).await;
+    let to = (from + 1) % SHARDS;
+    cluster.begin_move(slot, from, to).await;
+    until_claimed(&client, "idem:moving").await;
+    // In Redis 8, `DBSIZE` of a replica leaves out a slot that is being imported.
+    let keyspace = cluster.nodes[SHARDS + to].ask(&["INFO", "keyspace"]).await;
+    assert!(keyspace.contains(&format!("keys={},", counts[to] + 1)), "{keyspace}");
+    cluster.end_move(slot, from, to).await;
+
+    let mut shards = Vec::new();
+    for key in &keys {
+        shards.push(cluster.owner_of(slot_of(key.as_bytes())).await);
+    }
+    cluster.nodes[SHARDS].pause();
+    let words = all_at_once(keys.iter().map(|key| complete(&client, key, "a"))).await;
+    for (word, shard) in words.iter().zip(shards) {
+        assert_eq!(word == "applied", shard != 0, "{word} on shard {shard}");
+    }
+    cluster.nodes[SHARDS].resume();
+    for key in &keys {
+        eventually("the result is stored", async || complete(&client, key, "a").await == "applied").await;
+    }
+}

@@ -1,0 +1,67 @@
+//! `min_replicas` in the native module: a failover that loses acknowledged writes, and a primary with too few replicas.
+
+use serde_json::json;
+
+use testkit::replicated::{Losses, Replicated, lose_writes_in_a_failover};
+use testkit::*;
+
+async fn start(min_replicas: u32, on_abandoned: &str) -> (Replicated, Envoy, Origin) {
+    let redis = Replicated::start(&[]).await;
+    let mut plugin = plugin_with(json!({"lock_ttl": "4800ms", "on_abandoned": on_abandoned}));
+    plugin["store"] =
+        json!({"redis": {"url": redis.url(), "timeout": Pace::STEADY.timeout, "min_replicas": min_replicas}});
+    let (envoy, origin) = Envoy::builder().native(true).workers(1).plugin(plugin).with_origin().await;
+    (redis, envoy, origin)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
+    let (mut redis, envoy, origin) = start(0, "takeover").await;
+    assert_eq!(
+        lose_writes_in_a_failover(&mut redis, &envoy, &origin).await,
+        Losses {
+            statuses_while_cut: vec![200; 3],
+            runs_begun_while_cut: vec![2; 3],
+            runs_ended_while_cut: 2
+        }
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
+    let (mut redis, envoy, origin) = start(1, "takeover").await;
+    assert_eq!(
+        lose_writes_in_a_failover(&mut redis, &envoy, &origin).await,
+        Losses {
+            statuses_while_cut: vec![503; 3],
+            runs_begun_while_cut: vec![1; 3],
+            runs_ended_while_cut: 1
+        }
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
+    // With `retain`, a key that is left blocked stays so.
+    let (redis, envoy, origin) = start(1, "retain").await;
+    first_payment(&envoy).await;
+    let (_, done) = new_payment("/pay");
+    let first = ask(&envoy, Protocol::Http1, &done).await;
+    redis.cut_replication().await;
+
+    let payments: Vec<_> = (0..20).map(|_| new_payment("/pay")).collect();
+    for (key, request) in &payments {
+        let refused = ask(&envoy, Protocol::Http1, request).await;
+        assert_eq!((refused.kind(), origin.executions_of(key)), (refusal(503, "store-unavailable"), 0));
+    }
+    envoy.wait_log("too few replicas of 127.0.0.1", PATIENCE).await;
+    assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
+
+    redis.mend_replication().await;
+    first_payment(&envoy).await;
+    for (key, request) in &payments {
+        let (answer, _) = ask_until_decided(&envoy, Protocol::Http1, request).await;
+        assert_eq!((answer.ran(), origin.executions_of(key)), (true, 1), "{answer:?}");
+    }
+    envoy.settled().await;
+}
