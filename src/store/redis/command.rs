@@ -362,7 +362,9 @@ impl PendingCommand {
                 Settled::Again(self)
             }
             Fault::NoScript => self.fail(Cause::UnexpectedReply, context, now),
-            Fault::Unavailable(cause @ Cause::NoUpstreamHost) => self.fail_unsent(cause, context, now),
+            Fault::Unavailable(
+                cause @ (Cause::NoUpstreamHost | Cause::UnknownScript | Cause::WrongPrefix),
+            ) => self.fail_unsent(cause, context, now),
             Fault::Unavailable(cause) => self.fail(cause, context, now),
             Fault::Unreadable => self.answer_error(StoreError::Unreadable),
         }

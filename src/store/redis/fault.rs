@@ -1,5 +1,7 @@
 //! Why Redis, or a proxy in between, gave no usable reply.
 
+use super::service::{NO_REPLY, NOT_SENT, UNKNOWN_SCRIPT, WRONG_PREFIX};
+
 /// What is wrong with one operation's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -19,6 +21,10 @@ impl Fault {
         let says = |word: &[u8]| error.windows(word.len()).any(|window| window == word);
         if error.starts_with(b"NOSCRIPT") {
             Self::NoScript
+        } else if error.starts_with(UNKNOWN_SCRIPT.as_bytes()) {
+            Self::Unavailable(Cause::UnknownScript)
+        } else if error.starts_with(WRONG_PREFIX.as_bytes()) {
+            Self::Unavailable(Cause::WrongPrefix)
         } else if says(b"WRONGTYPE") {
             Self::Unreadable
         } else {
@@ -52,8 +58,8 @@ const WORDS: &[(&[u8], Cause)] = &[
     (b"NOREPLICAS", Cause::NoReplicas),
     (b"BUSY ", Cause::Busy),
     (b"max number of clients", Cause::Busy),
-    (b"no upstream host", Cause::NoUpstreamHost),
-    (b"upstream failure", Cause::UpstreamFailure),
+    (NOT_SENT.as_bytes(), Cause::NoUpstreamHost),
+    (NO_REPLY.as_bytes(), Cause::UpstreamFailure),
     (b"upstream protocol error", Cause::UpstreamFailure),
     // `redis_proxy` reports this if it can't connect or authenticate.
     (b"operation timed out", Cause::UpstreamFailure),
@@ -96,10 +102,14 @@ causes! {
     NoReplicas = "no_replicas",
     /// `-BUSY`, or too many clients.
     Busy = "busy",
-    /// Envoy's Redis cluster has no host.
+    /// Envoy's Redis cluster has no host, or the store service no connection.
     NoUpstreamHost = "no_upstream_host",
-    /// Envoy's `redis_proxy` got no answer from Redis.
+    /// Envoy's `redis_proxy` or the store service got no answer from Redis.
     UpstreamFailure = "upstream_failure",
+    /// The store service doesn't know the script.
+    UnknownScript = "unknown_script",
+    /// The store service has another prefix.
+    WrongPrefix = "wrong_prefix",
     /// Any other `-` reply.
     OtherError = "other_error",
     /// A reply of a shape that no script answers.
@@ -113,6 +123,18 @@ causes! {
 }
 
 impl Cause {
+    /// The word for the log, with the remedy if there is only one.
+    #[must_use]
+    pub const fn explained(self) -> &'static str {
+        if matches!(self, Self::UnknownScript) {
+            "unknown_script: the store service is older than this module: update the service first"
+        } else if matches!(self, Self::WrongPrefix) {
+            "wrong_prefix: store.redis.key_prefix must begin with the store service's --key-prefix"
+        } else {
+            self.as_str()
+        }
+    }
+
     /// Whether an immediate retry may succeed.
     ///
     /// A connection that Redis closed while it was idle fails the first command sent over it.
@@ -132,6 +154,8 @@ impl Cause {
             | Self::Misconfigured
             | Self::NotAllowed
             | Self::NoReplicas
+            | Self::UnknownScript
+            | Self::WrongPrefix
             | Self::OtherError
             | Self::UnexpectedReply
             | Self::TimedOut => false,

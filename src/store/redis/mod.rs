@@ -39,6 +39,7 @@ mod queue;
 pub mod resp;
 pub mod scheduler;
 pub mod script;
+pub mod service;
 pub mod slot;
 mod transfer;
 mod version;

@@ -38,6 +38,12 @@ impl Pipeline {
         !self.waiting.is_empty()
     }
 
+    /// Whether a command that was sent has no reply yet.
+    #[must_use]
+    pub fn awaits_reply(&self) -> bool {
+        !self.out.is_empty()
+    }
+
     /// Whether no operation is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {

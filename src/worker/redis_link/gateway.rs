@@ -2,6 +2,7 @@
 
 use rustc_hash::FxHashMap;
 
+use super::token::bearer;
 use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::{Dialect, GatewayConfig};
@@ -33,7 +34,7 @@ impl Gateway {
             cluster: cluster.to_owned(),
             dialect: settings.dialect,
             authority: settings.authority.clone(),
-            authorization: settings.token_env.as_deref().map(bearer).transpose()?,
+            authorization: settings.token_env.as_deref().map(|name| bearer("gateway", name)).transpose()?,
             waiting: Scheduler::default(),
             out: FxHashMap::default(),
         })
@@ -103,16 +104,4 @@ impl Gateway {
     pub fn on_tick(&mut self, session: &mut Session, now: Timestamp) {
         self.waiting.expire(&session.context, now, &mut session.settled);
     }
-}
-
-/// Builds the `authorization` value. The token is never logged.
-fn bearer(token_env: &str) -> Result<String, String> {
-    let token = std::env::var(token_env).unwrap_or_default();
-    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(format!(
-            "store.redis.gateway.token_env: the VM has no token in its environment variable {token_env}: \
-             add it to vm_config.environment_variables (host_env_keys takes it from Envoy's own)"
-        ));
-    }
-    Ok(["Bearer ", &token].concat())
 }

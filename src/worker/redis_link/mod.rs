@@ -2,7 +2,9 @@
 
 mod gateway;
 mod host_client;
+mod peer;
 mod streams;
+mod token;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -77,14 +79,14 @@ impl Link {
     /// # Errors
     /// Returns a message for the operator.
     pub fn open<H: Host>(host: &H, settings: &RedisConfig) -> Result<Self, String> {
+        let mut context = Context::new(settings.key_prefix.clone(), SCRIPTS, settings.timeout);
         let transport = match (&settings.server, &settings.gateway) {
             (Some(_), _) if H::HAS_REDIS_CLIENT => Transport::Client(Client::default()),
             (Some(_), _) => return Err(NO_CLIENT.to_owned()),
             (None, _) if H::HAS_REDIS_CLIENT => return Err(NO_CLUSTER.to_owned()),
             (None, Some(gateway)) => Transport::Gateway(Box::new(Gateway::open(&settings.cluster, gateway)?)),
-            (None, None) => Transport::Streams(Streams::new(settings)),
+            (None, None) => Transport::Streams(Streams::open(settings, &context)?),
         };
-        let mut context = Context::new(settings.key_prefix.clone(), SCRIPTS, settings.timeout);
         let mut nonce = [0; 8];
         if host.random(&mut nonce) {
             // Stay within the integer range of every gateway.
@@ -150,10 +152,10 @@ impl Link {
         }
     }
 
-    /// A stream ended.
-    pub fn on_end<H: Host>(&mut self, host: &mut H, pipe: PipeId, _status: u32, now: Timestamp) {
+    /// A stream ended with this gRPC status.
+    pub fn on_end<H: Host>(&mut self, host: &mut H, pipe: PipeId, status: u32, now: Timestamp) {
         if let Transport::Streams(streams) = &mut self.transport {
-            streams.on_end(host, &mut self.session, pipe, now);
+            streams.on_end(host, &mut self.session, pipe, status, now);
             self.settle(host, now);
         }
     }
@@ -246,7 +248,7 @@ impl Link {
 
     /// Why operations failed since the last call, for the log.
     pub fn take_causes(&mut self) -> Vec<&'static str> {
-        self.session.context.take_causes().into_iter().map(Cause::as_str).collect()
+        self.session.context.take_causes().into_iter().map(Cause::explained).collect()
     }
 
     /// Closes all streams.

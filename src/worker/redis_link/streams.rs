@@ -2,47 +2,72 @@
 
 use std::time::Duration;
 
+use super::peer::Peer;
 use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::RedisConfig;
+use crate::store::redis::service::{FAREWELL, GREETING};
 use crate::store::redis::slot::{part_of, range_of_slot};
-use crate::store::redis::{Cause, PendingCommand, Pipeline};
+use crate::store::redis::{Cause, Context, PendingCommand, Pipeline};
 use crate::worker::host::{CalloutError, Host, PipeId, PipeTarget};
 
+/// So many streams in a row that the store service doesn't greet are followed by another at once. Envoy chooses an instance for
+/// each, and may not know yet that one is gone.
+const PROMPT_REOPENS: u8 = 6;
+
 const NO_STREAM: &str = "the stream to Redis can't be opened: store.redis.cluster has no healthy endpoint";
-const NOTHING_ANSWERED: &str = "nothing was answered on the stream to Redis: is Redis up, and does store.redis.cluster lead to the \
-    listener redis_proxy, as TCP and through its framing filter? docs/redis.md has the link and its mistakes";
-const STRAY_REPLY: &str = "a reply on the stream to Redis was not the expected one, so the filter closed the stream: does store.redis.cluster \
-    lead to the listener redis_proxy, as TCP and through its framing filter?";
 
 #[derive(Debug)]
 pub(super) struct Streams {
-    target: PipeTarget,
-    /// The pause before a stream that has failed is opened again.
-    reopen_pause: Duration,
+    route: Route,
     /// Nothing is sent before this time: see [`Self::on_data`].
     paused_until: Timestamp,
     streams: Vec<Stream>,
+}
+
+/// What all streams have in common.
+#[derive(Debug)]
+struct Route {
+    peer: Peer,
+    target: PipeTarget,
+    /// The pause before a stream that has failed is opened again.
+    reopen_pause: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Stream {
     pipeline: Pipeline,
     pipe: Option<PipeId>,
+    phase: Phase,
     /// The current stream has received data.
     has_answered: bool,
     /// The stream is delivering data. If that is its last, a write makes Envoy close it re-entrantly, and the VM traps.
     is_delivering: bool,
     /// The earliest reconnect time after a failure.
     reopen_at: Timestamp,
+    /// How many streams in a row have ended without data.
+    silent_ends: u8,
+}
+
+/// Where an open stream stands. A stream to the link is always `Ready`.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// It waits for the store service's greeting.
+    Opening { until: Timestamp, was_overdue: bool },
+    #[default]
+    Ready,
+    /// It takes no more commands, and is closed after its last reply.
+    Leaving,
 }
 
 impl Streams {
-    pub fn new(settings: &RedisConfig) -> Self {
-        let streams = (0..settings.streams).map(|_| Stream::default()).collect();
-        let target = PipeTarget { cluster: settings.cluster.clone(), authority: None, headers: Vec::new() };
-        let reopen_pause = settings.timeout / 8;
-        Self { target, reopen_pause, paused_until: Timestamp::default(), streams }
+    pub fn open(settings: &RedisConfig, context: &Context) -> Result<Self, String> {
+        let (peer, target) = Peer::of(settings, context.attempt_timeout().as_millis())?;
+        Ok(Self {
+            route: Route { peer, target, reopen_pause: settings.timeout / 8 },
+            paused_until: Timestamp::default(),
+            streams: (0..settings.streams).map(|_| Stream::default()).collect(),
+        })
     }
 
     pub fn submit(&mut self, job: PendingCommand) {
@@ -68,23 +93,8 @@ impl Streams {
             return true;
         }
         let mut is_done = true;
-        for stream in self.streams.iter_mut().filter(|stream| stream.pipeline.has_waiting()) {
-            if stream.pipe.is_none() && now >= stream.reopen_at {
-                is_done &= may_open;
-                if may_open {
-                    stream.open(host, session, &self.target, now.after(self.reopen_pause));
-                }
-            }
-            let Some(pipe) = stream.pipe else { continue };
-            if stream.is_delivering {
-                is_done = false;
-                continue;
-            }
-            let message = stream.pipeline.next_message(&mut session.context, now);
-            // A failed write shows up later as a stream close or a timeout.
-            if !message.is_empty() {
-                host.write_pipe(pipe, &message);
-            }
+        for stream in &mut self.streams {
+            is_done &= stream.send(host, session, &self.route, now, may_open);
         }
         is_done
     }
@@ -99,58 +109,115 @@ impl Streams {
     ) {
         let data = host.pipe_data(size).unwrap_or_default();
         let Some(stream) = self.streams.iter_mut().find(|stream| stream.pipe == Some(pipe)) else { return };
+        let peer = self.route.peer;
         stream.is_delivering = true;
-        if stream.pipeline.on_data(data, &mut session.context, now, &mut session.settled) {
-            stream.has_answered = true;
-            session.is_answered = true;
+        if stream.receive(data, peer, session, now) {
+            (stream.has_answered, stream.silent_ends) = (true, 0);
+            return;
+        }
+        session.report(peer.stray_reply());
+        if peer.is_service() {
+            (stream.phase, stream.reopen_at) = (Phase::Leaving, now.after(self.route.reopen_pause));
         } else {
             // If a new stream begins with a wrong reply, the connection of `redis_proxy` to Redis has lost one. Each command then
             // brings the reply of another, and only a silence of `op_timeout` makes the proxy reconnect.
             if !stream.has_answered {
                 self.paused_until = now.after(session.context.attempt_timeout());
             }
-            session.report(STRAY_REPLY);
-            stream.give_up(host, session, Cause::StrayReply, now);
+            stream.close(host);
         }
+        stream.pipeline.on_end(Cause::StrayReply, &mut session.context, now, &mut session.settled);
     }
 
     pub fn end_data(&mut self) {
         self.streams.iter_mut().for_each(|stream| stream.is_delivering = false);
     }
 
-    pub fn on_end<H: Host>(&mut self, host: &mut H, session: &mut Session, pipe: PipeId, now: Timestamp) {
+    pub fn on_end<H: Host>(
+        &mut self,
+        host: &mut H,
+        session: &mut Session,
+        pipe: PipeId,
+        status: u32,
+        now: Timestamp,
+    ) {
         let Some(stream) = self.streams.iter_mut().find(|stream| stream.pipe == Some(pipe)) else { return };
+        let peer = self.route.peer;
+        let mut advice = peer.refusal(status);
         if !stream.has_answered {
-            stream.reopen_at = now.after(self.reopen_pause);
+            stream.silent_ends = stream.silent_ends.saturating_add(1);
+            if !peer.is_service() || stream.silent_ends > PROMPT_REOPENS {
+                stream.reopen_at = now.after(self.route.reopen_pause);
+                advice = advice.or(Some(peer.silence()));
+            }
         }
-        stream.on_silence(host, session, now);
+        stream.give_up(host, session, advice, now);
     }
 
     pub fn on_tick<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) {
         for stream in &mut self.streams {
-            if !stream.pipeline.on_tick(&session.context, now, &mut session.settled) {
-                stream.on_silence(host, session, now);
+            let is_on_time = stream.pipeline.on_tick(&session.context, now, &mut session.settled);
+            if !is_on_time || stream.misses_greeting(now) {
+                let advice = (!stream.has_answered).then(|| self.route.peer.silence());
+                stream.give_up(host, session, advice, now);
             }
         }
     }
 
     pub fn close<H: Host>(&mut self, host: &mut H) {
-        self.streams
-            .iter_mut()
-            .filter_map(|stream| stream.pipe.take())
-            .for_each(|pipe| host.close_pipe(pipe));
+        self.streams.iter_mut().for_each(|stream| stream.close(host));
     }
 }
 
 impl Stream {
-    fn open<H: Host>(&mut self, host: &mut H, session: &mut Session, target: &PipeTarget, later: Timestamp) {
-        match host.open_pipe(target) {
+    /// Returns `false` if another callback is needed.
+    fn send<H: Host>(
+        &mut self,
+        host: &mut H,
+        session: &mut Session,
+        route: &Route,
+        now: Timestamp,
+        may_open: bool,
+    ) -> bool {
+        if self.phase == Phase::Leaving && !self.pipeline.awaits_reply() {
+            // Envoy may be amid several messages of this stream, also in a request's callback, and a close frees their receiver.
+            if self.is_delivering || !may_open {
+                return false;
+            }
+            self.close(host);
+        }
+        if !self.pipeline.has_waiting() {
+            return true;
+        }
+        if self.pipe.is_none() && now >= self.reopen_at {
+            if !may_open {
+                return false;
+            }
+            self.open(host, session, route, now);
+        }
+        let (Some(pipe), Phase::Ready) = (self.pipe, self.phase) else { return true };
+        if self.is_delivering {
+            return false;
+        }
+        let message = self.pipeline.next_message(&mut session.context, now);
+        // A failed write shows up later as a stream close or a timeout.
+        if !message.is_empty() {
+            host.write_pipe(pipe, &message);
+        }
+        true
+    }
+
+    fn open<H: Host>(&mut self, host: &mut H, session: &mut Session, route: &Route, now: Timestamp) {
+        match host.open_pipe(&route.target) {
             Ok(pipe) => {
-                self.pipe = Some(pipe);
-                self.has_answered = false;
+                (self.pipe, self.has_answered) = (Some(pipe), false);
+                if route.peer.is_service() {
+                    let until = now.after(session.context.attempt_timeout());
+                    self.phase = Phase::Opening { until, was_overdue: false };
+                }
             }
             Err(error) => {
-                self.reopen_at = later;
+                self.reopen_at = now.after(route.reopen_pause);
                 session.report(match error {
                     CalloutError::UnknownCluster => UNKNOWN_CLUSTER,
                     CalloutError::Unreachable => NO_STREAM,
@@ -159,20 +226,48 @@ impl Stream {
         }
     }
 
-    /// The stream has ended, or a reply is overdue.
-    fn on_silence<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) {
-        if !self.has_answered {
-            session.report(NOTHING_ANSWERED);
+    /// Returns whether the data was expected.
+    fn receive(&mut self, data: Vec<u8>, peer: Peer, session: &mut Session, now: Timestamp) -> bool {
+        if let Phase::Opening { .. } = self.phase {
+            self.phase = Phase::Ready;
+            return data == GREETING;
         }
-        session.is_answered = false;
-        self.give_up(host, session, Cause::NoAnswer, now);
+        if peer.is_service() && data == FAREWELL {
+            self.phase = Phase::Leaving;
+            return true;
+        }
+        let is_expected = self.pipeline.on_data(data, &mut session.context, now, &mut session.settled);
+        session.is_answered |= is_expected;
+        is_expected
     }
 
-    fn give_up<H: Host>(&mut self, host: &mut H, session: &mut Session, cause: Cause, now: Timestamp) {
+    /// Like a reply, the greeting may have arrived already when a tick finds it overdue, so it gets one more.
+    fn misses_greeting(&mut self, now: Timestamp) -> bool {
+        let Phase::Opening { until, was_overdue } = &mut self.phase else { return false };
+        std::mem::replace(was_overdue, now >= *until)
+    }
+
+    /// The stream has ended, or a reply is overdue.
+    fn give_up<H: Host>(
+        &mut self,
+        host: &mut H,
+        session: &mut Session,
+        advice: Option<&'static str>,
+        now: Timestamp,
+    ) {
+        if let Some(advice) = advice {
+            session.report(advice);
+        }
+        session.is_answered = false;
         // Close even an ended stream, or Envoy leaks its entry.
+        self.close(host);
+        self.pipeline.on_end(Cause::NoAnswer, &mut session.context, now, &mut session.settled);
+    }
+
+    fn close<H: Host>(&mut self, host: &mut H) {
+        self.phase = Phase::Ready;
         if let Some(pipe) = self.pipe.take() {
             host.close_pipe(pipe);
         }
-        self.pipeline.on_end(cause, &mut session.context, now, &mut session.settled);
     }
 }

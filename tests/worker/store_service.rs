@@ -1,0 +1,145 @@
+//! The worker's side of a stream to the store service.
+
+use idempotency::store::redis::service::{FAREWELL, GREETING, status};
+use idempotency::worker::host::PipeId;
+use serde_json::json;
+use simulation::proxy::Proxy;
+
+use crate::SECOND;
+use crate::redis::{Redis, on_redis};
+
+fn on_service() -> (Proxy, Redis) {
+    on_redis(json!({"service": {}}), json!({}))
+}
+
+fn only_pipe(proxy: &mut Proxy) -> PipeId {
+    let pipes: Vec<PipeId> = proxy.host().pipes.keys().copied().collect();
+    assert_eq!(pipes.len(), 1);
+    pipes[0]
+}
+
+fn greet(proxy: &mut Proxy) -> PipeId {
+    let pipe = only_pipe(proxy);
+    proxy.receive_from(pipe, GREETING);
+    pipe
+}
+
+/// A worker whose stream has carried one claim.
+fn connected() -> (Proxy, Redis, PipeId) {
+    let (mut proxy, mut redis) = on_service();
+    let id = proxy.post("first", "b");
+    assert!(redis.take(&mut proxy).is_none(), "nothing is sent before the greeting");
+    let pipe = greet(&mut proxy);
+    redis.serve(&mut proxy);
+    assert_eq!(proxy.outcome(id), "forwarded");
+    (proxy, redis, pipe)
+}
+
+fn has_warned(proxy: &mut Proxy, text: &str) -> bool {
+    proxy.host().warnings.iter().any(|warning| warning.contains(text))
+}
+
+#[test]
+fn after_a_farewell_the_worker_takes_its_replies_and_moves_without_a_failure() {
+    let (mut proxy, mut redis, old) = connected();
+    let sent = proxy.post("sent", "b");
+    let (_, commands) = redis.take(&mut proxy).unwrap();
+    proxy.receive_from(old, FAREWELL);
+    let waiting = proxy.post("waiting", "b");
+    assert!(redis.take(&mut proxy).is_none(), "the old stream takes no more");
+    let replies = redis.answer(&commands, proxy.memory.now());
+    proxy.receive_from(old, &replies);
+    assert_eq!(proxy.outcome(sent), "forwarded");
+    assert_ne!(greet(&mut proxy), old);
+    redis.serve(&mut proxy);
+    assert_eq!((proxy.outcome(waiting).as_str(), proxy.executions.len()), ("forwarded", 3));
+    assert_eq!(proxy.host().warnings, [""; 0]);
+}
+
+#[test]
+fn an_idle_stream_that_is_dismissed_or_cut_costs_nothing() {
+    for is_cut in [false, true] {
+        let (mut proxy, mut redis, pipe) = connected();
+        if is_cut {
+            proxy.end_pipe(pipe)
+        } else {
+            proxy.receive_from(pipe, FAREWELL)
+        }
+        assert!(proxy.host().pipes.is_empty());
+        let id = proxy.post("next", "b");
+        greet(&mut proxy);
+        redis.serve(&mut proxy);
+        assert_eq!((proxy.outcome(id).as_str(), proxy.host().warnings.len()), ("forwarded", 0));
+    }
+}
+
+#[test]
+fn instances_that_are_gone_or_hang_cost_a_claim_no_attempt() {
+    let (mut proxy, mut redis) = on_service();
+    let id = proxy.post("k", "b");
+    for _ in 0..5 {
+        let pipe = only_pipe(&mut proxy);
+        proxy.end_pipe(pipe);
+    }
+    assert_eq!(proxy.host().warnings, [""; 0]);
+    let hanging = only_pipe(&mut proxy);
+    redis.pass(&mut proxy, SECOND / 5);
+    assert_ne!(greet(&mut proxy), hanging);
+    redis.serve(&mut proxy);
+    assert_eq!((proxy.outcome(id).as_str(), proxy.executions.len()), ("forwarded", 1));
+}
+
+#[test]
+fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
+    for (end, advice) in [
+        (Some(status::UNAUTHENTICATED), "requires a token"),
+        (Some(status::PERMISSION_DENIED), "the mesh's policy"),
+        (Some(status::RESOURCE_EXHAUSTED), "above its bounds"),
+        (Some(status::UNIMPLEMENTED), "is not the store service"),
+        (Some(status::UNAVAILABLE), "an HTTP/2 cluster"),
+        (None, "is not the store service"),
+    ] {
+        let (mut proxy, mut redis) = on_service();
+        let id = proxy.post("k", "b");
+        let mut streams = 0;
+        while let Some(pipe) = proxy.host().pipes.keys().next().copied() {
+            match end {
+                Some(status) => proxy.worker.on_pipe_end(pipe, status),
+                None => proxy.receive_from(pipe, b"+PONG\r\n"),
+            }
+            streams += 1;
+            assert!(streams < 10, "no pause between streams");
+        }
+        assert!(has_warned(&mut proxy, advice), "{:?}", proxy.host().warnings);
+        redis.pass(&mut proxy, SECOND);
+        assert_eq!(proxy.outcome(id), "503 store-unavailable");
+        assert_eq!((redis.commands, proxy.executions.len()), (0, 0));
+        assert!(!has_warned(&mut proxy, "redis_proxy"));
+    }
+}
+
+/// A claim that may have run must be released, and one that has not run must not cost a write.
+#[test]
+fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
+    for (error, advice, may_have_run) in [
+        ("-UNKNOWNSCRIPT - text\r\n", "update the service first", false),
+        ("-WRONGPREFIX - text\r\n", "--key-prefix", false),
+        ("-no upstream host - text\r\n", "no_upstream_host", false),
+        ("-upstream failure - text\r\n", "upstream_failure", true),
+    ] {
+        let (mut proxy, mut redis, pipe) = connected();
+        let id = proxy.post("k", "b");
+        while proxy.outcome(id) == "held" {
+            match redis.take(&mut proxy) {
+                Some(_) => proxy.receive_from(pipe, error.as_bytes()),
+                None => proxy.pass(SECOND / 20),
+            }
+        }
+        assert_eq!(proxy.outcome(id), "503 store-unavailable");
+        assert!(has_warned(&mut proxy, advice), "{:?}", proxy.host().warnings);
+        let before = redis.commands;
+        redis.serve(&mut proxy);
+        redis.pass(&mut proxy, SECOND * 2);
+        assert_eq!((redis.commands > before, proxy.executions.len()), (may_have_run, 1), "{error}");
+    }
+}
