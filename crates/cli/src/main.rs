@@ -17,6 +17,7 @@ mod records;
 mod redis_args;
 mod run;
 mod schema;
+mod serve_store;
 mod snippet;
 mod validate;
 
@@ -54,6 +55,7 @@ enum Command {
     List(records::list::Args),
     Forget(records::forget::Args),
     Resolve(records::resolve::Args),
+    ServeStore(serve_store::Args),
     Completions(completions::Args),
     Man(man::Args),
 }
@@ -73,6 +75,7 @@ fn main() -> ExitCode {
         Command::List(args) => records::list::run(args, &output),
         Command::Forget(args) => records::forget::run(args, &output),
         Command::Resolve(args) => records::resolve::run(args, &output),
+        Command::ServeStore(args) => serve_store::run(args, &output),
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),
     };

@@ -14,3 +14,4 @@ mod install;
 mod records;
 mod run;
 mod runbooks;
+mod serve_store;

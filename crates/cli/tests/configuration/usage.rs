@@ -21,6 +21,7 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
         "list",
         "forget",
         "resolve",
+        "serve-store",
         "completions",
         "man",
     ] {

@@ -1,0 +1,147 @@
+//! `idempotency serve-store`: the arguments, the log and the signals of the store service.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
+
+use idempotency_store_service::{Limits, Settings, Token, serve};
+use log::{LevelFilter, Log, Metadata, Record};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::records::session::parse_argument;
+use crate::redis_args::RedisArgs;
+
+const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
+const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
+
+/// Serve Redis to filters that reach it through an ordinary HTTP/2 cluster, as in a mesh.
+///
+/// The service keeps no state, and runs only the filter's scripts. Filters must send the token in IDEMPOTENCY_STORE_TOKEN, or
+/// during a rotation the one in IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The IP address and port for the filters, such as 0.0.0.0:9000. Port 0 takes a free one.
+    #[arg(long, value_name = "ADDRESS")]
+    listen: SocketAddr,
+    /// The IP address and port for /healthz, /readyz and /metrics, which need no token.
+    #[arg(long, value_name = "ADDRESS")]
+    admin_listen: Option<SocketAddr>,
+    /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix`.
+    #[arg(long, value_name = "PREFIX", default_value = "idem:")]
+    key_prefix: String,
+    /// Answer a claim or a result only when this many replicas have it. It must cover every replica that can be promoted.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
+    min_replicas: u32,
+    /// Require no token, because a mesh's mTLS and policy keep everyone else away from --listen.
+    #[arg(long)]
+    no_token: bool,
+    /// How long to keep serving after SIGTERM, so that the filters' Envoys learn that this instance is not ready.
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_drain_time)]
+    drain_time: Duration,
+    /// Ask filters to reconnect after this time, which spreads them over new instances.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_argument)]
+    max_connection_age: Duration,
+    #[command(flatten)]
+    redis: RedisArgs,
+}
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let settings = Settings {
+        key_prefix: args.key_prefix.clone(),
+        tokens: args.tokens()?,
+        drain_time: args.drain_time,
+        max_connection_age: args.max_connection_age,
+        limits: Limits::default(),
+    };
+    if log::set_logger(&StandardError).is_ok() {
+        log::set_max_level(LevelFilter::Info);
+    }
+    // The usual soft limit of 1,024 files is below the bound for connections.
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let redis = args.redis.open(args.min_replicas)?;
+    let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    runtime.block_on(async {
+        let mut terminate = signal(SignalKind::terminate()).map_err(cannot_start)?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot_start)?;
+        let listener = listen("listen", args.listen, output).await?;
+        let admin = match args.admin_listen {
+            Some(address) => Some(listen("admin-listen", address, output).await?),
+            None => None,
+        };
+        let stop = async {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
+        serve(listener, admin, redis, settings, stop).await;
+        Ok(Exit::Ok)
+    })
+}
+
+impl Args {
+    fn tokens(&self) -> Result<Vec<Token>, Failure> {
+        let mut tokens = Vec::new();
+        for name in [TOKEN, SECOND_TOKEN] {
+            let Some(text) = std::env::var_os(name).filter(|text| !text.is_empty()) else { continue };
+            if self.no_token {
+                return Err(Failure::usage(format!("--no-token: {name} is set; leave out one of the two")));
+            }
+            tokens.push(Token::parse(text.as_encoded_bytes()).ok_or_else(|| {
+                Failure::usage(format!(
+                    "{name}: expected visible ASCII characters, without a space or a final newline"
+                ))
+            })?);
+        }
+        if tokens.is_empty() && !self.no_token && !self.listen.ip().to_canonical().is_loopback() {
+            return Err(Failure::usage(format!(
+                "--listen {} is no loopback address: set {TOKEN}, or give --no-token if a mesh's mTLS and policy protect it",
+                self.listen
+            )));
+        }
+        Ok(tokens)
+    }
+}
+
+fn parse_drain_time(text: &str) -> Result<Duration, String> {
+    idempotency::config::parse_duration(text).map_or_else(|| parse_argument(text), Ok)
+}
+
+/// Opens the address of a flag, and prints it.
+async fn listen(flag: &str, address: SocketAddr, output: &Output) -> Result<TcpListener, Failure> {
+    let failure = |error| Failure::usage(format!("--{flag} {address}: {error}"));
+    let listener = TcpListener::bind(address).await.map_err(failure)?;
+    let address = listener.local_addr().map_err(failure)?;
+    if output.json {
+        output.print_json_line(&json!({ flag.replace('-', "_"): address.to_string() }));
+    } else {
+        output.print(&format!("{flag} {address}\n"));
+    }
+    Ok(listener)
+}
+
+struct StandardError;
+
+impl Log for StandardError {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // Libraries may log what they were sent.
+        metadata.target().starts_with("idempotency")
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "a log line has the time of day")]
+    fn log(&self, record: &Record<'_>) {
+        if self.enabled(record.metadata()) {
+            let time = humantime::format_rfc3339_millis(SystemTime::now());
+            let _ = writeln!(io::stderr().lock(), "{time} {} {}", record.level(), record.args());
+        }
+    }
+
+    fn flush(&self) {}
+}

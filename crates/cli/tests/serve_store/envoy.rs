@@ -1,0 +1,188 @@
+//! The filter in a real Envoy, in front of the service and a real Redis.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+
+use serde_json::json;
+use testkit::envoy::config::cluster;
+use testkit::store_service::{CLUSTER, on_service, service_cluster};
+use testkit::*;
+
+use super::{BINARY, TOKEN};
+
+/// The cluster chooses at random, as a mesh's does, and never learns that an instance is gone.
+async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
+    let mut plugin =
+        on_service(plugin_with(json!({"max_response_body_bytes": 4 << 20})), name, Pace::PATIENT);
+    plugin["store"]["redis"]["streams"] = json!(4);
+    let mut cluster = service_cluster(name, instances);
+    cluster["lb_policy"] = json!("LEAST_REQUEST");
+    Envoy::builder()
+        .native(false)
+        .plugin(plugin)
+        .extra_cluster(cluster)
+        .origin_addr(origin.addr())
+        .start()
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_envoys_share_a_redis_cluster_whatever_their_clusters_are_called() {
+    let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
+    let service = StoreService::start(BINARY, redis.addrs()[0]).await;
+    let istio = format!("outbound|9000||{}.{}.svc.cluster.local", "s".repeat(63), "n".repeat(63));
+    let (gateway, instances) = ("envoyextensionpolicy/default/idempotency/wasm/1", [service.addr()]);
+    let (one, two) = tokio::join!(envoy(&origin, &istio, &instances), envoy(&origin, gateway, &instances));
+
+    origin.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
+    for path in ["/pay"; 30].into_iter().chain(["/large"]) {
+        let (_, request) = new_payment(path);
+        let first = ask(&one, Protocol::Http1, &request).await;
+        assert_eq!(first.status, 200);
+        one.settled().await;
+        assert_replayed(&two, &origin, Protocol::Http2, &request, &first).await;
+        assert_eq!(
+            ask(&two, Protocol::Http1, &request.body("amount=2")).await.kind(),
+            refusal(422, "mismatch")
+        );
+    }
+    assert!(redis.keys().await.iter().filter(|keys| **keys > 0).count() >= 3);
+
+    let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
+    let first = begin(&one, Protocol::Http1, &request).await;
+    barrier.wait_arrived(1, PATIENCE).await;
+    for answer in burst(two.addr(), Protocol::Http1, vec![request; 8]).await {
+        assert_eq!(answer.unwrap().kind(), refusal(409, "in-flight"));
+    }
+    barrier.open();
+    assert_eq!((first.finish().await.unwrap().status, origin.executions_of(&key)), (200, 1));
+    assert!(
+        !one.log_contains("operations failed") && !two.log_contains("operations failed"),
+        "{}",
+        one.log_text()
+    );
+}
+
+/// Sends new keys from several clients before, during and after `event`. Each must get 200 and its replay, and run once.
+async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = ()>) {
+    let (keys, is_over) = (RefCell::new(Vec::new()), Cell::new(false));
+    let client = async |_| {
+        let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
+        while !is_over.get() {
+            let (key, request) = new_payment("/pay");
+            let first = client.send(&request).await.unwrap();
+            assert_eq!(first.status, 200, "{first:?}\n{}", envoy.log_text());
+            let retry = client.send(&request).await.unwrap();
+            assert!(retry.replays(&first), "{retry:?}\n{}", envoy.log_text());
+            keys.borrow_mut().push(key);
+        }
+    };
+    let progress = async || {
+        let goal = keys.borrow().len() + 100;
+        eventually("more payments", async || keys.borrow().len() >= goal).await;
+    };
+    tokio::join!(all_at_once((0..16).map(client)), async {
+        progress().await;
+        event.await;
+        progress().await;
+        is_over.set(true);
+    });
+    for key in keys.take() {
+        assert_eq!(origin.executions_of(&key), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_nothing() {
+    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let start = async |arguments| StoreService::start_with(BINARY, redis.addr(), arguments, &[]).await;
+    let mut drained = start(&["--drain-time", "100ms"]).await;
+    let restless = start(&["--max-connection-age", "300ms"]).await;
+    // An instance that begins behind the relay stands for the successor of the one that has stopped.
+    let relay = Relay::to(drained.addr()).await;
+    let envoy = envoy(&origin, CLUSTER, &[relay.addr(), restless.addr()]).await;
+    let carries_load = async |service: &StoreService| {
+        eventually("streams move here", async || {
+            service.metric("commands_total{outcome=\"reply\"}").await > 20
+        })
+        .await;
+    };
+
+    under_load(&envoy, &origin, async {
+        carries_load(&drained).await;
+        assert_eq!(drained.stop().await.code(), Some(0));
+    })
+    .await;
+    assert!(!envoy.log_contains("operations failed"), "{}", envoy.log_text());
+
+    let mut killed = start(&[]).await;
+    relay.lead_to(killed.addr());
+    under_load(&envoy, &origin, async {
+        carries_load(&killed).await;
+        assert_eq!(killed.process.kill(), None);
+    })
+    .await;
+    envoy.settled().await;
+    envoy.assert_sound().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
+    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let service = StoreService::start_with(BINARY, redis.addr(), &[], &[(TOKEN, "s3cret")]).await;
+    let filter = |name: &str, pace, change| {
+        let mut plugin = on_service(default_plugin(), CLUSTER, pace);
+        plugin["store"]["redis"]["service"]["token_env"] = json!("RIGHT");
+        deep_merge(&mut plugin["store"]["redis"], change);
+        let mut filter = FilterSpec::new(name, plugin);
+        filter.vm_id = Some("shared".to_owned());
+        filter.vm_env = [("RIGHT", "s3cret"), ("WRONG", "s3cret2")]
+            .map(|(name, value)| (name.into(), value.into()))
+            .into();
+        filter
+    };
+    let cases = [
+        ("wrong", json!({"service": {"token_env": "WRONG"}}), "refuses the token"),
+        ("none", json!({"service": {"token_env": null}}), "requires a token"),
+        ("prefix", json!({"key_prefix": "other:"}), "must begin with the store service's --key-prefix"),
+        ("http1", json!({"cluster": "http1"}), "an HTTP/2 cluster"),
+        ("elsewhere", json!({"cluster": "elsewhere"}), "is not the store service"),
+    ];
+    // An Envoy without a route for the stream, such as a waypoint.
+    let elsewhere = Envoy::builder().workers(1).without_filter().routes(Vec::new()).start().await;
+    let no_change = json!({});
+    let mut builder = Envoy::builder()
+        .native(false)
+        .workers(1)
+        .origin_addr(origin.addr())
+        .main(|main| main.filter = Some(filter("idempotency", Pace::PATIENT, &no_change)))
+        .extra_cluster(service_cluster(CLUSTER, &[service.addr()]))
+        .extra_cluster(cluster("http1", service.addr(), false))
+        .extra_cluster(service_cluster("elsewhere", &[elsewhere.addr()]));
+    for (name, change, _) in &cases {
+        builder = builder.listener(ListenerSpec::new(name, Some(filter(name, Pace::BRISK, change))));
+    }
+    let envoy = builder.start().await;
+    for (name, _, advice) in cases {
+        eventually(advice, async || {
+            let answer =
+                send_once(envoy.addr_of(name), Protocol::Http1, &new_payment("/pay").1).await.unwrap();
+            assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{name}");
+            envoy.log_contains(advice)
+        })
+        .await;
+    }
+    assert_eq!((origin.requests().len(), redis.ask(&["DBSIZE"]).await.as_str()), (0, "0"));
+    assert!(service.log_text().contains("not_http2"));
+    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert!(!envoy.log_contains("s3cret") && !envoy.log_contains("redis_proxy"), "{}", envoy.log_text());
+}
+
+#[tokio::test]
+async fn a_token_that_the_vm_does_not_have_is_a_load_error() {
+    let mut plugin = on_service(default_plugin(), CLUSTER, Pace::PATIENT);
+    plugin["store"]["redis"]["service"]["token_env"] = json!(TOKEN);
+    let log =
+        Envoy::builder().native(false).workers(1).plugin(plugin).try_start().await.err().expect("a refusal");
+    assert!(log.contains("store.redis.service.token_env: the VM has no token"), "{log}");
+}

@@ -1,0 +1,95 @@
+//! The start, the tokens, the probes and the stop of the command.
+
+use idempotency::store::redis::service::{PATH, status};
+use testkit::{Port, Redis, ServiceStream, StoreService, eventually};
+
+use super::{BINARY, TOKEN};
+use crate::records::command::run_with;
+
+#[test]
+fn a_mistake_at_the_start_is_a_usage_error() {
+    let (redis, taken) = (Port::new(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let (url, taken) = (format!("redis://{}", redis.addr()), taken.local_addr().unwrap().to_string());
+    // The port is taken, so not even a broken check would listen beyond loopback.
+    let everywhere = taken.replace("127.0.0.1", "0.0.0.0");
+    let cases: [(&[&str], &str, &str); 6] = [
+        (&["--listen", &everywhere], "", "set IDEMPOTENCY_STORE_TOKEN, or give --no-token"),
+        (&["--listen", "127.0.0.1:0", "--no-token"], "s3cret", "leave out one of the two"),
+        (&["--listen", "127.0.0.1:0"], "s3cret\n", "final newline"),
+        (&["--listen", "9000"], "", "--listen"),
+        (&["--listen", &taken], "", "in use"),
+        (&["--listen", "127.0.0.1:0", "--drain-time", "soon"], "", "a number and a unit"),
+    ];
+    for (arguments, token, says) in cases {
+        let ended = run_with(&[&["serve-store", "--redis", &url], arguments].concat(), b"", |command| {
+            command.env(TOKEN, token);
+        });
+        assert!(!ended.expect(2, says).err.contains("s3cret"));
+    }
+}
+
+#[tokio::test]
+async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
+    let redis = Redis::start().await;
+    let env = [(TOKEN, "s3cret-one"), ("IDEMPOTENCY_STORE_SECOND_TOKEN", "s3cret-two")];
+    let service = StoreService::start_with(BINARY, redis.addr(), &[], &env).await;
+    let refusal =
+        async |value| ServiceStream::open(service.addr(), PATH, &[("authorization", value)]).await.err();
+    for value in ["Bearer s3cret-one", "Bearer s3cret-two"] {
+        assert_eq!(refusal(value).await, None, "{value}");
+    }
+    for value in ["Bearer s3cret-on", "Bearer s3cret-one1", "Bearer ", "s3cret-one"] {
+        assert_eq!(refusal(value).await, Some(status::UNAUTHENTICATED), "{value}");
+    }
+    assert_eq!(ServiceStream::open(service.addr(), PATH, &[]).await.err(), Some(status::UNAUTHENTICATED));
+    assert_eq!(service.metric("refusals_total{reason=\"wrong_token\"}").await, 4);
+    let log = service.log_text();
+    assert_eq!((log.matches("wrong_token").count(), log.matches("no_token").count()), (1, 1), "{log}");
+    assert!(!log.contains("s3cret"), "{log}");
+}
+
+#[tokio::test]
+async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
+    let mut redis = Redis::start().await;
+    redis.kill();
+    let service = StoreService::spawn(StoreService::command(BINARY, redis.addr())).await;
+    let status = async |path| service.admin_get(path).await.status;
+    assert_eq!([status("/healthz").await, status("/readyz").await, status("/other").await], [200, 503, 404]);
+    redis.restart().await;
+    service.wait_ready().await;
+    redis.kill();
+    eventually("the outage shows", async || service.metric("redis_up").await == 0).await;
+    assert_eq!(status("/readyz").await, 200);
+
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/store-service.md")).unwrap();
+    for line in service.admin_get("/metrics").await.text().lines() {
+        let name = line.strip_prefix("# TYPE ").and_then(|rest| rest.split(' ').next());
+        let label = line.split('"').nth(1).filter(|_| !line.contains("le="));
+        assert!(
+            name.or(label).is_none_or(|word| page.contains(&format!("`{word}"))),
+            "not in the page: {line}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
+    let redis = Redis::start().await;
+    let mut service = StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "1h"], &[]).await;
+    service.process.terminate();
+    eventually("it is not ready", async || service.admin_get("/readyz").await.status == 503).await;
+    ServiceStream::greeted(service.addr()).await;
+    assert_eq!(service.admin_get("/healthz").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_filter_that_does_not_leave_cannot_keep_it_from_stopping() {
+    let redis = Redis::start().await;
+    let mut service = StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "0s"], &[]).await;
+    let mut stream = ServiceStream::greeted(service.addr()).await;
+    service.process.terminate();
+    assert_eq!(stream.reply().await.as_deref(), Ok("+GOAWAY\r\n"));
+    assert_eq!(stream.reply().await, Err(status::UNAVAILABLE));
+    assert_eq!(service.stop().await.code(), Some(0));
+}

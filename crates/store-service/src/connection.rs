@@ -1,0 +1,144 @@
+//! One HTTP/2 connection: admits its streams, and lets them move before it closes.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::{Either, Empty};
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http2::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use idempotency::store::redis::service::{PATH, TIMEOUT_HEADER};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::metrics::Counted;
+use crate::refusal::{MALFORMED, NO_TOKEN, NOT_HTTP2, OfStream, TOO_MANY_STREAMS, WRONG_PATH, WRONG_TOKEN};
+use crate::reply::Frames;
+use crate::state::State;
+use crate::stream::{MAX_TIMEOUT, RETIRED, Stream, status_lines};
+use crate::token;
+
+/// A silent peer gets a ping after this time, and as long again to answer it.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const MAX_STREAMS: u32 = 1024;
+/// HTTP/2's windows for commands that the service has not read. One stream that waits leaves room for the others.
+const STREAM_WINDOW: u32 = 256 << 10;
+const CONNECTION_WINDOW: u32 = 1 << 20;
+const MAX_HEADER_BYTES: u32 = 64 << 10;
+/// How HTTP/2 without TLS begins.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0";
+
+struct Connection {
+    state: Arc<State>,
+    is_retired: watch::Sender<bool>,
+    has_admitted: AtomicBool,
+}
+
+/// Serves a connection until it closes, is too old, or `stop` changes.
+pub async fn serve(socket: TcpStream, state: Arc<State>, mut stop: watch::Receiver<()>) {
+    let (patience, max_age) = (state.settings.limits.patience, state.settings.max_connection_age);
+    let connection = Connection { state, is_retired: watch::Sender::new(false), has_admitted: false.into() };
+    let has_admitted = || connection.has_admitted.load(Ordering::Relaxed);
+    let mut is_retired = connection.is_retired.subscribe();
+    let mut retirement = pin!(async {
+        tokio::select! {
+            _ = stop.changed() => {}
+            _ = is_retired.changed() => {}
+            () = sleep(max_age) => {}
+            () = async { sleep(patience).await; if has_admitted() { std::future::pending().await } } => {}
+        }
+    });
+    tokio::select! {
+        is_http2 = connection.begins_http2(&socket) => if !is_http2 { return },
+        () = &mut retirement => return,
+    }
+    // With Nagle's algorithm, a reply would wait for the acknowledgement of the one before it.
+    let _ = socket.set_nodelay(true);
+    let service = service_fn(|request| ready(Ok::<_, Infallible>(connection.answer(request))));
+    let mut http2 = pin!(
+        Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE)
+            .max_concurrent_streams(MAX_STREAMS)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_header_list_size(MAX_HEADER_BYTES)
+            .serve_connection(TokioIo::new(socket), service)
+    );
+    tokio::select! {
+        _ = &mut http2 => return,
+        () = &mut retirement => {}
+    }
+    if has_admitted() {
+        // GOAWAY goes first, so that the streams which move get another connection.
+        http2.as_mut().graceful_shutdown();
+        connection.is_retired.send_replace(true);
+        let _ = timeout(patience + MAX_TIMEOUT, http2).await;
+    }
+}
+
+impl Connection {
+    /// A peer that sends nothing, such as a TCP probe, is no refusal.
+    async fn begins_http2(&self, socket: &TcpStream) -> bool {
+        let mut bytes = [0; PREFACE.len()];
+        let Ok(length @ 1..) = socket.peek(&mut bytes).await else { return false };
+        let is_http2 = bytes.get(..length) == PREFACE.get(..length);
+        if !is_http2 {
+            self.state.metrics.refuse(&NOT_HTTP2);
+        }
+        is_http2
+    }
+
+    fn answer(&self, request: Request<Incoming>) -> Response<Either<Frames, Empty<Bytes>>> {
+        let admitted = self.admit(&request).map_err(|refusal| {
+            self.state.metrics.refuse(&refusal);
+            (refusal.code, refusal.text)
+        });
+        let mut response = Response::new(Either::Right(Empty::new()));
+        match admitted
+            .and_then(|admitted| if *self.is_retired.borrow() { Err(RETIRED) } else { Ok(admitted) })
+        {
+            Ok((filter_timeout, counted)) => {
+                self.has_admitted.store(true, Ordering::Relaxed);
+                let (frames, body) = mpsc::channel(1);
+                let (state, is_retired) = (Arc::clone(&self.state), self.is_retired.clone());
+                tokio::spawn(async move {
+                    Stream { state, filter_timeout, is_retired, frames }.run(request.into_body()).await;
+                    drop(counted);
+                });
+                *response.body_mut() = Either::Left(Frames(body));
+            }
+            Err(end) => *response.headers_mut() = status_lines(end),
+        }
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+    }
+
+    /// Returns the filter's timeout, and the stream's place among all streams.
+    fn admit(&self, request: &Request<Incoming>) -> Result<(Option<Duration>, Counted), OfStream> {
+        let State { settings, metrics, .. } = &*self.state;
+        if request.method() != Method::POST || request.uri().path() != PATH {
+            return Err(WRONG_PATH);
+        }
+        if !settings.tokens.is_empty() {
+            let authorization = request.headers().get(AUTHORIZATION).ok_or(NO_TOKEN)?;
+            if !token::is_among(authorization.as_bytes(), &settings.tokens) {
+                return Err(WRONG_TOKEN);
+            }
+        }
+        let millis = |value: &HeaderValue| value.to_str().ok()?.parse::<u32>().ok().map(u64::from);
+        let millis =
+            request.headers().get(TIMEOUT_HEADER).map(|value| millis(value).ok_or(MALFORMED)).transpose()?;
+        let counted = Counted::below(&metrics.streams, settings.limits.streams).ok_or(TOO_MANY_STREAMS)?;
+        Ok((millis.map(Duration::from_millis), counted))
+    }
+}

@@ -1,0 +1,116 @@
+//! Accepts connections, watches Redis, and stops gracefully.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use idempotency_redis_client::Redis;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::sleep;
+
+use crate::metrics::Counted;
+use crate::refusal::TOO_MANY_CONNECTIONS;
+use crate::settings::Settings;
+use crate::state::State;
+use crate::{admin, connection};
+
+/// A further one replaces the oldest, so idle connections can't keep a probe out.
+const MAX_ADMIN_CONNECTIONS: usize = 64;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a failed probe or `accept`.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Serves the filter on `listener`, and probes and metrics on `admin`. After `stop`, it returns when the last stream has left.
+///
+/// It expects a runtime with one thread.
+pub async fn serve(
+    listener: TcpListener,
+    admin: Option<TcpListener>,
+    redis: Redis,
+    settings: Settings,
+    stop: impl Future<Output = ()>,
+) {
+    let state = Arc::new(State::new(settings, redis));
+    let mut background = JoinSet::new();
+    background.spawn(watch_redis(Arc::clone(&state)));
+    if let Some(admin) = admin {
+        background.spawn(accept_admin(admin, Arc::clone(&state)));
+    }
+    let connections = watch::Sender::new(());
+    let drain = async {
+        stop.await;
+        state.is_stopping.store(true, Ordering::Relaxed);
+        log::info!("stopping: not ready, and still serving for {:?}", state.settings.drain_time);
+        sleep(state.settings.drain_time).await;
+    };
+    tokio::select! {
+        () = accept_filters(listener, &state, &connections) => {}
+        () = drain => {}
+    }
+    connections.send_replace(());
+    connections.closed().await;
+    log::info!("stopped");
+}
+
+/// Each connection holds a receiver of `connections` until it has closed.
+async fn accept_filters(listener: TcpListener, state: &Arc<State>, connections: &watch::Sender<()>) {
+    loop {
+        let socket = accept(&listener).await;
+        let Some(counted) = Counted::below(&state.metrics.connections, state.settings.limits.connections)
+        else {
+            state.metrics.refuse(&TOO_MANY_CONNECTIONS);
+            continue;
+        };
+        let served = connection::serve(socket, Arc::clone(state), connections.subscribe());
+        tokio::spawn(async move {
+            served.await;
+            drop(counted);
+        });
+    }
+}
+
+async fn accept_admin(listener: TcpListener, state: Arc<State>) {
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let socket = accept(&listener).await;
+        open.retain(|task| !task.is_finished());
+        if open.len() >= MAX_ADMIN_CONNECTIONS
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+        }
+        open.push_back(tokio::spawn(admin::serve(socket, Arc::clone(&state))));
+    }
+}
+
+async fn accept(listener: &TcpListener) -> TcpStream {
+    loop {
+        match listener.accept().await {
+            Ok((socket, _)) => return socket,
+            // The usual cause, a lack of file descriptors, lasts for a while.
+            Err(error) => {
+                log::warn!("can't accept a connection: {error}");
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn watch_redis(state: Arc<State>) {
+    let mut was_up = None;
+    loop {
+        let is_up = state.redis.is_reachable(PROBE_TIMEOUT).await;
+        state.metrics.redis_up.set(is_up.into());
+        state.has_reached_redis.fetch_or(is_up, Ordering::Relaxed);
+        match (was_up.replace(is_up) == Some(is_up), is_up) {
+            (true, _) => {}
+            (false, true) => log::info!("Redis answers"),
+            (false, false) => log::warn!("Redis runs no script: is it up, and may this user call EVAL?"),
+        }
+        sleep(if is_up { PROBE_PAUSE } else { RETRY_PAUSE }).await;
+    }
+}

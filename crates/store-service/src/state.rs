@@ -1,0 +1,69 @@
+//! What all connections of the service share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use idempotency_redis_client::Redis;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::metrics::Metrics;
+use crate::settings::Settings;
+
+pub struct State {
+    pub settings: Settings,
+    pub redis: Redis,
+    pub metrics: Metrics,
+    pub commands: Budget,
+    pub command_bytes: Budget,
+    pub reply_bytes: Budget,
+    pub has_reached_redis: AtomicBool,
+    pub is_stopping: AtomicBool,
+}
+
+/// An amount whose parts return when they are dropped.
+#[derive(Clone)]
+pub struct Budget(Arc<Semaphore>);
+
+pub type Part = OwnedSemaphorePermit;
+
+impl State {
+    pub fn new(settings: Settings, redis: Redis) -> Self {
+        Self {
+            redis,
+            metrics: Metrics::new(),
+            commands: Budget::new(settings.limits.commands),
+            command_bytes: Budget::new(settings.limits.command_bytes),
+            reply_bytes: Budget::new(settings.limits.reply_bytes),
+            has_reached_redis: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            settings,
+        }
+    }
+
+    /// Why the instance should get no new streams. A later outage of Redis is no reason: it would take all instances away, and
+    /// their return would prolong it.
+    pub fn unreadiness(&self) -> Option<&'static str> {
+        if self.is_stopping.load(Ordering::Relaxed) {
+            Some("stopping")
+        } else if self.has_reached_redis.load(Ordering::Relaxed) {
+            None
+        } else {
+            Some("Redis has not answered yet")
+        }
+    }
+}
+
+impl Budget {
+    pub fn new(amount: usize) -> Self {
+        Self(Arc::new(Semaphore::new(amount)))
+    }
+
+    /// Waits in line.
+    pub async fn take(&self, amount: usize) -> Option<Part> {
+        Arc::clone(&self.0).acquire_many_owned(amount.try_into().ok()?).await.ok()
+    }
+
+    pub fn try_take(&self, amount: usize) -> Option<Part> {
+        Arc::clone(&self.0).try_acquire_many_owned(amount.try_into().ok()?).ok()
+    }
+}

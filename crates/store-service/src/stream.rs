@@ -1,0 +1,156 @@
+//! One stream of the filter: hands its commands to Redis, and sends the replies back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use hyper::body::{Frame, Incoming};
+use idempotency::store::redis::service::{FAREWELL, GREETING, status};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::message::{Messages, take_command};
+use crate::refusal::{OVERLOADED, OfStream, UNREAD_REPLIES};
+use crate::reply::{PendingReply, Replies, Reply, notice};
+use crate::script;
+use crate::state::{Budget, State};
+
+/// A command that times out costs all streams their connection to Redis, so an impatient filter doesn't get its way. Redis ignores
+/// what comes too late for that filter.
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
+/// Half of the longest `store.redis.timeout`.
+pub const MAX_TIMEOUT: Duration = Duration::from_secs(15);
+/// For a filter that doesn't name its timeout.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The status and the message of a stream that ends because its connection does.
+pub const RETIRED: (u32, &str) = (status::UNAVAILABLE, "this connection is closing: open another stream");
+
+pub struct Stream {
+    pub state: Arc<State>,
+    /// How long the filter waits for a reply. Only a filter that says so understands the greeting and the farewell.
+    pub filter_timeout: Option<Duration>,
+    /// Whether the connection is about to close.
+    pub is_retired: watch::Sender<bool>,
+    pub frames: mpsc::Sender<Frame<Bytes>>,
+}
+
+impl Stream {
+    /// Runs until either side ends the stream. Commands that the client doesn't have by then are never sent.
+    pub async fn run(self, body: Incoming) {
+        let (queue, pending) = mpsc::channel(self.state.settings.limits.stream_commands);
+        let read = async {
+            // Dropping the queue lets `write` end.
+            let queue = queue;
+            Ok(tokio::select! {
+                biased;
+                () = self.overstayed() => RETIRED,
+                end = self.read(body, &queue) => match end {
+                    Ok(()) => (status::OK, ""),
+                    Err(refusal) => {
+                        self.state.metrics.refuse(&refusal);
+                        (refusal.code, refusal.text)
+                    }
+                },
+            })
+        };
+        let carry = async {
+            let write = async { self.write(Replies::new(pending)).await.ok_or(()) };
+            let (end, ()) = tokio::try_join!(read, write).ok()?;
+            self.send(Frame::trailers(status_lines(end))).await
+        };
+        tokio::select! {
+            biased;
+            () = self.frames.closed() => {}
+            _ = carry => {}
+        }
+    }
+
+    async fn read(&self, body: Incoming, queue: &mpsc::Sender<PendingReply>) -> Result<(), OfStream> {
+        let State { settings, metrics, redis, commands, command_bytes, .. } = &*self.state;
+        // The error for a command without a reply should arrive before the filter gives the whole stream up.
+        let limit = self
+            .filter_timeout
+            .map_or(DEFAULT_TIMEOUT, |time| (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT));
+        let (mut messages, reply_bytes) =
+            (Messages::new(body), Budget::new(settings.limits.stream_reply_bytes));
+        while let Some((message, bytes)) = messages.next(&settings.limits, command_bytes).await? {
+            let (arrived_at, bytes, mut rest) = (Instant::now(), Arc::new(bytes), &*message);
+            while !rest.is_empty() {
+                let words = take_command(&mut rest)?;
+                let Ok(place) = queue.reserve().await else { return Ok(()) };
+                let turn = commands.take(1).await;
+                let (reply, pending) = oneshot::channel();
+                place.send(pending);
+                let is_in_time = if arrived_at.elapsed() < limit { Ok(()) } else { Err(OVERLOADED) };
+                if let Err(refusal) = script::check(&words, &settings.key_prefix).and(is_in_time) {
+                    let _ = reply.send(Reply::refusal(refusal, metrics));
+                    continue;
+                }
+                let (state, reply_bytes, parts) =
+                    (Arc::clone(&self.state), reply_bytes.clone(), (turn, Arc::clone(&bytes)));
+                let on_outcome = move |outcome| {
+                    drop(parts);
+                    state.metrics.duration.observe(arrived_at.elapsed().as_secs_f64());
+                    let _ = reply.send(Reply::of(outcome, &state, &reply_bytes));
+                };
+                redis.send(&words, limit, Box::new(on_outcome));
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends every reply that is owed. Returns `None` if the peer doesn't take them.
+    async fn write(&self, mut replies: Replies) -> Option<()> {
+        let mut owes_farewell = self.filter_timeout.is_some();
+        if owes_farewell {
+            self.send(Frame::data(notice(GREETING))).await?;
+        }
+        let mut retired = std::pin::pin!(self.retired());
+        loop {
+            let message = tokio::select! {
+                biased;
+                () = &mut retired, if owes_farewell => {
+                    owes_farewell = false;
+                    notice(FAREWELL)
+                }
+                message = replies.next_message() => match message {
+                    Some(message) => message,
+                    None => return Some(()),
+                },
+            };
+            self.send(Frame::data(message)).await?;
+        }
+    }
+
+    async fn send(&self, frame: Frame<Bytes>) -> Option<()> {
+        let sent = timeout(self.state.settings.limits.patience, self.frames.send(frame)).await;
+        if sent.is_err() {
+            self.state.metrics.refuse(&UNREAD_REPLIES);
+            // Only the end of the connection frees what HTTP/2 has buffered.
+            self.is_retired.send_replace(true);
+        }
+        sent.ok()?.ok()
+    }
+
+    async fn retired(&self) {
+        let _ = self.is_retired.subscribe().wait_for(|is_retired| *is_retired).await;
+    }
+
+    /// Waits until the filter should have left.
+    async fn overstayed(&self) {
+        self.retired().await;
+        if self.filter_timeout.is_some() {
+            sleep(self.state.settings.limits.patience).await;
+        }
+    }
+}
+
+/// The lines that end a gRPC stream.
+pub fn status_lines((status, message): (u32, &'static str)) -> HeaderMap {
+    let mut lines = HeaderMap::new();
+    lines.insert("grpc-status", status.into());
+    lines.extend(HeaderValue::from_str(message).map(|text| (HeaderName::from_static("grpc-message"), text)));
+    lines
+}

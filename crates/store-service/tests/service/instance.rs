@@ -1,0 +1,86 @@
+//! Starts the service, and makes commands for it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use idempotency::config::ServerConfig;
+use idempotency::store::redis::SCRIPTS;
+use idempotency_redis_client::Redis;
+use idempotency_store_service::{Limits, Settings, serve};
+use testkit::store_service::metric;
+use testkit::{PATIENCE, eventually};
+use tokio::net::TcpListener;
+
+pub struct Instance {
+    pub addr: SocketAddr,
+    admin: SocketAddr,
+}
+
+/// Bounds whose patience outlasts a busy machine.
+pub fn patient() -> Limits {
+    Limits { patience: PATIENCE, ..Limits::default() }
+}
+
+impl Instance {
+    pub async fn start(redis: SocketAddr, limits: Limits) -> Self {
+        Self::with_age(redis, limits, Duration::from_secs(3600)).await
+    }
+
+    pub async fn with_age(redis: SocketAddr, limits: Limits, max_connection_age: Duration) -> Self {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (listener, admin) = (bind().await, bind().await);
+        let instance = Self { addr: listener.local_addr().unwrap(), admin: admin.local_addr().unwrap() };
+        let urls = vec![format!("redis://{redis}")];
+        let redis =
+            Redis::open(&ServerConfig { urls, sentinel: None, password_env: None, min_replicas: 0 }).unwrap();
+        let key_prefix = "idem:".to_owned();
+        let settings = Settings {
+            key_prefix,
+            tokens: Vec::new(),
+            drain_time: Duration::ZERO,
+            max_connection_age,
+            limits,
+        };
+        tokio::spawn(serve(listener, Some(admin), redis, settings, std::future::pending()));
+        instance
+    }
+
+    pub async fn metric(&self, series: &str) -> u64 {
+        metric(self.admin, series).await
+    }
+
+    pub async fn wait_metric(&self, series: &str, value: u64) {
+        eventually(&format!("{series} is {value}"), async || self.metric(series).await == value).await;
+    }
+
+    pub async fn refusals(&self, reason: &str) -> u64 {
+        self.metric(&format!("refusals_total{{reason=\"{reason}\"}}")).await
+    }
+}
+
+/// The claim of key `idem:{number}`, whose nonce is `number`, too.
+pub fn claim(number: usize) -> Vec<String> {
+    call(SCRIPTS.claim.source, number, &["owner", "print", "1", "60000", "60000", "retain", "rule", "", ""])
+}
+
+/// Completes what [`claim`] has claimed.
+pub fn complete(number: usize, response: &str) -> Vec<String> {
+    call(SCRIPTS.complete.source, number, &["owner", "print", "1", "1", "60000", response])
+}
+
+fn call(source: &str, number: usize, arguments: &[&str]) -> Vec<String> {
+    let (key, nonce, never) = (format!("idem:{number}"), number.to_string(), u64::MAX.to_string());
+    ["EVAL", source, "1", &key, &nonce, &never]
+        .iter()
+        .chain(arguments)
+        .map(|word| (*word).to_owned())
+        .collect()
+}
+
+#[track_caller]
+pub fn assert_claimed(reply: &str, number: usize) {
+    assert!(
+        reply.lines().nth(2) == Some(&number.to_string()) && reply.contains("claimed"),
+        "{number}: {reply}"
+    );
+}

@@ -1,0 +1,57 @@
+//! What the filter learns when Redis fails, or when its connection is old.
+
+use std::time::Duration;
+
+use idempotency::store::redis::service::{PATH, status};
+use idempotency::store::redis::{Cause, Fault};
+use idempotency_store_service::Limits;
+use testkit::{Port, Redis, ServiceStream};
+
+use crate::instance::{Instance, assert_claimed, claim, patient};
+
+fn fault(reply: &str) -> Fault {
+    Fault::of_error(reply.strip_prefix('-').expect(reply).as_bytes())
+}
+
+#[tokio::test]
+async fn a_command_without_a_connection_is_not_sent() {
+    let closed = Port::new();
+    let instance = Instance::start(closed.addr(), patient()).await;
+    let mut stream = ServiceStream::greeted_with(instance.addr, "125").await;
+    assert_eq!(fault(&stream.ask(&claim(1)).await), Fault::Unavailable(Cause::NoUpstreamHost));
+}
+
+#[tokio::test]
+async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_never_does() {
+    let redis = Redis::start().await;
+    let instance = Instance::start(redis.addr(), Limits { commands: 1, ..patient() }).await;
+    instance.wait_metric("redis_up", 1).await;
+    let mut stream = ServiceStream::greeted_with(instance.addr, "2000").await;
+    redis.pause();
+    let mut message = Vec::new();
+    for number in [1, 2] {
+        idempotency::store::redis::resp::encode_command(&mut message, &claim(number));
+    }
+    stream.send_message(&message);
+    assert_eq!(fault(&stream.reply().await.unwrap()), Fault::Unavailable(Cause::UpstreamFailure));
+    assert_eq!(fault(&stream.reply().await.unwrap()), Fault::Unavailable(Cause::NoUpstreamHost));
+    redis.resume();
+    assert_claimed(&ServiceStream::greeted(instance.addr).await.ask(&claim(3)).await, 3);
+    assert_eq!(redis.ask(&["EXISTS", "idem:2"]).await, "0");
+    assert_eq!(instance.refusals("overloaded").await, 1);
+    assert_eq!(instance.metric("commands_total{outcome=\"no_reply\"}").await, 1);
+}
+
+#[tokio::test]
+async fn an_old_connection_says_farewell_and_still_answers() {
+    let redis = Redis::start().await;
+    let instance = Instance::with_age(redis.addr(), patient(), Duration::from_secs(2)).await;
+    let mut stream = ServiceStream::greeted(instance.addr).await;
+    // A filter that takes the service for the link understands neither the greeting nor the farewell.
+    let mut plain = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
+    assert_eq!(stream.reply().await.as_deref(), Ok("+GOAWAY\r\n"));
+    assert_claimed(&stream.ask(&claim(1)).await, 1);
+    assert_eq!(plain.reply().await, Err(status::UNAVAILABLE));
+    drop((stream, plain));
+    instance.wait_metric("connections", 0).await;
+}

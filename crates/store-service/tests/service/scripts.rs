@@ -1,0 +1,117 @@
+//! Which commands run. `released/VERSION/` has the scripts as each release sends them: never edit one.
+
+use std::path::Path;
+
+use idempotency::clock::Timestamp;
+use idempotency::store::redis::script::Scripts;
+use idempotency::store::redis::{Command, Context, PendingCommand, SCRIPTS};
+use testkit::{PATIENCE, Redis, ServiceStream};
+
+use crate::instance::{Instance, assert_claimed, claim, patient};
+
+/// Each script of this version and of each release, with its version and name.
+fn scripts() -> Vec<(String, String)> {
+    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let mut context = Context::new(String::new(), SCRIPTS, PATIENCE);
+    let mut check = PendingCommand::new(Command::Eviction(0), Timestamp::default(), &context);
+    let eviction = String::from_utf8(check.argv(&mut context, Timestamp::default())[1].to_vec()).unwrap();
+    let names = ["claim", "renew", "complete", "fail", "release", "upload", "download", "eviction"];
+    let sources =
+        [claim, renew, complete, fail, release, upload, download].map(|script| script.source.to_owned());
+    let mut scripts: Vec<_> = names
+        .map(|name| format!("next {name}"))
+        .into_iter()
+        .zip(sources.into_iter().chain([eviction]))
+        .collect();
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let releases = root.join("../cli/tests/released").read_dir().unwrap().map(Result::unwrap);
+    for release in releases.filter(|entry| entry.path().is_dir()) {
+        let folder = root.join("tests/service/released").join(release.file_name());
+        for file in folder.read_dir().unwrap_or_else(|_| panic!("put the release's scripts into {folder:?}"))
+        {
+            let path = file.unwrap().path();
+            let name = format!("{} {}", release.file_name().display(), path.file_stem().unwrap().display());
+            scripts.push((name, std::fs::read_to_string(path).unwrap()));
+        }
+    }
+    scripts
+}
+
+#[tokio::test]
+async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_digest() {
+    let redis = Redis::start().await;
+    let instance = Instance::start(redis.addr(), patient()).await;
+    let mut stream = ServiceStream::greeted(instance.addr).await;
+    // Every script answers at once for a key of another type.
+    redis.command("SET idem:text text").await;
+    let scripts = scripts();
+    assert!(scripts.len() >= 20);
+    for (name, source) in scripts {
+        let digest = redis.ask(&["SCRIPT", "LOAD", &source]).await;
+        let listed = include_str!("../../src/scripts.txt").contains(&digest);
+        assert!(listed, "add this line to src/scripts.txt, and keep the others:\n{name} {digest}");
+        // The scripts of 0.1.0 have no nonce and no deadline.
+        let arguments: &[&str] = if name.starts_with("0.1.0") { &[] } else { &["7", "99999999999999"] };
+        for call in [["EVALSHA", &digest], ["EVAL", &source]] {
+            let reply = stream.ask(&[&call[..], &["1", "idem:text"], arguments].concat()).await;
+            let expected = if name.ends_with("eviction") { "noeviction" } else { "unreadable" };
+            assert!(reply.contains(expected), "{name}: {reply}");
+        }
+    }
+}
+
+/// The service checks one key, so no script may name another that doesn't begin with it.
+#[test]
+fn no_script_takes_a_key_from_its_arguments() {
+    for (name, source) in scripts() {
+        for call in source.split("call(").skip(1) {
+            let mut arguments = call.split([',', ')']).map(str::trim);
+            let (command, key) = (arguments.next().unwrap(), arguments.next().unwrap());
+            assert!(
+                ["'TIME'", "'INFO'"].contains(&command) || ["key", "copy"].contains(&key),
+                "{name}: {command} {key}"
+            );
+        }
+        for line in source.lines().filter(|line| line.contains(" key =") || line.contains(" copy =")) {
+            assert!(
+                ["local key = KEYS[1]", "local copy = key .. ':{' .. key .. '}'"].contains(&line),
+                "{name}: {line}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
+    let redis = Redis::start().await;
+    let instance = Instance::start(redis.addr(), patient()).await;
+    let mut stream = ServiceStream::greeted(instance.addr).await;
+    let own = "return redis.call('SET', KEYS[1], 1)";
+    let cached = redis.ask(&["SCRIPT", "LOAD", own]).await;
+    let (source, appended) = (SCRIPTS.release.source, format!("{} ", SCRIPTS.release.source));
+    let refused: [(&[&str], &str); 9] = [
+        (&["SET", "idem:k", "v"], "-UNKNOWNSCRIPT - the store service runs only EVAL"),
+        (&[], "-UNKNOWNSCRIPT"),
+        (&["EVAL", source, "0", "idem:k"], "-UNKNOWNSCRIPT"),
+        (&["EVAL", source, "2", "idem:k", "other"], "-UNKNOWNSCRIPT"),
+        (&["EVAL", own, "1", "idem:k"], "update the store service first"),
+        (&["EVAL", &appended, "1", "idem:k"], "update the store service first"),
+        (&["EVALSHA", &cached, "1", "idem:k"], "update the store service first"),
+        (&["EVAL", source, "1", "other:idem:k"], "-WRONGPREFIX"),
+        (&["EVALSHA", SCRIPTS.release.sha1, "1", "idem"], "-WRONGPREFIX"),
+    ];
+    for (number, (words, _)) in refused.iter().enumerate() {
+        stream.send(&claim(number));
+        stream.send(words);
+    }
+    for (number, (_, error)) in refused.iter().enumerate() {
+        assert_claimed(&stream.reply().await.unwrap(), number);
+        let reply = stream.reply().await.unwrap();
+        assert!(reply.contains(error), "{number}: {reply}");
+    }
+    assert_eq!(redis.ask(&["DBSIZE"]).await, refused.len().to_string());
+    for (reason, count) in [("unknown_command", 4), ("unknown_script", 3), ("wrong_prefix", 2)] {
+        assert_eq!(instance.refusals(reason).await, count, "{reason}");
+    }
+}
