@@ -4,5 +4,4 @@ description: Runs unsafe HTTP requests at most once per Idempotency-Key, in Isti
 type: application
 version: 0.2.0
 appVersion: 0.2.0
-# The store's pods use the `sleep` action of preStop.
-kubeVersion: ">=1.30.0-0"
+kubeVersion: ">=1.27.0-0"

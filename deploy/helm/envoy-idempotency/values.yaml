@@ -61,6 +61,8 @@ clusterDomain: cluster.local
 # The tag of both images is the chart's version. The chart of a release has their digests.
 module:
   repository: envoy-idempotency
+  # An earlier version, with its digest, keeps that module while an upgrade replaces the store's pods.
+  tag: ""
   digest: ""
 
 store:

@@ -81,6 +81,9 @@
   {{- if or $ofClass.mergeGateways $ofClass.bootstrap $ofClass.filterOrder (dig "provider" "kubernetes" "envoyDeployment" "container" "env" nil $ofClass) (dig "provider" "kubernetes" "envoyDaemonSet" nil $ofClass) }}
     {{- fail (printf "the EnvoyProxy of the GatewayClass has settings that the chart's can't be merged with: %s" $advice) }}
   {{- end }}
+  {{- if and $root.Values.enabled (not $name) }}
+    {{- fail "the Gateway's pods lack the store's cluster and token: install with `--set enabled=false` first, and follow the notes" }}
+  {{- end }}
 {{- else }}
   {{- $spec := $ofClass }}
   {{- if and $name (not $ofClass.mergeGateways) }}

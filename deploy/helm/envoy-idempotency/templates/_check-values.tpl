@@ -34,9 +34,6 @@
     {{- fail (printf "remove `%s`: it has no effect here, where %s uses %s" . $target (join " and " $needed)) }}
   {{- end }}
 {{- end }}
-{{- if and $values.hosts (has $target (list "istio-sidecar" "istio-waypoint")) }}
-  {{- fail "remove `hosts`: inside the mesh a request reaches the service with any Host header, and would run unprotected" }}
-{{- end }}
 {{- if and $values.selector (include "idempotency.matches" (list $values.selector (include "idempotency.storePodLabels" . | fromYaml))) }}
   {{- fail "`selector` also matches the store's own pods: set it to labels that only your proxies have" }}
 {{- end }}
@@ -84,6 +81,9 @@
   {{- $rule := merge (deepCopy .) $config.defaults }}
   {{- if not $rule.scope }}
     {{- fail "set `scope` to what identifies a caller, such as [{header: x-account-id}]" }}
+  {{- end }}
+  {{- if and (dig "match" "hosts" nil $rule) (has $.Values.target (list "istio-sidecar" "istio-waypoint")) }}
+    {{- fail "remove `hosts`: inside the mesh a request reaches the service with any Host header, and would run unprotected" }}
   {{- end }}
   {{- $execution := $rule.execution | default "inline" }}
   {{- if not (or (eq $execution "inline") (and (eq $execution "detached_direct") $.Values.detachedDirect)) }}

@@ -72,7 +72,7 @@ gateway.networking.k8s.io/gateway-name: {{ .Values.gateway | quote }}
 {{- end }}
 
 {{- define "idempotency.moduleImage" -}}
-{{ .Values.registry }}/{{ .Values.module.repository }}:{{ .Chart.AppVersion }}
+{{ .Values.registry }}/{{ .Values.module.repository }}:{{ .Values.module.tag | default .Chart.AppVersion }}
 {{- end }}
 
 {{- define "idempotency.commandImage" -}}

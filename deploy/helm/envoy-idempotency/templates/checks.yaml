@@ -2,10 +2,8 @@
 {{- /* Without a cluster, as in `helm template`, every lookup is empty. */}}
 {{- if and .Values.checkCluster (lookup "v1" "Namespace" "" "kube-system") }}
   {{- /* Switching the filter off must work whatever the cluster looks like. */}}
-  {{- if and .Values.enabled (eq .Values.target "envoy-gateway") }}
-    {{- include "idempotency.checkEnvoyGateway" . }}
-  {{- else if .Values.enabled }}
-    {{- include "idempotency.checkIstio" . }}
+  {{- if or .Values.enabled .Release.IsInstall }}
+    {{- include (ternary "idempotency.checkEnvoyGateway" "idempotency.checkIstio" (eq .Values.target "envoy-gateway")) . }}
   {{- end }}
   {{- $here := .Release.Namespace }}
   {{- $redis := .Values.redis }}

@@ -5,7 +5,7 @@
 {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9001" "prometheus.io/path" "/metrics" }}
 {{- if $hasSidecar }}
   {{- /* By default a sidecar ends after 5 seconds, before the store has drained. */}}
-  {{- $_ := set $annotations "proxy.istio.io/config" (toJson (dict "terminationDrainDuration" "20s" "holdApplicationUntilProxyStarts" true)) }}
+  {{- $_ := set $annotations "proxy.istio.io/config" (toJson (dict "terminationDrainDuration" "30s" "holdApplicationUntilProxyStarts" true)) }}
 {{- end -}}
 apiVersion: apps/v1
 kind: Deployment
@@ -26,7 +26,8 @@ spec:
     spec:
       {{- include "idempotency.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
-      terminationGracePeriodSeconds: 30
+      # The store ends at most 20 seconds after its drain time.
+      terminationGracePeriodSeconds: 40
       topologySpreadConstraints:
       {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
       - topologyKey: {{ . }}
@@ -88,9 +89,6 @@ spec:
           httpGet: { path: /readyz, port: 9001 }
           periodSeconds: 2
           timeoutSeconds: 2
-        lifecycle:
-          # The proxies learn a moment later that the pod is leaving, and still open streams to it.
-          preStop: { sleep: { seconds: 5 } }
       {{- if or $redis.caSecret $redis.clientSecret }}
         {{- $secrets := dict "ca" $redis.caSecret "client" $redis.clientSecret }}
         volumeMounts:
@@ -139,7 +137,7 @@ metadata:
   labels: {{- include "idempotency.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # While Redis is down no pod is ready, which must not block the drain of a node.
+  # Pods that have never reached Redis must not block the drain of a node.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "idempotency.storeSelector" . | nindent 6 }}
