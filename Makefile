@@ -120,7 +120,7 @@ clean: ## remove what was built, but not .tools/ (Envoy)
 ##@ Test
 
 .PHONY: test
-test: setup setup-redis setup-webdis setup-node ## run all checks
+test: setup setup-redis setup-webdis setup-node ## run all checks that need no Kubernetes tools
 	@fail() { printf '\n=== make test: FAILED in `make %s` after %d s\n' "$$1" "$$SECONDS" >&2; exit 1; }; \
 	mkdir -p target; nice -n 19 $(MAKE) $(IDLE_STEPS) >target/idle-steps.log 2>&1 & \
 	for step in $(TEST_STEPS); do \
@@ -166,6 +166,10 @@ native-test: setup setup-redis build build-test-hooks build-tests ## test the na
 	@$(WITH_TEST_MODULE) $(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native*/tests/*.rs crates/redis-client/tests/*.rs))))
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(ON_NATIVE) $(WASM_ONLY)
 	@$(WITH_TEST_MODULE) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- $(ON_BOTH) records::envoy::
+
+.PHONY: test-mesh
+test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kubernetes API server and Envoy; MESH_CRDS=FOLDER ARGS=… as for e2e
+	@tools=$$(scripts/install-kubernetes.sh); KUBERNETES_TOOLS=$$tools $(WITH_ENVOY) $(CARGO_TEST) --test mesh -- $(ARGS)
 
 .PHONY: overload
 overload: setup setup-redis build build-tests ## run the overload tests on both builds, one at a time; ARGS=… as for e2e

@@ -8,3 +8,5 @@
     clippy::disallowed_methods,
     missing_docs
 )]
+
+mod dry_run;

@@ -1,0 +1,141 @@
+//! The chart refuses an install that would protect nothing in the cluster at hand, and says what to change.
+
+use serde_json::{Value, json};
+
+use super::api_server::ApiServer;
+use super::helm::assert_refused;
+
+const GATEWAY_API: &str = "gateway.networking.k8s.io";
+
+pub fn istio(server: &ApiServer) {
+    let waypoint = json!({"gateway.networking.k8s.io/gateway-name": "waypoint"});
+    let service =
+        |labels: Value| resource("v1", "Service", "payments", labels, json!({"ports": [{"port": 80}]}));
+    server.apply(&[
+        pod(
+            "ingress",
+            json!({"istio": "ingressgateway"}),
+            "istio-ingressgateway-service-account",
+            Some("router"),
+        ),
+        pod("payments", json!({"app": "payments"}), "payments", Some("sidecar")),
+        pod("outside", json!({"app": "outside"}), "payments", None),
+        pod("waypoint", waypoint, "waypoint", Some("waypoint")),
+        service(json!({})),
+        secret("default", "redis", "password"),
+    ]);
+    for (target, values, advice) in [
+        ("istio-gateway", r#"{"selector": {"istio": "ingress"}}"#, "nothing would be protected"),
+        ("istio-gateway", r#"{"serviceAccounts": ["other"]}"#, "add istio-ingressgateway-service-account to"),
+        ("istio-sidecar", r#"{"target": "istio-gateway", "hosts": ["*"]}"#, "set `target` to istio-sidecar"),
+        ("istio-gateway", r#"{"detachedDirect": ["pay.default.svc.cluster.local"]}"#, "there is no Service"),
+        ("istio-sidecar", r#"{"selector": {"app": "outside"}}"#, "the pod outside has no istio-proxy"),
+        ("istio-sidecar", r#"{"store": {"tokenSecret": {"name": "t"}}}"#, "variable IDEMPOTENCY_STORE_TOKEN"),
+        (
+            "istio-sidecar",
+            r#"{"redis": {"passwordSecret": {"key": "other"}}}"#,
+            "Secret redis with the key other",
+        ),
+        ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
+        ("istio-waypoint", "{}", "label it istio.io/use-waypoint=waypoint"),
+    ] {
+        assert_refused(server.render(target, values), advice);
+    }
+    server.apply(&[service(json!({"istio.io/use-waypoint": "waypoint"}))]);
+    for target in ["istio-gateway", "istio-sidecar"] {
+        server.render(target, "{}").unwrap();
+    }
+    let notes = server.install("istio-waypoint", "{}").unwrap();
+    assert!(notes.contains("The store asks for no token") && !notes.contains("not compared"), "{notes}");
+}
+
+pub fn envoy_gateway(server: &ApiServer) {
+    let refuses = |values: &str, advice: &str| assert_refused(server.render("envoy-gateway", values), advice);
+    let api = format!("{GATEWAY_API}/v1");
+    let route = |name: &str, gateway: &str| {
+        let parent = json!({"kind": "Gateway", "name": gateway});
+        resource(&api, "HTTPRoute", name, json!({"route": name}), json!({"parentRefs": [parent]}))
+    };
+    let gateway = |proxy: Option<&str>| {
+        let listener = json!({"name": "http", "port": 80, "protocol": "HTTP"});
+        let mut spec = json!({"gatewayClassName": "eg", "listeners": [listener]});
+        if let Some(name) = proxy {
+            let reference = json!({"group": "gateway.envoyproxy.io", "kind": "EnvoyProxy", "name": name});
+            spec["infrastructure"] = json!({"parametersRef": reference});
+        }
+        resource(&api, "Gateway", "eg", json!({}), spec)
+    };
+    let of_gateway = json!([{"group": GATEWAY_API, "kind": "Gateway", "name": "eg"}]);
+    let of_refunds = json!([{"kind": "HTTPRoute", "matchLabels": {"route": "refunds"}}]);
+    let waf = json!([{"code": {"type": "Image", "image": {"url": "registry.example/waf:1"}}}]);
+
+    server.apply(&[
+        gateway(Some("own")),
+        route("payments", "eg"),
+        route("refunds", "eg"),
+        route("internal", "other"),
+        policy("EnvoyExtensionPolicy", "audit", json!({"targetSelectors": of_refunds})),
+        secret("default", "idempotency-store", "token"),
+    ]);
+    refuses(r#"{"gateway": "public"}"#, "has no Gateway public");
+    refuses(r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
+    refuses(r#"{"routes": ["internal"]}"#, "belongs to the Gateway default/other");
+    refuses(r#"{"routes": ["refunds"]}"#, "the EnvoyExtensionPolicy audit would win");
+    refuses("{}", "the Gateway has the EnvoyProxy own");
+    refuses(
+        r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
+        "lacks idempotency-store.default in `bootstrap`",
+    );
+    server.apply(&[gateway(None)]);
+    refuses("{}", "install with `--set enabled=false` first");
+    let disabled = r#"{"enabled": false}"#;
+    refuses(disabled, "in the namespace envoy-gateway-system");
+    server.apply(&[secret("envoy-gateway-system", "idempotency-store", "token")]);
+    let notes = server.install("envoy-gateway", disabled).unwrap();
+    assert!(notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"), "{notes}");
+    server.apply(&[gateway(Some("idempotency"))]);
+    server.install("envoy-gateway", "{}").unwrap();
+    // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
+    server.render("envoy-gateway", r#"{"envoyGateway": {"createEnvoyProxy": false}}"#).unwrap();
+
+    let buffers = |window: &str| {
+        let (connection, http2) = (json!({"bufferLimit": "2Mi"}), json!({"initialStreamWindowSize": window}));
+        policy(
+            "ClientTrafficPolicy",
+            "own",
+            json!({"targetRefs": of_gateway, "connection": connection, "http2": http2}),
+        )
+    };
+    server.apply(&[
+        policy("EnvoyExtensionPolicy", "waf", json!({"targetRefs": of_gateway, "wasm": waf})),
+        buffers("64Ki"),
+    ]);
+    refuses("{}", "switch off the Wasm extensions of the EnvoyExtensionPolicy waf");
+    let values = json!({"envoyGateway": {"wasmBefore": waf, "createClientTrafficPolicy": false}}).to_string();
+    refuses(&values, "the Gateway has the ClientTrafficPolicy own");
+    server.apply(&[buffers("2Mi")]);
+    let rendered = server.render("envoy-gateway", &values).unwrap();
+    assert!(rendered.find("waf:1").unwrap() < rendered.find("body_reader").unwrap(), "{rendered}");
+}
+
+fn resource(api: &str, kind: &str, name: &str, labels: Value, spec: Value) -> Value {
+    json!({"apiVersion": api, "kind": kind, "metadata": {"name": name, "labels": labels}, "spec": spec})
+}
+
+fn policy(kind: &str, name: &str, spec: Value) -> Value {
+    resource("gateway.envoyproxy.io/v1alpha1", kind, name, json!({}), spec)
+}
+
+/// `proxy` is the mode of its istio-proxy, if it has one.
+fn pod(name: &str, labels: Value, account: &str, proxy: Option<&str>) -> Value {
+    let container = match proxy {
+        Some(mode) => json!({"name": "istio-proxy", "image": "proxy", "args": ["proxy", mode]}),
+        None => json!({"name": "service", "image": "service"}),
+    };
+    resource("v1", "Pod", name, labels, json!({"serviceAccountName": account, "containers": [container]}))
+}
+
+fn secret(namespace: &str, name: &str, key: &str) -> Value {
+    let metadata = json!({"name": name, "namespace": namespace});
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {key: "unused"}})
+}

@@ -1,0 +1,51 @@
+//! Runs Helm on the chart.
+
+use std::io::{Seek, Write};
+use std::path::PathBuf;
+use std::process::Command;
+
+use testkit::files::project;
+
+pub const CHART: &str = "deploy/helm/envoy-idempotency";
+pub const TARGETS: [&str; 4] = ["istio-gateway", "istio-sidecar", "istio-waypoint", "envoy-gateway"];
+
+/// The manifests for a target's example, with `values` laid over it, or Helm's error.
+pub fn render(target: &str, values: &str) -> Result<String, String> {
+    output(helm("template", target).env("KUBECONFIG", "/dev/null"), values)
+}
+
+/// A Helm command for the release `idempotency`, which reads further values from its input.
+pub fn helm(action: &str, target: &str) -> Command {
+    let mut command = tool("helm");
+    command.args([action, "idempotency"]).arg(project(CHART));
+    command.arg("--values").arg(example(target)).args(["--values", "-"]);
+    command
+}
+
+pub fn example(target: &str) -> PathBuf {
+    project(CHART).join(format!("examples/{target}.yaml"))
+}
+
+/// One of the programs of `scripts/install-kubernetes.sh`, without the variables that could lead it to a user's cluster.
+pub fn tool(name: &str) -> Command {
+    let folder = std::env::var_os("KUBERNETES_TOOLS").expect("KUBERNETES_TOOLS, which `make test-mesh` sets");
+    let mut command = Command::new(PathBuf::from(folder).join(name));
+    command.env_clear();
+    command
+}
+
+/// What a command prints for this input, or its error.
+pub fn output(command: &mut Command, input: &str) -> Result<String, String> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(input.as_bytes()).unwrap();
+    file.rewind().unwrap();
+    let output = command.stdin(file).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+#[track_caller]
+pub fn assert_refused(result: Result<String, String>, advice: &str) {
+    let error = result.err().unwrap_or_else(|| panic!("accepted, but expected: {advice}"));
+    assert!(error.contains(advice), "expected: {advice}\n{error}");
+}

@@ -1,0 +1,92 @@
+//! What Helm and a real Kubernetes API server make of the chart and of the shipped manifests.
+
+mod api_server;
+mod cluster_checks;
+mod helm;
+mod values;
+
+use std::io::Write;
+
+use testkit::files::{files, read};
+
+use api_server::ApiServer;
+use helm::{TARGETS, render};
+
+/// Values that bring out the parts of the templates that the examples leave out.
+const OPTIONAL: &str = r#"{
+    "imagePullSecret": "registry",
+    "module": {"digest": "sha256:0000000000000000000000000000000000000000000000000000000000000000"},
+    "redis": {"user": "u", "caSecret": "ca", "clientSecret": "client", "sentinel": "main", "minReplicas": 1},
+    "filter": {"protect": {"keys": [{"id": "a", "env": "KEY_A"}], "hash_key_env": "HASH_KEY"}},
+    "envoyGateway": {"protectSecret": "keys"},
+    "store": {
+        "digest": "sha256:0000000000000000000000000000000000000000000000000000000000000000",
+        "tokenSecret": {"name": "token"}, "bindAddress": "[::]", "priorityClassName": "high",
+        "nodeSelector": {"pool": "edge"}, "tolerations": [{"operator": "Exists"}]
+    }
+}"#;
+
+/// One test, because the server is slow to start.
+#[test]
+fn an_api_server_accepts_the_chart_and_the_chart_checks_the_cluster() {
+    let server = ApiServer::start();
+    accepts_each_target(&server);
+    accepts_the_shipped_manifests(&server);
+    refuses_a_misspelled_field(&server);
+    cluster_checks::istio(&server);
+    cluster_checks::envoy_gateway(&server);
+    if !server.has_real_crds() {
+        notice("the custom resources. Set MESH_CRDS to a folder with the CRDs of Istio and Envoy Gateway");
+    }
+}
+
+fn accepts_each_target(server: &ApiServer) {
+    let direct = r#"{"gateway": "public", "selector": null, "detachedDirect": ["payments.default.svc.cluster.local"]}"#;
+    let usual = TARGETS.into_iter().flat_map(|target| [(target, "{}"), (target, OPTIONAL)]);
+    let rendered: Vec<String> = usual
+        .chain([("istio-gateway", direct)])
+        .map(|(target, values)| render(target, values).unwrap())
+        .collect();
+    let accepted = server.dry_run(&rendered.concat()).unwrap();
+    assert_eq!(accepted.lines().count(), rendered.concat().matches("\nkind: ").count(), "{accepted}");
+}
+
+fn accepts_the_shipped_manifests(server: &ApiServer) {
+    let paths = ["envoy/istio", "envoy/envoy-gateway"].map(|folder| files(folder, "yaml")).concat();
+    let texts = paths.iter().map(read);
+    // A file without a kind is a patch for the gateway's Deployment.
+    let (manifests, patches): (Vec<_>, Vec<_>) = texts.partition(|text| text.contains("\nkind: "));
+    let (with_backends, others): (Vec<_>, Vec<_>) =
+        manifests.into_iter().partition(|text| text.contains("\n  backends:\n"));
+    assert!(others.len() >= 8, "only {} manifests", others.len());
+    server.dry_run(&others.join("---\n")).unwrap();
+    if let Err(error) = server.dry_run(&with_backends.join("---\n")) {
+        assert!(error.lines().all(|line| line.ends_with(r#"unknown field "spec.backends""#)), "{error}");
+        notice("`backends` of an EnvoyExtensionPolicy, which these CRDs lack");
+    }
+    server.kubectl(&["create", "deployment", "gateway", "--image=istio-proxy"], "").unwrap();
+    for patch in patches {
+        let said =
+            server.kubectl(&["patch", "deployment", "gateway", "--dry-run=server", "--patch", &patch], "");
+        assert_eq!(said.unwrap().trim(), "deployment.apps/gateway patched");
+    }
+}
+
+fn refuses_a_misspelled_field(server: &ApiServer) {
+    let mut cases = vec![("istio-gateway", "readOnlyRootFilesystem", "readOnlyRootFileSystem")];
+    if server.has_real_crds() {
+        cases.extend([
+            ("istio-gateway", "failStrategy", "failStrategie"),
+            ("envoy-gateway", "rootID", "rootId"),
+        ]);
+    }
+    for (target, right, wrong) in cases {
+        let error = server.dry_run(&render(target, "{}").unwrap().replace(right, wrong)).unwrap_err();
+        assert!(error.contains("unknown field") && error.contains(wrong), "{error}");
+    }
+}
+
+/// Unlike `eprintln!`, this also shows when the test passes.
+fn notice(what: &str) {
+    writeln!(std::io::stderr(), "\nNOT CHECKED by the dry run: {what}.").unwrap();
+}

@@ -1,0 +1,112 @@
+//! The chart's values: what they give the filter, and which are refused.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use testkit::documents_of;
+use testkit::files::read;
+
+use super::helm::{CHART, TARGETS, assert_refused, example, output, render};
+
+#[test]
+fn the_chart_has_the_version_of_the_workspace() {
+    let chart = documents_of(&format!("{CHART}/Chart.yaml")).remove(0);
+    assert_eq!([&chart["version"], &chart["appVersion"]], [env!("CARGO_PKG_VERSION"); 2]);
+}
+
+#[test]
+fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
+    for target in TARGETS {
+        assert!(read(example(target)).lines().count() <= 15, "{target}");
+        let filter = validated(&resources(target, "{}")).unwrap();
+        assert_eq!(filter["defaults"]["on_abandoned"], "retain", "{target}");
+    }
+}
+
+#[test]
+fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
+    let values = json!({"detachedDirect": ["payments.default.svc.cluster.local"], "filter": {
+        "route_metadata": false,
+        "store": {"redis": {"key_prefix": "shop:"}},
+        "defaults": {"execute_timeout": "9s", "max_request_body_bytes": 2_000_000},
+        "rules": [{"name": "refunds", "match": {"methods": ["PUT"]}}],
+    }});
+    let rendered = resources("istio-gateway", &values.to_string());
+    let filter = validated(&rendered).unwrap();
+    let hosts = json!(["payments.example.com"]);
+    assert_eq!(filter["route_metadata"], false);
+    assert_eq!(filter["defaults"]["execution"], "detached_direct");
+    assert_eq!(filter["defaults"]["execute_timeout"], "9s");
+    assert_eq!(filter["rules"][0]["match"], json!({"methods": ["PUT"], "hosts": hosts}));
+    assert_eq!(filter["rules"][1]["match"], json!({"path": {"prefix": "/payments"}, "hosts": hosts}));
+    assert!(rendered.iter().any(|resource| resource["spec"]["pluginConfig"] == filter));
+    let store = &pod_of(&rendered, "Deployment")["spec"]["containers"][0];
+    assert!(store["args"].as_array().unwrap().contains(&json!("--key-prefix=shop:")), "{store}");
+
+    assert!(
+        validated(&resources("istio-gateway", r#"{"filter": {"defaults": {"lock_tll": "9s"}}}"#)).is_err()
+    );
+}
+
+#[test]
+fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
+    let [gateway, sidecar, waypoint, envoy_gateway] = TARGETS;
+    let direct = r#"{"detachedDirect": ["payments.default.svc.cluster.local"]}"#;
+    for (target, values, advice) in [
+        (gateway, r#"{"target": ""}"#, "set `target`"),
+        (gateway, r#"{"target": "istio"}"#, "istio-waypoint"),
+        (gateway, r#"{"path": "/payments"}"#, "'path' not allowed"),
+        (gateway, r#"{"paths": ["/payments/*"]}"#, "/paths/0"),
+        (gateway, r#"{"redis": {"password": "p"}}"#, "'password' not allowed"),
+        (gateway, r#"{"filter": {"defaults": {"onAbandoned": "takeover"}}}"#, "onAbandoned"),
+        (gateway, r#"{"registry": ""}"#, "set `registry`"),
+        (gateway, r#"{"redis": {"url": ""}}"#, "set `redis.url`"),
+        (gateway, r#"{"scope": []}"#, "set `scope`"),
+        (gateway, r#"{"paths": []}"#, "set `paths`"),
+        (gateway, r#"{"hosts": []}"#, "set `hosts`"),
+        (gateway, r#"{"gateway": "public"}"#, "remove `selector`"),
+        (gateway, r#"{"filter": {"store": {"shared_data": {}}}}"#, "may only have `redis`"),
+        (gateway, r#"{"filter": {"body_from": "envoy"}}"#, "remove `filter.body_from`"),
+        (
+            gateway,
+            r#"{"filter": {"defaults": {"execution": "detached_direct"}}}"#,
+            "only with `detachedDirect`",
+        ),
+        (
+            gateway,
+            r#"{"filter": {"defaults": {"max_request_body_bytes": "4 MiB"}}}"#,
+            "`bufferBytes` above 4194304",
+        ),
+        (sidecar, r#"{"selector": null}"#, "set `selector`"),
+        (sidecar, r#"{"store": {"podLabels": {"app": "payments"}}}"#, "matches the store's own pods"),
+        (sidecar, r#"{"hosts": ["payments"]}"#, "remove `hosts`"),
+        (waypoint, r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a"]}}]}}"#, "remove `hosts`"),
+        (waypoint, r#"{"services": []}"#, "set `services`"),
+        (envoy_gateway, r#"{"store": {"tokenSecret": {"name": ""}}}"#, "set `store.tokenSecret.name`"),
+        (sidecar, direct, "remove `detachedDirect`"),
+        (waypoint, direct, "remove `detachedDirect`"),
+        (envoy_gateway, direct, "remove `detachedDirect`"),
+    ] {
+        assert_refused(render(target, values), advice);
+    }
+    let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
+    assert!(error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"), "{error}");
+}
+
+fn resources(target: &str, values: &str) -> Vec<Value> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, render(target, values).unwrap()).unwrap();
+    documents_of(file.path().to_str().unwrap())
+}
+
+fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
+    &resources.iter().find(|resource| resource["kind"] == kind).unwrap()["spec"]["template"]
+}
+
+/// Does what the chart's Job does, and returns the configuration that passed.
+fn validated(resources: &[Value]) -> Result<Value, String> {
+    let filter =
+        pod_of(resources, "Job")["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
+    output(Command::new(env!("CARGO_BIN_EXE_idempotency")).args(["validate", "-"]), filter)?;
+    Ok(serde_json::from_str(filter).unwrap())
+}
