@@ -111,7 +111,8 @@ dist: build ## pack a release into dist/; RUNBOOKS=https://…
 	"$$run" schema > "$$add/idempotency.schema.json"; \
 	"$$run" man "$$add/man"; \
 	for shell in bash zsh fish; do "$$run" completions $$shell > "$$add/completions/idempotency.$$shell"; done; \
-	scripts/dist.py pack --wasm dist/idempotency.wasm --out dist --commands "$$commands" --native "$$native" --add "$$add" $(if $(RUNBOOKS),--runbooks "$(RUNBOOKS)")
+	certifi=$$(scripts/install-from-pypi.sh certifi 2026.10.19.post1); \
+	scripts/dist.py pack --wasm dist/idempotency.wasm --out dist --commands "$$commands" --certifi "$$certifi" --native "$$native" --add "$$add" $(if $(RUNBOOKS),--runbooks "$(RUNBOOKS)")
 
 .PHONY: clean
 clean: ## remove what was built, but not .tools/ (Envoy)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Packs a release from a built module and command: archives, image layout, bills of materials, licences, dashboard, alerts, checksums.
+"""Packs a release from a built module and command: archives, image layouts, chart, bills of materials, licences, dashboard, alerts, checksums.
 
-    scripts/dist.py pack --wasm dist/idempotency.wasm --out dist [--commands FOLDER] [--native FOLDER] [--schema FILE] [--add FOLDER] [--runbooks https://…/runbooks]
+    scripts/dist.py pack --wasm dist/idempotency.wasm --out dist [--commands FOLDER [--certifi FOLDER]] [--native FOLDER] [--schema FILE] [--add FOLDER] [--runbooks https://…/runbooks]
     scripts/dist.py licence 'MIT OR Apache-2.0'      exit status 0 if the release may carry it
 
 Needs Python 3.9 and cargo, nothing else. The same inputs give the same bytes: no time, user or path goes in.
@@ -9,19 +9,18 @@ Needs Python 3.9 and cargo, nothing else. The same inputs give the same bytes: n
 
 import argparse
 import functools
-import gzip
-import hashlib
-import io
 import json
 import pathlib
 import posixpath
 import re
-import shutil
 import subprocess
 import sys
-import tarfile
 import uuid
 from collections.abc import Collection, Iterable, Iterator
+
+from dist_chart import packaged_chart
+from dist_files import files_below, gzipped, mode_of, sha256, tar_of, to_json
+from dist_images import command_image, module_image
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 MODULE = ("envoy-idempotency", ["wasm32-wasip1"])
@@ -41,14 +40,6 @@ ALLOWED = {
     "Unlicense",
     "Zlib",
 }
-
-
-def sha256(data):
-    return hashlib.sha256(data).hexdigest()
-
-
-def to_json(value):
-    return (json.dumps(value, indent=2, ensure_ascii=False) + "\n").encode()
 
 
 # --- licences -------------------------------------------------------------------------------------------------------
@@ -292,76 +283,6 @@ def third_party_licences(parts, musl):
     return "\n".join(written).encode()
 
 
-# --- the image ------------------------------------------------------------------------------------------------------
-
-
-def tar_of(files):
-    """A tar of these files, owned by root, at time 0."""
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w", format=tarfile.USTAR_FORMAT) as tar:
-        for name, data in sorted(files.items()):
-            entry = tarfile.TarInfo(name)
-            entry.size = len(data)
-            entry.mode = mode_of(data)
-            tar.addfile(entry, io.BytesIO(data))
-    return buffer.getvalue()
-
-
-def gzipped(data, level=9):
-    buffer = io.BytesIO()
-    # No name and no time in the header.
-    with gzip.GzipFile(filename="", fileobj=buffer, mode="wb", compresslevel=level, mtime=0) as stream:
-        stream.write(data)
-    return buffer.getvalue()
-
-
-def write_image(folder, wasm, project):
-    """An OCI image layout of the "compat" kind that Istio and Envoy Gateway load; returns the manifest's digest."""
-    blobs = folder / "blobs" / "sha256"
-    blobs.mkdir(parents=True)
-
-    def blob(media_type, data):
-        (blobs / sha256(data)).write_bytes(data)
-        return {"mediaType": media_type, "digest": f"sha256:{sha256(data)}", "size": len(data)}
-
-    tar = tar_of({"plugin.wasm": wasm})
-    labels = {
-        "org.opencontainers.image.title": project["name"],
-        "org.opencontainers.image.description": project["description"],
-        "org.opencontainers.image.version": project["version"],
-        "org.opencontainers.image.licenses": project["license"],
-    }
-    epoch = "1970-01-01T00:00:00Z"
-    config = {
-        "created": epoch,
-        # A module runs on any machine, but tools that pull images ask for one: these are what `docker build` would say.
-        "architecture": "amd64",
-        "os": "linux",
-        "config": {"Labels": labels},
-        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{sha256(tar)}"]},
-        "history": [{"created": epoch, "created_by": "scripts/dist.py"}],
-    }
-    manifest = {
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": blob("application/vnd.oci.image.config.v1+json", to_json(config)),
-        "layers": [blob("application/vnd.oci.image.layer.v1.tar+gzip", gzipped(tar))],
-        # The specification of the kind asks for the annotation where the layer has OCI's media type.
-        "annotations": {"module.wasm.image/variant": "compat", **labels},
-    }
-    described = blob(manifest["mediaType"], to_json(manifest))
-    index = {
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [
-            {**described, "annotations": {"org.opencontainers.image.ref.name": project["version"]}},
-        ],
-    }
-    (folder / "index.json").write_bytes(to_json(index))
-    (folder / "oci-layout").write_bytes(b'{"imageLayoutVersion":"1.0.0"}\n')
-    return described["digest"]
-
-
 # --- the archive ----------------------------------------------------------------------------------------------------
 
 # The source of the small module that the examples with Redis contain.
@@ -411,10 +332,6 @@ def manual(shipped: Iterable[str]) -> Iterator[tuple[str, bytes]]:
         yield name, data
 
 
-def mode_of(data: bytes) -> int:
-    return 0o755 if data.startswith(b"\x7fELF") else 0o644
-
-
 def archives(files: dict[str, bytes], commands: Collection[str], version: str) -> Iterator[tuple[str, bytes]]:
     """For each command, one folder with that command as `idempotency`, and without the files for other machines."""
     for command in commands:
@@ -454,12 +371,6 @@ def observability(runbooks):
             yield f"observability/{path.name}", text.encode()
 
 
-def files_below(folder, under=""):
-    for path in sorted(folder.rglob("*")):
-        if path.is_file():
-            yield f"{under}{path.relative_to(folder)}", path.read_bytes()
-
-
 def pack(options):
     wasm = options.wasm.read_bytes()
     if not wasm.startswith(b"\0asm"):
@@ -497,8 +408,16 @@ def pack(options):
         schema = options.schema.read_bytes()
         json.loads(schema)
         files["idempotency.schema.json"] = schema
+    images = {"image": module_image(wasm, project)}
+    digests = {"module": images["image"].digest}
+    if commands and options.certifi:
+        licences = {name: files[name] for name in ("LICENSE", "THIRD-PARTY-LICENSES.txt")}
+        images["command-image"] = command_image(commands, options.certifi, licences, parts["the command"].project)
+        digests["store"] = images["command-image"].digest
+    files[f"envoy-idempotency-{project['version']}.tgz"] = packaged_chart(ROOT / "deploy/helm/envoy-idempotency", digests)
     files.update(dict(manual(files)))
     files.update(dict(archives(files, commands, project["version"])))
+    files.update({f"{folder}/{name}": data for folder, image in images.items() for name, data in image.files.items()})
     for name, data in files.items():
         path = out / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -506,11 +425,7 @@ def pack(options):
         if not path.exists() or path.read_bytes() != data:
             path.write_bytes(data)
         path.chmod(mode_of(data))
-    image = out / "image"
-    if image.exists():
-        shutil.rmtree(image)
-    digest = write_image(image, wasm, project)
-    packed = [*files, *(str(path.relative_to(out)) for path in image.rglob("*") if path.is_file())]
+    packed = list(files)
     sums = "".join(f"{sha256((out / name).read_bytes())}  {name}\n" for name in sorted(packed))
     (out / "SHA256SUMS").write_text(sums)
     for path in sorted(out.rglob("*"), reverse=True):
@@ -522,7 +437,8 @@ def pack(options):
             path.unlink()
     print(f"{project['name']} {project['version']}")
     print(f"module  sha256:{sha256(wasm)}")
-    print(f"image   {digest}")
+    for folder, image in images.items():
+        print(f"{folder:7} {image.digest}")
     print(f"{len(packed)} files, listed in {out / 'SHA256SUMS'}")
 
 
@@ -533,6 +449,7 @@ def main():
     packing.add_argument("--wasm", type=pathlib.Path, required=True)
     packing.add_argument("--out", type=pathlib.Path, required=True)
     packing.add_argument("--commands", type=pathlib.Path, help="the folder of scripts/build-commands.sh")
+    packing.add_argument("--certifi", type=pathlib.Path, help="a folder with the package certifi, for the command's image")
     packing.add_argument("--native", type=pathlib.Path, help="the folder of scripts/build-commands.sh --native")
     packing.add_argument("--schema", type=pathlib.Path, help="the JSON schema of the plugin configuration")
     packing.add_argument("--add", type=pathlib.Path, action="append", default=[], help="a folder whose files go along")

@@ -2,7 +2,7 @@
 # Checks what `make dist` has packed into dist/, with tools that are not the project's:
 #
 # - another clone of the commit, in another folder, gives the same digest for each file;
-# - skopeo reads the image, and finds the module in it;
+# - skopeo reads both images, and finds the module and a command that starts as the image's user;
 # - the command starts on an empty system, on a bare Debian, and on Alpine; that for aarch64 by qemu.
 #
 # Needs root on Debian, and installs what is missing.
@@ -32,6 +32,13 @@ skopeo --insecure-policy copy --quiet "oci:dist/image:$version" "dir:$work/image
 layer=$(skopeo inspect --format '{{index .Layers 0}}' "oci:dist/image:$version")
 tar -xzOf "$work/image/${layer#sha256:}" plugin.wasm | cmp - dist/idempotency.wasm
 skopeo inspect --format '{{.Digest}}' "oci:dist/image:$version"
+
+mkdir "$work/container"
+skopeo --insecure-policy copy --quiet "oci:dist/command-image:$version" "dir:$work/command-image"
+layer=$(skopeo inspect --format '{{index .Layers 0}}' "oci:dist/command-image:$version")
+tar -xzf "$work/command-image/${layer#sha256:}" -C "$work/container"
+grep -q 'BEGIN CERTIFICATE' "$work/container/etc/ssl/certs/ca-certificates.crt" || fail "the command's image has no authorities"
+chroot --userspec=65532:65532 "$work/container" /idempotency module - | cmp - dist/idempotency.wasm
 
 echo '=== the command, on bare systems'
 mkdir -p "$work/empty" "$work/alpine"

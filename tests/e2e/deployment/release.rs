@@ -1,4 +1,4 @@
-//! What `make dist` packs: the image layout, taken apart by other tools and run; the bill of materials; the licences.
+//! What `make dist` packs: the image layouts and the chart, taken apart by other tools; the bill of materials; the licences.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -98,6 +98,52 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     let first = ask(&envoy, Protocol::Http1, &request).await;
     let retry = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!((first.status, retry.is_replay(), origin.executions_of(&key)), (200, true, 1));
+}
+
+#[test]
+fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_digest() {
+    let inputs = tempfile::tempdir().unwrap();
+    let machines = [("aarch64", "arm64"), ("x86_64", "amd64")];
+    let write = |name: &str, content: &str| {
+        let path = inputs.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, content).unwrap();
+    };
+    for (machine, _) in machines {
+        write(&format!("commands/idempotency-linux-{machine}"), &format!("\x7fELF {machine}"));
+    }
+    write("certifi/cacert.pem", "authorities");
+    write("certifi-1.dist-info/licenses/LICENSE", "MPL");
+    let out = packed(|command| {
+        command.arg("--commands").arg(inputs.path().join("commands")).arg("--certifi").arg(inputs.path());
+    });
+    let tagged =
+        |image: &Path| json_of(&std::fs::read(image.join("index.json")).unwrap())["manifests"][0].take();
+    let unpacked = |archive: &Path, name: &str| run(Command::new("tar").arg("-xzOf").arg(archive).arg(name));
+
+    let image = out.path().join("command-image");
+    let index = json_of(&blob(&image, &tagged(&image)));
+    for (at, (machine, architecture)) in machines.into_iter().enumerate() {
+        let described = &index["manifests"][at];
+        assert_eq!(described["platform"], json!({"architecture": architecture, "os": "linux"}));
+        let manifest = json_of(&blob(&image, described));
+        let config = json_of(&blob(&image, &manifest["config"]));
+        assert_eq!(config["architecture"], architecture);
+        assert_eq!(config["config"]["User"], "65532:65532");
+        assert_eq!(config["config"]["Entrypoint"], json!(["/idempotency"]));
+        let layer = inputs.path().join("layer.tar.gz");
+        std::fs::write(&layer, blob(&image, &manifest["layers"][0])).unwrap();
+        assert_eq!(unpacked(&layer, "idempotency"), format!("\x7fELF {machine}"));
+        assert_eq!(unpacked(&layer, "etc/ssl/certs/ca-certificates.crt"), "authorities");
+        assert!(
+            run(Command::new("tar").arg("-tvzf").arg(&layer).arg("idempotency")).starts_with("-rwxr-xr-x")
+        );
+    }
+
+    let chart = out.path().join(format!("envoy-idempotency-{}.tgz", env!("CARGO_PKG_VERSION")));
+    let values: Value = serde_saphyr::from_str(&unpacked(&chart, "envoy-idempotency/values.yaml")).unwrap();
+    assert_eq!(values["module"]["digest"], tagged(&out.path().join("image"))["digest"]);
+    assert_eq!(values["store"]["digest"], tagged(&image)["digest"]);
 }
 
 /// Every worker of every Envoy compiles the module. The limit catches accidents, such as debug information.
