@@ -18,6 +18,8 @@ pub mod frames;
 pub mod gateway;
 pub mod link;
 pub mod merge;
+pub mod mesh;
+pub mod mesh_site;
 pub mod native;
 pub mod origin;
 pub mod port;

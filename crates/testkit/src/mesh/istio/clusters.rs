@@ -1,0 +1,79 @@
+//! The clusters that Istio gives to a workload.
+
+use serde_json::{Value, json};
+
+use crate::mesh::fields::{list, namespace, text};
+use crate::mesh::kubernetes::{Cluster, host};
+use crate::mesh::workload::{Role, Workload};
+use crate::mesh::xds::service_cluster;
+
+/// [Cluster names] [Which clusters exist]
+pub fn all(cluster: &Cluster, workload: &Workload, envoy_filters: &[&Value]) -> Vec<Value> {
+    let mut clusters = vec![];
+    for service in cluster.all("Service") {
+        let host = host(service);
+        if workload.role == Role::Waypoint && !envoy_filters.iter().any(|filter| references(filter, service))
+        {
+            continue;
+        }
+        for port in list(&service["spec"]["ports"]) {
+            clusters.push(service_cluster(&outbound(&host, &port["port"]), &host, is_http2(port)));
+        }
+    }
+    match workload.role {
+        Role::Sidecar => clusters.push(
+            json!({"name": inbound(cluster, workload), "type": "ORIGINAL_DST", "lb_policy": "CLUSTER_PROVIDED"}),
+        ),
+        Role::Waypoint => {
+            clusters.push(service_cluster(&inbound(cluster, workload), &host(served(cluster, workload)), false));
+        }
+        Role::Gateway | Role::EnvoyGateway => {}
+    }
+    clusters
+}
+
+pub fn outbound(host: &str, port: &Value) -> String {
+    format!("outbound|{port}||{host}")
+}
+
+/// The cluster of the Service behind a sidecar or a waypoint.
+pub fn inbound(cluster: &Cluster, workload: &Workload) -> String {
+    let service = served(cluster, workload);
+    let port = &service["spec"]["ports"][0];
+    if workload.role == Role::Waypoint {
+        format!("inbound-vip|{}|http|{}", port["port"], host(service))
+    } else {
+        format!("inbound|{}||", port.get("targetPort").unwrap_or(&port["port"]))
+    }
+}
+
+/// A network filter in the place of iptables: only the client's connection knows where a sidecar's inbound cluster leads.
+pub fn original_destination(cluster: &Cluster, workload: &Workload) -> Option<Value> {
+    (workload.role == Role::Sidecar).then(|| {
+        let pod = cluster.endpoints(&host(served(cluster, workload)))[0];
+        json!({"name": "original_destination", "typed_config": {
+            "@type": "type.googleapis.com/envoy.extensions.filters.network.set_filter_state.v3.Config",
+            "on_new_connection": [{
+                "object_key": "envoy.network.transport_socket.original_dst_address",
+                "format_string": {"text_format_source": {"inline_string": pod.to_string()}},
+            }],
+        }})
+    })
+}
+
+fn served<'a>(cluster: &'a Cluster, workload: &Workload) -> &'a Value {
+    cluster.get("Service", &workload.namespace, &workload.serves).expect("the workload's Service")
+}
+
+fn references(envoy_filter: &Value, service: &Value) -> bool {
+    let references =
+        text(&envoy_filter["metadata"]["annotations"]["envoyfilter.istio.io/referenced-services"]);
+    let with_namespace = format!("{}/{}", namespace(service), host(service));
+    references.split(',').any(|reference| reference == host(service) || reference == with_namespace)
+}
+
+/// [Protocol]
+fn is_http2(port: &Value) -> bool {
+    let protocol = text(port.get("appProtocol").unwrap_or(&port["name"])).to_lowercase();
+    protocol == "kubernetes.io/h2c" || matches!(protocol.split('-').next(), Some("grpc" | "http2"))
+}
