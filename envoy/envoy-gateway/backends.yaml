@@ -10,7 +10,8 @@ metadata:
   namespace: default
 spec:
   # By default, Wasm filters come before RBAC, so a replay would outlive a revoked grant, and before the compressor, so a stored
-  # response would keep one client's encoding. The second entry applies after the first.
+  # response would keep one client's encoding. The second entry applies after the first. Both move every Wasm filter of the
+  # Gateway: one that sets a header for RBAC then comes too late.
   filterOrder:
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
@@ -29,10 +30,14 @@ metadata:
 spec:
   targetRefs:
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments }
+  # Without this, the extensions of the Gateway's own EnvoyExtensionPolicy are off on this route.
+  mergeType: JSONMerge
   # It needs extensionApis.enableExtensionBackends.
   backends:
   - name: records
     backendRef: { name: webdis, port: 7379 }
+  # This list replaces that of the Gateway's policy. Copy its entries, a WAF for example, in front of this one, and raise the index
+  # in `wasm/0` of the patches.
   wasm:
   - name: idempotency
     rootID: idempotency
@@ -55,6 +60,8 @@ spec:
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s
+        # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
+        on_abandoned: retain
         record_ttl: 24h
         replay_statuses: [ 2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422 ]
         release_statuses: [ 401, 407, 421, 425, 429, 501 ]

@@ -1,7 +1,7 @@
 # Envoy Gateway (Envoy 1.36 or newer): the filter on its embedded store. docs/howto/envoy-gateway.md explains it.
 #
-# For one proxy pod: each pod has its own store, and a retry that reaches another pod runs again. Use redis.yaml for several
-# pods.
+# For one proxy pod: each pod has its own store, and a retry that reaches another pod runs again, also after a rollout. Use
+# redis.yaml for several pods.
 #
 # Fill in REGISTRY, VERSION and sha256, and the names of the Gateway (eg), its listener (http) and the HTTPRoute (payments), all in
 # the namespace default here.
@@ -12,7 +12,8 @@ metadata:
   namespace: default
 spec:
   # By default, Wasm filters come before RBAC, so a replay would outlive a revoked grant, and before the compressor, so a stored
-  # response would keep one client's encoding. The second entry applies after the first.
+  # response would keep one client's encoding. The second entry applies after the first. Both move every Wasm filter of the
+  # Gateway: one that sets a header for RBAC then comes too late.
   filterOrder:
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
@@ -31,6 +32,11 @@ metadata:
 spec:
   targetRefs:
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments }
+  # Without this, the extensions of the Gateway's own EnvoyExtensionPolicy are off on this route.
+  # Before Envoy Gateway 1.9, remove the field, and copy those extensions into this policy.
+  mergeType: JSONMerge
+  # This list replaces that of the Gateway's policy. Copy its entries, a WAF for example, in front of this one, and raise the index
+  # in `wasm/0` of the patches.
   wasm:
   - name: idempotency
     rootID: idempotency
@@ -49,6 +55,8 @@ spec:
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s
+        # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
+        on_abandoned: retain
         record_ttl: 24h
         replay_statuses: [ 2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422 ]
         release_statuses: [ 401, 407, 421, 425, 429, 501 ]

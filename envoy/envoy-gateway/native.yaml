@@ -10,7 +10,8 @@ metadata:
   namespace: default
 spec:
   # By default, dynamic modules come before RBAC, so a replay would outlive a revoked grant, and before the compressor, so a stored
-  # response would keep one client's encoding. The second entry applies after the first.
+  # response would keep one client's encoding. The second entry applies after the first. Both move every dynamic module of the
+  # Gateway: one that sets a header for RBAC then comes too late.
   filterOrder:
   - { name: envoy.filters.http.dynamic_modules, after: envoy.filters.http.rbac }
   - { name: envoy.filters.http.dynamic_modules, after: envoy.filters.http.compressor }
@@ -44,6 +45,9 @@ metadata:
 spec:
   targetRefs:
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments }
+  # Without this, the extensions of the Gateway's own EnvoyExtensionPolicy are off on this route.
+  mergeType: JSONMerge
+  # This list replaces that of the Gateway's policy. Copy its entries in front of this one.
   dynamicModule:
   - name: idempotency
     filterName: idempotency
@@ -54,6 +58,8 @@ spec:
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s
+        # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
+        on_abandoned: retain
         record_ttl: 24h
         replay_statuses: [ 2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422 ]
         release_statuses: [ 401, 407, 421, 425, 429, 501 ]
@@ -61,7 +67,8 @@ spec:
       - name: payments
         match: { methods: [ POST, PATCH ], path: { prefix: /payments } }
 ---
-# The filter buffers the whole request body: keep both limits above every max_request_body_bytes.
+# The filter buffers the whole request body: keep both limits above every max_request_body_bytes. A Gateway takes only its oldest
+# ClientTrafficPolicy: if it has one, add the two fields there, and remove this one.
 apiVersion: gateway.envoyproxy.io/v1alpha1
 kind: ClientTrafficPolicy
 metadata:

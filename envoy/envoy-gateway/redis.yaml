@@ -9,11 +9,13 @@ metadata:
   namespace: default
 spec:
   # By default, Wasm filters come before RBAC, so a replay would outlive a revoked grant, and before the compressor, so a stored
-  # response would keep one client's encoding. The second entry applies after the first.
+  # response would keep one client's encoding. The second entry applies after the first. Both move every Wasm filter of the
+  # Gateway: one that sets a header for RBAC then comes too late.
   filterOrder:
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
-  # The link to Redis needs internal listeners.
+  # The link to Redis needs internal listeners. Without the runtime key, a pod that is stopping closes the link and refuses some
+  # requests with 503.
   bootstrap:
     type: Merge
     value: |
@@ -21,6 +23,10 @@ spec:
       - name: envoy.bootstrap.internal_listener
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener
+      layered_runtime:
+        layers:
+        - name: idempotency
+          static_layer: { redis.drain_close_enabled: 0 }
   provider:
     type: Kubernetes
     kubernetes:
@@ -36,6 +42,11 @@ metadata:
 spec:
   targetRefs:
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments }
+  # Without this, the extensions of the Gateway's own EnvoyExtensionPolicy are off on this route.
+  # Before Envoy Gateway 1.9, remove the field, and copy those extensions into this policy.
+  mergeType: JSONMerge
+  # This list replaces that of the Gateway's policy. Copy its entries, a WAF for example, in front of this one, and raise the index
+  # in `wasm/0` of the patches.
   wasm:
   - name: idempotency
     rootID: idempotency
@@ -54,6 +65,8 @@ spec:
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s
+        # The retry of a request that a stopping pod cut off gets 424, and doesn't run again.
+        on_abandoned: retain
         record_ttl: 24h
         replay_statuses: [ 2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422 ]
         release_statuses: [ 401, 407, 421, 425, 429, 501 ]
@@ -110,6 +123,8 @@ spec:
       path: ""
       value:
         name: idempotency_redis_proxy
+        # A stopping pod waits for all connections, except those of listeners with `worker` in this name. The link's stay open.
+        stat_prefix: idempotency_worker_link
         internal_listener: {}
         filter_chains:
         - filters:

@@ -1,7 +1,8 @@
 # Istio 1.31 or newer (Envoy 1.39): the filter as a native module at the ingress gateway, on a Redis that all its pods share.
 # docs/native.md compares the native module with the Wasm module, and says how the file gets into the gateway's pods.
 #
-# Fill in the address of Redis, and the gateway and hosts of the VirtualService.
+# Fill in the address of Redis, the gateway of the VirtualService, and the hosts there and in the rule. gateway-drain.yaml
+# lets running requests finish when a pod stops.
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
 metadata:
@@ -48,14 +49,20 @@ spec:
                 "defaults": {
                   "scope": [ { "header": "x-account-id" } ],
                   "lock_ttl": "60s",
+                  "on_abandoned": "retain",
                   "record_ttl": "24h",
                   "replay_statuses": ["2xx", "3xx", 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422],
                   "release_statuses": [401, 407, 421, 425, 429, 501]
                 },
                 "rules": [
-                  { "name": "payments", "match": { "methods": ["POST", "PATCH"], "path": { "prefix": "/payments" } } }
+                  {
+                    "name": "payments",
+                    "match": { "hosts": ["payments.example.com"], "methods": ["POST", "PATCH"], "path": { "prefix": "/payments" } }
+                  }
                 ]
               }
+            # `hosts` must have every host of the VirtualService: requests for another one run unprotected.
+            # on_abandoned: Istio kills a stopping pod after 5 s. The retry of a request that it cut off gets 424, and doesn't run again.
   # The filter buffers the whole request body: keep this above every max_request_body_bytes.
   - applyTo: LISTENER
     match: { context: GATEWAY }
@@ -63,8 +70,21 @@ spec:
       operation: MERGE
       value:
         per_connection_buffer_limit_bytes: 2097152
+  # The same over HTTP/2, where the stream's window is the limit. Istio's EDGE profile sets 64 KiB.
+  - applyTo: NETWORK_FILTER
+    match:
+      context: GATEWAY
+      listener:
+        filterChain:
+          filter:
+            name: envoy.filters.network.http_connection_manager
+    patch:
+      operation: MERGE
+      value:
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          http2_protocol_options: { initial_stream_window_size: 2097152 }
 ---
-# By default Istio retries requests that it considers unprocessed, and the filter cannot see that. Turn it off on these routes.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:
@@ -80,5 +100,7 @@ spec:
     - destination:
         host: payments.default.svc.cluster.local
         port: { number: 8080 }
-    retries: { attempts: 0 }
+    # The filter cannot see Istio's retries. These only resend what never reached the service. Istio's default also resends after a
+    # response with `grpc-status: 14`.
+    retries: { attempts: 2, retryOn: "connect-failure,refused-stream" }
     timeout: 15s

@@ -1,7 +1,9 @@
 # Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on a Redis that all its pods share. docs/howto/istio.md
 # explains it.
 #
-# Fill in REGISTRY, VERSION and sha256, the address of Redis, and the gateway and hosts of the VirtualService.
+# Fill in REGISTRY, VERSION and sha256, the address of Redis, the gateway of the VirtualService, and the hosts there and in the rule.
+#
+# Patch the gateway's pods with gateway-drain.yaml. Without it, a pod that is stopping refuses some requests with 503.
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
 metadata:
@@ -55,14 +57,20 @@ spec:
                   "defaults": {
                     "scope": [ { "header": "x-account-id" } ],
                     "lock_ttl": "60s",
+                    "on_abandoned": "retain",
                     "record_ttl": "24h",
                     "replay_statuses": ["2xx", "3xx", 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422],
                     "release_statuses": [401, 407, 421, 425, 429, 501]
                   },
                   "rules": [
-                    { "name": "payments", "match": { "methods": ["POST", "PATCH"], "path": { "prefix": "/payments" } } }
+                    {
+                      "name": "payments",
+                      "match": { "hosts": ["payments.example.com"], "methods": ["POST", "PATCH"], "path": { "prefix": "/payments" } }
+                    }
                   ]
                 }
+              # `hosts` must have every host of the VirtualService: requests for another one run unprotected.
+              # on_abandoned: Istio kills a stopping pod after 5 s. The retry of a request that it cut off gets 424, and doesn't run again.
   # The filter, at the end of the chain: behind Istio's own jwt_authn, ext_authz and RBAC filters, so that a replay does not
   # outlive a revoked grant.
   - applyTo: HTTP_FILTER
@@ -82,8 +90,9 @@ spec:
         config_discovery:
           config_source:
             ads: {}
-            # No timeout: the listener opens only with the filter.
+            # No timeout: the listener waits for the download. If that fails, a new pod answers every request with 500.
             initial_fetch_timeout: 0s
+          # Only Wasm, so that a running pod keeps its module after a failed download.
           type_urls: [ type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm ]
   # The filter buffers the whole request body: keep this above every max_request_body_bytes.
   - applyTo: LISTENER
@@ -92,6 +101,20 @@ spec:
       operation: MERGE
       value:
         per_connection_buffer_limit_bytes: 2097152
+  # The same over HTTP/2, where the stream's window is the limit. Istio's EDGE profile sets 64 KiB.
+  - applyTo: NETWORK_FILTER
+    match:
+      context: GATEWAY
+      listener:
+        filterChain:
+          filter:
+            name: envoy.filters.network.http_connection_manager
+    patch:
+      operation: MERGE
+      value:
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          http2_protocol_options: { initial_stream_window_size: 2097152 }
   # The link to Redis, inside this Envoy. Istio's bootstrap already enables internal listeners.
   - applyTo: LISTENER
     match: { context: GATEWAY }
@@ -153,8 +176,9 @@ spec:
       operation: ADD
       value:
         name: idempotency-redis
-        # One Redis or Valkey outside the mesh, or in a namespace without sidecars: this connection does not use Istio's mTLS.
-        # envoy/redis-tls.yaml shows how to add a password and TLS.
+        # One Redis or Valkey without a sidecar: this cluster does not use Istio's mTLS. envoy/redis-tls.yaml shows how to add a password
+        # and TLS. For a Redis in the mesh that has no password, remove this patch, and name Istio's own cluster in catch_all_route:
+        #   outbound|6379||redis.idempotency.svc.cluster.local
         type: STRICT_DNS
         connect_timeout: 1s
         load_assignment:
@@ -165,7 +189,6 @@ spec:
                 address:
                   socket_address: { address: redis.idempotency.svc.cluster.local, port_value: 6379 }
 ---
-# By default Istio retries requests that it considers unprocessed, and the filter cannot see that. Turn it off on these routes.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:
@@ -181,5 +204,7 @@ spec:
     - destination:
         host: payments.default.svc.cluster.local
         port: { number: 8080 }
-    retries: { attempts: 0 }
+    # The filter cannot see Istio's retries. These only resend what never reached the service. Istio's default also resends after a
+    # response with `grpc-status: 14`.
+    retries: { attempts: 2, retryOn: "connect-failure,refused-stream" }
     timeout: 15s

@@ -10,9 +10,11 @@
 
 - {{redis_cluster}}
 --- # listener_prefix
+--- # listener_stats
 --- # cluster_prefix
 --- # proxy_listener
 name: {{listener_prefix}}redis_proxy
+{{listener_stats}}
 internal_listener: {}
 filter_chains:
 - filters:

@@ -7,6 +7,7 @@
 --- # deployment
 # All pods share the records.
 replicas: 2
+--- # merge_note
 --- # backends
 # It needs extensionApis.enableExtensionBackends.
 backends:

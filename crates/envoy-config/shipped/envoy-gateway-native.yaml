@@ -11,7 +11,8 @@ metadata:
   namespace: default
 spec:
   # By default, dynamic modules come before RBAC, so a replay would outlive a revoked grant, and before the compressor, so a stored
-  # response would keep one client's encoding. The second entry applies after the first.
+  # response would keep one client's encoding. The second entry applies after the first. Both move every dynamic module of the
+  # Gateway: one that sets a header for RBAC then comes too late.
   filterOrder:
   - { name: envoy.filters.http.dynamic_modules, after: envoy.filters.http.rbac }
   - { name: envoy.filters.http.dynamic_modules, after: envoy.filters.http.compressor }
@@ -45,6 +46,8 @@ metadata:
 spec:
   targetRefs:
   - { group: gateway.networking.k8s.io, kind: HTTPRoute, name: payments }
+  {{merge}}
+  # This list replaces that of the Gateway's policy. Copy its entries in front of this one.
   dynamicModule:
   - name: idempotency
     filterName: idempotency
@@ -52,7 +55,8 @@ spec:
     config:
       {{plugin}}
 ---
-# The filter buffers the whole request body: keep both limits above every max_request_body_bytes.
+# The filter buffers the whole request body: keep both limits above every max_request_body_bytes. A Gateway takes only its oldest
+# ClientTrafficPolicy: if it has one, add the two fields there, and remove this one.
 apiVersion: gateway.envoyproxy.io/v1alpha1
 kind: ClientTrafficPolicy
 metadata:
@@ -63,5 +67,6 @@ spec:
   - { group: gateway.networking.k8s.io, kind: Gateway, name: eg }
   connection: { bufferLimit: 2Mi }
   http2: { initialStreamWindowSize: 2Mi }
+--- # merge_note
 --- # store
 redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:" }

@@ -4,7 +4,8 @@
 # Fill in REGISTRY, VERSION and sha256, the address of Redis, and the names of the Gateway (eg), its listener (http) and the
 # HTTPRoute (payments), all in the namespace default here.
 --- # internal_listeners
-# The link to Redis needs internal listeners.
+# The link to Redis needs internal listeners. Without the runtime key, a pod that is stopping closes the link and refuses some
+# requests with 503.
 bootstrap:
   type: Merge
   value: |
@@ -12,6 +13,13 @@ bootstrap:
     - name: envoy.bootstrap.internal_listener
       typed_config:
         "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener
+    layered_runtime:
+      layers:
+      - name: idempotency
+        static_layer: { redis.drain_close_enabled: 0 }
+--- # listener_stats
+# A stopping pod waits for all connections, except those of listeners with `worker` in this name. The link's stay open.
+stat_prefix: idempotency_worker_link
 --- # deployment
 # All pods share the records.
 replicas: 2

@@ -20,9 +20,22 @@ spec:
       operation: MERGE
       value:
         per_connection_buffer_limit_bytes: 2097152
+  # The same over HTTP/2, where the stream's window is the limit. Istio's EDGE profile sets 64 KiB.
+  - applyTo: NETWORK_FILTER
+    match:
+      context: GATEWAY
+      listener:
+        filterChain:
+          filter:
+            name: envoy.filters.network.http_connection_manager
+    patch:
+      operation: MERGE
+      value:
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          http2_protocol_options: { initial_stream_window_size: 2097152 }
   {{link_patches}}
 ---
-# By default Istio retries requests that it considers unprocessed, and the filter cannot see that. Turn it off on these routes.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:
@@ -38,7 +51,9 @@ spec:
     - destination:
         host: payments.default.svc.cluster.local
         port: { number: 8080 }
-    retries: { attempts: 0 }
+    # The filter cannot see Istio's retries. These only resend what never reached the service. Istio's default also resends after a
+    # response with `grpc-status: 14`.
+    retries: { attempts: 2, retryOn: "connect-failure,refused-stream" }
     timeout: 15s
 --- # filter_patches
 # The filter's configuration.
@@ -59,8 +74,9 @@ spec:
       config_discovery:
         config_source:
           ads: {}
-          # No timeout: the listener opens only with the filter.
+          # No timeout: the listener waits for the download. If that fails, a new pod answers every request with 500.
           initial_fetch_timeout: 0s
+        # Only Wasm, so that a running pod keeps its module after a failed download.
         type_urls: [ type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm ]
 --- # place
 context: GATEWAY
@@ -74,10 +90,10 @@ listener:
 --- # about
 # Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on its embedded store. docs/howto/istio.md explains it.
 #
-# For one gateway pod: each pod has its own store, and a retry that reaches another pod runs again. Use envoyfilter-redis.yaml
-# for several pods.
+# For one gateway pod: each pod has its own store, and a retry that reaches another pod runs again, also after a rollout. Use
+# envoyfilter-redis.yaml for several pods.
 #
-# Fill in REGISTRY, VERSION and sha256, and the gateway and hosts of the VirtualService.
+# Fill in REGISTRY, VERSION and sha256, the gateway of the VirtualService, and the hosts there and in the rule.
 --- # link_patches
 --- # code
 # The Istio agent extracts the module from the image, verifies it, and gives Envoy a file.
@@ -97,12 +113,18 @@ remote:
   "defaults": {
     "scope": [ { "header": "x-account-id" } ],
     "lock_ttl": "60s",
+    "on_abandoned": "retain",
     "record_ttl": "24h",
     "replay_statuses": ["2xx", "3xx", 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422],
     "release_statuses": [401, 407, 421, 425, 429, 501]
   },
   "rules": [
-    { "name": "payments", "match": { "methods": ["POST", "PATCH"], "path": { "prefix": "/payments" } } }
+    {
+      "name": "payments",
+      "match": { "hosts": ["payments.example.com"], "methods": ["POST", "PATCH"], "path": { "prefix": "/payments" } }
+    }
   ]
 }
 --- # plugin_notes
+# `hosts` must have every host of the VirtualService: requests for another one run unprotected.
+# on_abandoned: Istio kills a stopping pod after 5 s. The retry of a request that it cut off gets 424, and doesn't run again.

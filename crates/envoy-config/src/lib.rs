@@ -22,6 +22,8 @@ pub const SNIPPET: &str = include_str!("../parts/snippet.yaml");
 pub const RUN: &str = include_str!("../parts/run.yaml");
 const LEAST_PRIVILEGE: &str = include_str!("../shipped/least-privilege.yaml");
 const DETACHED: &str = include_str!("../shipped/detached.yaml");
+const MESH: &str = include_str!("../parts/mesh.yaml");
+const ISTIO_PLUGIN: &str = include_str!("../shipped/istio-plugin.yaml");
 const ISTIO: &str = include_str!("../shipped/istio.yaml");
 const ENVOY_GATEWAY: &str = include_str!("../shipped/envoy-gateway.yaml");
 
@@ -44,18 +46,23 @@ pub const SHIPPED: &[(&str, &[&str])] = &[
     ("envoy/istio/envoyfilter-embedded.yaml", &[ISTIO]),
     ("envoy/istio/envoyfilter-redis.yaml", &[ISTIO, LINK, include_str!("../shipped/istio-redis.yaml")]),
     ("envoy/istio/envoyfilter-native.yaml", &[NATIVE, ISTIO, include_str!("../shipped/istio-native.yaml")]),
-    ("envoy/envoy-gateway/embedded.yaml", &[ENVOY_GATEWAY]),
+    ("envoy/istio/wasmplugin.yaml", &[MESH, ISTIO_PLUGIN]),
+    (
+        "envoy/istio/trafficextension.yaml",
+        &[MESH, ISTIO_PLUGIN, include_str!("../shipped/istio-extension.yaml")],
+    ),
+    ("envoy/envoy-gateway/embedded.yaml", &[MESH, ENVOY_GATEWAY]),
     (
         "envoy/envoy-gateway/native.yaml",
-        &[ENVOY_GATEWAY, include_str!("../shipped/envoy-gateway-native.yaml")],
+        &[MESH, ENVOY_GATEWAY, include_str!("../shipped/envoy-gateway-native.yaml")],
     ),
     (
         "envoy/envoy-gateway/redis.yaml",
-        &[ENVOY_GATEWAY, LINK, include_str!("../shipped/envoy-gateway-redis.yaml")],
+        &[MESH, ENVOY_GATEWAY, LINK, include_str!("../shipped/envoy-gateway-redis.yaml")],
     ),
     (
         "envoy/envoy-gateway/backends.yaml",
-        &[ENVOY_GATEWAY, include_str!("../shipped/envoy-gateway-backends.yaml")],
+        &[MESH, ENVOY_GATEWAY, include_str!("../shipped/envoy-gateway-backends.yaml")],
     ),
     ("deploy/envoy.yaml", &[LINK, include_str!("../shipped/compose.yaml")]),
 ];

@@ -1,0 +1,81 @@
+//! The files of `envoy/envoy-gateway/`.
+
+use serde_json::{Value, json};
+
+use testkit::mesh::Role;
+use testkit::mesh_site::{Site, payment, resource, secret, workload};
+use testkit::*;
+
+use super::{PASSWORD, assert_cut_off_payment_runs_once, file, linked_site, native_file, site_with};
+
+/// The Gateway's own policy, which refuses requests with the header `x-blocked`.
+fn firewall() -> Value {
+    let script = r#"function envoy_on_request(request)
+        if request:headers():get("x-blocked") then request:respond({[":status"] = "403"}, "firewall") end
+    end"#;
+    let target = json!({"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": "eg"});
+    let spec = json!({"targetRefs": [target], "lua": [{"type": "Inline", "inline": script}]});
+    resource("EnvoyExtensionPolicy", "default", "firewall", spec)
+}
+
+async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
+    site.cluster.apply([firewall()]);
+    let pod = site.pod(&workload(Role::EnvoyGateway)).await;
+    site.assert_protects(&pod).await;
+    let key = unique_key();
+    let blocked = ask(&pod, Protocol::Http1, &payment(&key).header("x-blocked", "1")).await;
+    assert_eq!((blocked.text().as_str(), site.origin.executions_of(&key)), ("firewall", 0));
+    // The policy belongs to the route, so it has no hosts by which a client could leave the rule.
+    assert_eq!(
+        ask(&pod, Protocol::Http1, &Request::post("/payments").authority("other.example.com")).await.status,
+        400
+    );
+    pod
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_policy_protects_and_keeps_the_gateways_own_extensions() {
+    assert_protects_behind_the_firewall(&mut site_with(file("envoy-gateway/embedded")).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
+    let redis = Redis::start().await;
+    let mut site = linked_site(file("envoy-gateway/redis"), &redis).await;
+    let first = assert_protects_behind_the_firewall(&mut site).await;
+    let second = site.pod(&workload(Role::EnvoyGateway)).await;
+    site.roll_out(first, &second).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_native_module_protects_without_a_patch_policy() {
+    let redis = Redis::start().await;
+    let mut site = site_with(native_file("envoy-gateway/native", &redis).await).await;
+    site.cluster.push_image("REGISTRY/envoy-idempotency-native:VERSION", native::folder());
+    site.cluster.apply([secret("envoy-gateway-system", "idempotency-redis", "password", PASSWORD)]);
+    let pod = assert_protects_behind_the_firewall(&mut site).await;
+    assert_cut_off_payment_runs_once(&site, &redis, site.pod(&workload(Role::EnvoyGateway)).await, &pod)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
+    let redis = Redis::start().await;
+    let webdis = Webdis::start(redis.addr()).await;
+    let site_of = async |alias: &str| {
+        let mut resources = file("envoy-gateway/backends");
+        replace_text(&mut resources, "250ms", "8s");
+        resources[1]["spec"]["backends"][0]["name"] = json!(alias);
+        let mut site = site_with(resources).await;
+        site.cluster.apply([resource("Service", "default", "webdis", json!({"ports": [{"port": 7379}]}))]);
+        site.cluster.set_endpoints("webdis.default.svc.cluster.local", &[webdis.addr()]);
+        site
+    };
+    assert_protects_behind_the_firewall(&mut site_of("records").await).await;
+    assert!(redis.command("KEYS *").await.contains("idem:"));
+
+    let (renamed, key) = (site_of("other").await, unique_key());
+    let pod = renamed.pod(&workload(Role::EnvoyGateway)).await;
+    let refused = ask(&pod, Protocol::Http1, &payment(&key)).await;
+    assert_eq!((refused.kind(), renamed.origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+}
