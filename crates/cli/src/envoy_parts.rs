@@ -1,9 +1,10 @@
 //! Fills in the parts of Envoy's configuration that `envoy-snippet` and `run` have in common.
 
 use envoy_configuration::Parts;
-use idempotency::config::{Config, RedisConfig};
+use idempotency::config::{Config, RedisConfig, StoreConfig};
 
-use crate::address::Address;
+use crate::address::{Address, Protocol};
+use crate::exit::Failure;
 use crate::validate::surroundings::variables;
 
 /// The listener's buffer for a request, unless a rule needs more.
@@ -42,6 +43,33 @@ pub fn set_redis(parts: &mut Parts, addresses: &[Address], login: Option<Login<'
     if let Some(ca) = ca {
         parts.set("sni", sni(addresses)).set("ca", format!("{ca:?}")).choose("redis_tls", "tls");
     }
+}
+
+/// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.
+pub fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
+    const OPTION: &str = "--store-service";
+    let has_service = matches!(&config.store, StoreConfig::Redis(redis) if redis.service.is_some());
+    match (given, has_service) {
+        (None, false) => Ok(None),
+        (None, true) => {
+            Err(Failure::usage(format!("the configuration has store.redis.service: add {OPTION} HOST:PORT")))
+        }
+        (Some(_), false) => {
+            Err(Failure::usage(format!("{OPTION} needs a configuration with store.redis.service")))
+        }
+        (Some(text), true) => match Address::parse(OPTION, text, Protocol::Http)? {
+            address if address.is_tls => {
+                Err(Failure::usage(format!("{OPTION}: the store service has no TLS: give HOST:PORT")))
+            }
+            address => Ok(Some(address)),
+        },
+    }
+}
+
+/// Puts the cluster of the store service in the place of the link.
+pub fn set_store_service(parts: &mut Parts, address: Address) {
+    set_redis(parts, &[address], None, None);
+    parts.choose("link_clusters", "service_cluster");
 }
 
 /// Sets the names of which the certificate of Redis must have one.

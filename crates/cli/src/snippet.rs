@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use envoy_configuration::{EXECUTION, GATEWAY, LINK, NATIVE, Parts, REDIS_CLUSTER, SNIPPET};
-use idempotency::config::{Config, InFlight, StoreConfig};
+use envoy_configuration::{
+    EXECUTION, GATEWAY, LINK, NATIVE, Parts, REDIS_CLUSTER, SNIPPET, SNIPPET_ADDITIONS,
+};
+use idempotency::config::{BodyFrom, Config, InFlight, StoreConfig};
 
 use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
@@ -40,6 +42,9 @@ pub struct Args {
     /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     redis: Vec<String>,
+    /// The address of `idempotency serve-store`, for a configuration with store.redis.service.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["redis", "tls", "password_file", "topology"])]
+    store_service: Option<String>,
     /// Connect to Redis with TLS.
     #[arg(long)]
     tls: bool,
@@ -119,8 +124,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if topology == Topology::RedisCluster {
         files.push(REDIS_CLUSTER);
     }
+    let service = envoy_parts::store_service(args.store_service.as_deref(), &config)?;
     let has_gateway = matches!(&config.store, StoreConfig::Redis(redis) if redis.gateway.is_some());
-    if has_gateway {
+    let is_http = has_gateway || service.is_some();
+    if is_http {
         files.push(GATEWAY);
     }
     let longest_execution = longest_execution(&config);
@@ -132,7 +139,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if is_native {
         files.push(NATIVE);
     }
-    files.push(SNIPPET);
+    files.extend([SNIPPET, SNIPPET_ADDITIONS]);
     let mut parts = Parts::new(&files);
     parts.set("plugin", json.trim());
     let built = if is_native { "libidempotency.so" } else { "idempotency.wasm" };
@@ -145,7 +152,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     envoy_parts::set_environment(&mut parts, &config);
     if let (StoreConfig::Redis(redis), false) = (&config.store, is_native) {
         envoy_parts::set_link(&mut parts, redis, topology == Topology::RedisCluster);
-        set_redis(&mut parts, args, has_gateway)?;
+        match service {
+            Some(address) => envoy_parts::set_store_service(&mut parts, address),
+            None => set_redis(&mut parts, args, has_gateway)?,
+        }
+    }
+    if config.body_from == BodyFrom::Reader && !is_native {
+        parts.choose("filter_in_front", "snippet_reader");
     }
     if let (Some(cluster), Some(longest)) = (&config.execute_cluster, longest_execution) {
         parts.set("execution_name", cluster);
@@ -167,7 +180,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     set_surroundings(&mut parts, args, &config)?;
     let text = parts.text(match (args.whole, needs_listeners) {
         (true, _) => "file",
-        (false, _) if has_gateway && !has_listener => "snippet_gateway",
+        (false, _) if is_http && !has_listener => "snippet_gateway",
         (false, true) => "snippet",
         (false, false) => "snippet_filter",
     });

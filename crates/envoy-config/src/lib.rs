@@ -18,6 +18,8 @@ pub const REDIS_CLUSTER: &str = include_str!("../shipped/redis-cluster.yaml");
 pub const NATIVE: &str = include_str!("../shipped/native.yaml");
 /// What `idempotency envoy-snippet` prints.
 pub const SNIPPET: &str = include_str!("../parts/snippet.yaml");
+/// What it adds for the store service and the body reader.
+pub const SNIPPET_ADDITIONS: &str = include_str!("../parts/snippet-additions.yaml");
 /// What `idempotency run` gives to Envoy.
 pub const RUN: &str = include_str!("../parts/run.yaml");
 const LEAST_PRIVILEGE: &str = include_str!("../shipped/least-privilege.yaml");
