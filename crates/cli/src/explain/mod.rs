@@ -90,7 +90,9 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let config = manifest::load(&args.file, args.filter.as_deref())?.config;
+    let mut config = manifest::load(&args.file, args.filter.as_deref())?.config;
+    // There is no reader here, and the body gives the same result on either way.
+    config.body_from = idempotency::config::BodyFrom::Envoy;
     let request = Request::new(args)?;
     let report = explain(&config, &request)?;
     if output.json {

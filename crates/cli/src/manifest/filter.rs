@@ -1,5 +1,7 @@
 //! An instance of the module, and the kind of resource that loads it.
 
+use idempotency::config::is_body_reader;
+
 use super::node::Node;
 use super::plugin::Plugin;
 
@@ -48,6 +50,16 @@ impl Filter {
     pub fn new(name: &str, host: Host, path: String, settings: Node, plugin: Plugin) -> Self {
         let (name, is_native) = (name.to_owned(), path.contains(NATIVE));
         Self { name, host, is_native, path, settings, plugin, chain: None, insertion: None, matcher: None }
+    }
+
+    /// The native module has no such role, so its loader gets to refuse it.
+    pub(super) fn is_reader(&self) -> bool {
+        !self.is_native && is_body_reader(&self.plugin.json)
+    }
+
+    /// Its index in the list of an `EnvoyExtensionPolicy`.
+    pub fn index_in_policy(&self) -> Option<usize> {
+        self.path.rsplit(['[', ']']).nth(1)?.parse().ok()
     }
 }
 

@@ -12,6 +12,8 @@ pub struct Manifest {
     pub filters: Vec<Filter>,
     /// The instances of the module in a link of version 0.1.0.
     pub link_filters: Vec<Filter>,
+    /// The instances of the module that copy bodies for a filter.
+    pub readers: Vec<Filter>,
     pub chains: Vec<Chain>,
     pub listeners: Vec<Placed>,
     pub clusters: Vec<Placed>,
@@ -41,6 +43,11 @@ pub struct Chain {
 }
 
 impl Chain {
+    /// A bare list of filters has no settings of a connection manager.
+    pub fn is_manager(&self) -> bool {
+        self.manager.get("stat_prefix").is_some() || self.manager.get("@type").is_some()
+    }
+
     /// Returns each filter's configuration type (or its name as a fallback) and line, in order.
     pub fn kinds(&self) -> Vec<(String, usize)> {
         self.manager
@@ -267,6 +274,7 @@ impl Manifest {
         }
         mesh::apply_patches(&self.resources, &mut self.filters);
         self.link_filters = self.filters.extract_if(.., |filter| filter.plugin.is_of_link()).collect();
+        self.readers = self.filters.extract_if(.., |filter| filter.is_reader()).collect();
     }
 }
 

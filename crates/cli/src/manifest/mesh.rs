@@ -45,17 +45,17 @@ pub fn filter_name(policy: &Placed, index: usize) -> String {
     format!("envoy.filters.http.wasm/{}/wasm/{index}", policy_name(policy))
 }
 
-/// Returns Envoy Gateway's cluster name for a policy's backend on the Gateway that `patch` targets.
-pub fn backend_cluster(policy: &Placed, alias: &str, patch: &Placed) -> Option<String> {
-    let gateway = patch.node.at(&["spec", "targetRef", "name"])?.text()?;
-    Some(format!("{}/backend/{alias}/gateway/{}/{gateway}/0", policy_name(policy), namespace(patch)))
+/// Returns how Envoy Gateway's cluster names for a policy's backend begin. `NAMESPACE/GATEWAY/0` follows.
+pub fn backend_prefix(policy: &Placed, alias: &str) -> String {
+    format!("{}/backend/{alias}/gateway/", policy_name(policy))
 }
 
 fn policy_name(policy: &Placed) -> String {
     format!("envoyextensionpolicy/{}/{}", namespace(policy), policy.identity().0)
 }
 
-fn namespace(resource: &Placed) -> &str {
+/// The namespace of a resource, where `kubectl` is given none.
+pub fn namespace(resource: &Placed) -> &str {
     let (_, namespace) = resource.identity();
     if namespace.is_empty() { "default" } else { namespace }
 }
@@ -65,8 +65,9 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
     let policies = resources.iter().filter(|resource| resource.kind() == "EnvoyExtensionPolicy");
     for policy in policies {
         for filter in filters.iter_mut().filter(|filter| filter.path.starts_with(&policy.path)) {
-            let index = filter.path.rsplit(['[', ']']).nth(1).and_then(|index| index.parse().ok());
-            let Some(name) = index.map(|index| filter_name(policy, index)) else { continue };
+            let Some(name) = filter.index_in_policy().map(|index| filter_name(policy, index)) else {
+                continue;
+            };
             if filter.host != Host::EnvoyGateway || filter.is_native {
                 continue;
             }

@@ -10,6 +10,7 @@ mod mesh;
 mod node;
 mod parse;
 mod placed;
+mod places;
 mod plugin;
 mod syntax;
 mod yaml;
@@ -22,7 +23,7 @@ use idempotency::config::{self, Config};
 
 pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};
-pub use mesh::{backend_cluster, filter_name, operations};
+pub use mesh::{backend_prefix, filter_name, namespace, operations};
 pub use node::Node;
 pub use placed::Placed;
 pub use plugin::Plugin;
@@ -88,7 +89,8 @@ impl File {
 
     /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, Failure> {
-        let mut filters = self.manifest()?.filters;
+        let Manifest { mut filters, readers, .. } = self.manifest()?;
+        let names_reader = readers.iter().any(|reader| filter.is_none_or(|name| name == reader.name));
         filters.retain(|found| filter.is_none_or(|name| name == found.name));
         // What a module is loaded with counts before a ConfigMap that only holds a configuration.
         if filters.iter().any(|found| found.host != Host::None) {
@@ -101,7 +103,12 @@ impl File {
             return Err(Failure::usage(message));
         }
         let only = filters.pop().map(|found| found.plugin);
-        only.ok_or_else(|| Failure::usage(format!("{}: there is no such filter in it", self.name)))
+        let absent = if names_reader {
+            "this is a body reader, which has no rules: give the configuration of the filter behind it"
+        } else {
+            "there is no such filter in it"
+        };
+        only.ok_or_else(|| Failure::usage(format!("{}: {absent}", self.name)))
     }
 
     /// The loader's messages about a configuration in this file, each with its line.
@@ -188,7 +195,7 @@ fn without_mark(bytes: &[u8]) -> &[u8] {
 
 /// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
 fn is_plugin(documents: &[Node], is_json: bool) -> bool {
-    const OWN: [&str; 3] = ["store", "rules", "defaults"];
+    const OWN: [&str; 4] = ["store", "rules", "defaults", "role"];
     const MARKS: [&str; 11] = [
         "configs",
         "static_resources",

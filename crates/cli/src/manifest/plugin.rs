@@ -79,7 +79,8 @@ impl Plugin {
         let Some(tree) = &plugin.tree else {
             return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
         };
-        tree.get("store").and(tree.get("rules"))?;
+        let role = tree.get("role").filter(|role| role.text() == Some("body_reader"));
+        tree.get("store").and(tree.get("rules")).or(role)?;
         Some(if is_meant_as_json { plugin } else { Self::of_yaml(tree.clone()) })
     }
 
@@ -136,9 +137,10 @@ impl Plugin {
     }
 }
 
-/// Whether a configuration belongs to this filter, or to the Redis link of version 0.1.
+/// Whether a configuration belongs to this filter, to its body reader, or to the Redis link of version 0.1.
 pub fn is_ours(configuration: &[u8]) -> bool {
     let text = String::from_utf8_lossy(configuration);
     text.contains("request_end_hold")
+        || (text.contains("role") && text.contains("body_reader"))
         || (text.contains("\"rules\"") && (text.contains("\"store\"") || text.contains("\"scope\"")))
 }

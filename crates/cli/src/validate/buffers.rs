@@ -54,15 +54,16 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
         }
     }
     let has = |wanted: &str| limits.iter().any(|(name, ..)| *name == wanted);
-    if filter.host == Host::EnvoyGateway && !has("per_connection_buffer_limit_bytes") && !has("bufferLimit") {
+    let is_raised = has("per_connection_buffer_limit_bytes") || has("bufferLimit");
+    if filter.host == Host::EnvoyGateway && !is_raised && largest > GATEWAYS_BUFFER {
         report.warn(
             "buffer-limit",
             (&filter.path, filter.settings.line),
             format!(
                 "nothing in this file raises the listener's buffer: Envoy Gateway sets {GATEWAYS_BUFFER} bytes, and larger \
-                 requests get 413 before the filter can read them"
+                 requests are refused before the filter can read them"
             ),
-            "set it in an EnvoyPatchPolicy, as in envoy/envoy-gateway/, or as connection.bufferLimit of a ClientTrafficPolicy",
+            "set connection.bufferLimit and http2.initialStreamWindowSize in a ClientTrafficPolicy, or patch the listener",
         );
     }
 }
@@ -84,8 +85,9 @@ fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
             ("initialStreamWindowSize", spec.at(&["http2", "initialStreamWindowSize"])),
         ],
         "EnvoyFilter" => {
-            let patches = spec.list("configPatches").iter();
-            patches.map(|patch| (BUFFER, patch.at(&["patch", "value", BUFFER]))).collect()
+            let values = spec.list("configPatches").iter().filter_map(|patch| patch.at(&["patch", "value"]));
+            let window = ["typed_config", "http2_protocol_options", WINDOW];
+            values.flat_map(|value| [(BUFFER, value.get(BUFFER)), (WINDOW, value.at(&window))]).collect()
         }
         _ => Vec::new(),
     };
@@ -115,8 +117,8 @@ fn too_small(name: &str, room: u64, largest: u64, at: (&str, usize), report: &mu
         "buffer-limit",
         at,
         format!(
-            "{name}: Envoy holds {room} bytes of a request, and max_request_body_bytes is {largest}: Envoy answers 413 \
-             before the filter can"
+            "{name}: Envoy holds {room} bytes of a request, and max_request_body_bytes is {largest}: a larger request is \
+             refused before the filter can read it"
         ),
         format!("raise {name} above every max_request_body_bytes"),
     );

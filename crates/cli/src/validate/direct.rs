@@ -112,7 +112,7 @@ impl Check<'_> {
     }
 
     fn earlier_filters(&mut self, filter: &Filter, chain: &Chain, place: usize) {
-        for (kind, line) in reroute::unnoticed(filter, chain, place) {
+        for (kind, line) in reroute::unnoticed(self.manifest, filter, chain, place) {
             self.report.error(
                 "direct-route",
                 (&chain.path, line),
@@ -173,14 +173,7 @@ impl Check<'_> {
     }
 
     fn covers(&self, route: &Node) -> bool {
-        let metadata = route.at(&["metadata", "filter_metadata", "idempotency"]);
-        if metadata.is_some_and(|metadata| metadata.flag("off") || metadata.flag("false")) {
-            return false;
-        }
-        let named = metadata.and_then(|metadata| metadata.text_of("rule"));
-        self.rules
-            .iter()
-            .any(|rule| named.map_or_else(|| routes::may_cover(rule, route), |name| rule.name == name))
+        self.rules.iter().any(|rule| routes::applies(rule, route))
     }
 
     /// Checks a route's action or a weighted cluster, whose `setting` names the cluster.

@@ -9,7 +9,7 @@ use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";
 
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
-    if filter.host == Host::None || filter.is_native {
+    if filter.host == Host::None || filter.is_native || redis.service.is_some() {
         return;
     }
     let here = (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster"));
@@ -24,15 +24,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         return;
     }
     let Some(cluster) = manifest.cluster(&redis.cluster) else {
-        if super::mesh::check_backend(manifest, redis, here, report) {
-            return;
+        if !super::mesh::check_cluster(manifest, filter, redis, here, report) {
+            let advice = match filter.host {
+                Host::Istio | Host::EnvoyGateway => super::mesh::USE_SERVICE,
+                Host::None | Host::Envoy => SEE,
+            };
+            no_cluster(manifest, redis, here, advice, report);
         }
-        let meant = did_you_mean(&redis.cluster, manifest.clusters.iter().map(Placed::name));
-        let message = format!(
-            "store.redis.cluster names {}, and there is no cluster of that name{meant}",
-            redis.cluster
-        );
-        report.missing(manifest, "redis-cluster", here, message, SEE);
         return;
     };
     if redis.gateway.is_some() {
@@ -107,6 +105,19 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     check_proxy(manifest, &listener.path, proxy, redis, report);
 }
 
+pub fn no_cluster(
+    manifest: &Manifest,
+    redis: &RedisConfig,
+    at: (&str, usize),
+    advice: &str,
+    report: &mut Report,
+) {
+    let meant = did_you_mean(&redis.cluster, manifest.clusters.iter().map(Placed::name));
+    let message =
+        format!("store.redis.cluster names {}, and there is no cluster of that name{meant}", redis.cluster);
+    report.missing(manifest, "redis-cluster", at, message, advice);
+}
+
 fn redis_proxy(listener: &Node) -> Option<&Node> {
     let mut filters = network_filters(listener).filter_map(|filter| filter.get("typed_config")?.typed());
     filters.find(|(kind, _)| *kind == "RedisProxy").map(|(_, proxy)| proxy)
@@ -167,7 +178,7 @@ fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, repor
     }
 }
 
-fn sends_tcp(cluster: &Node) -> bool {
+pub fn sends_tcp(cluster: &Node) -> bool {
     let upstream = cluster.at(&["upstream_config", "typed_config"]).and_then(Node::typed);
     upstream.is_some_and(|(kind, _)| kind == "TcpConnectionPoolProto")
 }

@@ -19,16 +19,11 @@ const ADVICE: &str =
 const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(extension) = &filter.matcher else { return };
-    let Some(matcher) = extension.get("xds_matcher").or_else(|| extension.get("matcher")) else { return };
+    let Some(matcher) = filter.matcher.as_ref().and_then(conditions) else { return };
     let at = (filter.path.as_str(), matcher.line);
     for rule in active(config) {
         let name = &rule.name;
-        // The filter refuses case variants of a method, which a service may treat as equal.
-        let methods =
-            rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
-        let found = methods.into_iter().find_map(|method| Some((skipped(matcher, rule, &method)?, method)));
-        let message = match found {
+        let message = match skipped_request(matcher, rule) {
             None => continue,
             Some((Skipped::Covered(path), method)) => {
                 format!(
@@ -44,6 +39,26 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
         };
         report.error("matcher-skips", at, message, ADVICE);
     }
+}
+
+/// The matcher of an `ExtensionWithMatcher`.
+pub fn conditions(extension: &Node) -> Option<&Node> {
+    extension.get("xds_matcher").or_else(|| extension.get("matcher"))
+}
+
+/// The line of an instance's matcher, and a rule whose requests it may skip.
+pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, &'c str)> {
+    let matcher = conditions(instance.matcher.as_ref()?)?;
+    let rule = active(config).find(|rule| skipped_request(matcher, rule).is_some())?;
+    Some((matcher.line, &rule.name))
+}
+
+/// A request of the rule that may be skipped, and its method.
+fn skipped_request(matcher: &Node, rule: &Rule) -> Option<(Skipped, String)> {
+    // The filter refuses case variants of a method, which a service may treat as equal.
+    let mut methods =
+        rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
+    methods.find_map(|method| Some((skipped(matcher, rule, &method)?, method)))
 }
 
 /// A request that may skip the filter although a rule covers it.

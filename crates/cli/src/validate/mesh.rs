@@ -1,17 +1,22 @@
 //! Checks that mesh resources agree on names and namespaces.
 
+use std::collections::BTreeSet;
+use std::num::NonZeroU16;
+
 use idempotency::config::RedisConfig;
 
 use super::Report;
-use crate::manifest::{Manifest, Node, Placed, backend_cluster, filter_name};
+use super::istio::ROOT_NAMESPACE;
+use crate::manifest::{Filter, Host, Manifest, Node, Placed, backend_prefix, filter_name, namespace};
+
+pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/store-service.md) or store.redis.gateway; only a patch can add the link";
 
 pub fn check(manifest: &Manifest, report: &mut Report) {
     for patch in manifest.of_kind("EnvoyPatchPolicy") {
         check_patches(manifest, patch, report);
     }
     for policy in manifest.of_kind("EnvoyExtensionPolicy").chain(manifest.of_kind("EnvoyPatchPolicy")) {
-        let targets = policy.node.list_at(&["spec", "targetRefs"]).iter();
-        for target in targets.chain(policy.node.at(&["spec", "targetRef"])) {
+        for target in policy.targets() {
             check_target(manifest, policy, target, report);
         }
     }
@@ -20,26 +25,65 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
     }
 }
 
-/// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns `false` if it names no backend in this file.
-pub fn check_backend(
+/// Checks the name of a store's cluster that is not in the file. Returns `false` if the mesh does not make that cluster.
+pub fn check_cluster(
     manifest: &Manifest,
+    filter: &Filter,
     redis: &RedisConfig,
     at: (&str, usize),
     report: &mut Report,
 ) -> bool {
-    let (aliases, clusters): (Vec<&str>, Vec<String>) = backends(manifest).into_iter().unzip();
-    let named = redis.cluster.as_str();
-    if aliases.is_empty() || !(aliases.contains(&named) || named.starts_with("envoyextensionpolicy/")) {
-        return false;
+    let is_istio = filter.host == Host::Istio
+        || manifest.resource_of(filter).is_some_and(|it| it.kind() == "EnvoyFilter");
+    if !is_istio {
+        return check_backend(manifest, redis, at, report);
     }
-    if redis.gateway.is_none() {
+    let named = &redis.cluster;
+    if outbound(named).is_some() {
+        // An EnvoyFilter in another file can make a link of the cluster.
+        return redis.service.is_some() || redis.gateway.is_some();
+    }
+    let is_meant = redis.service.is_some() || named.contains('|');
+    if is_meant {
         report.error(
             "redis-cluster",
             at,
-            "a cluster of spec.backends carries HTTP, and the link to Redis needs TCP",
-            "set store.redis.gateway as in envoy/envoy-gateway/backends.yaml, or add the link as in redis.yaml",
+            format!("Istio makes no cluster {named}"),
+            "write outbound|PORT||SERVICE.NAMESPACE.svc.cluster.local",
         );
-    } else if !clusters.contains(&redis.cluster) {
+    }
+    is_meant
+}
+
+/// The port and the host in the name of one of Istio's outbound clusters. The host of a Service is its full name.
+pub fn outbound(cluster: &str) -> Option<(u64, &str)> {
+    let ["outbound", port, _subset, host] = *cluster.split('|').collect::<Vec<_>>() else { return None };
+    let port = port.parse::<NonZeroU16>().ok()?;
+    host.rsplit_once('.').filter(|(_, last)| !["", "svc"].contains(last)).map(|_| (port.get().into(), host))
+}
+
+/// The name and the port of the Service behind a cluster that Envoy Gateway makes of a backend.
+pub fn backend_service<'m>(manifest: &'m Manifest, cluster: &str) -> Option<(&'m str, u64)> {
+    let backend = backends(manifest).into_iter().find(|backend| backend.has_cluster(cluster))?;
+    let target = backend
+        .node
+        .get("backendRef")
+        .filter(|it| it.text_of("kind").is_none_or(|kind| kind == "Service"))?;
+    Some((target.text_of("name")?, target.get("port")?.integer()?))
+}
+
+/// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns `false` if it names no backend in this file.
+fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, usize), report: &mut Report) -> bool {
+    let (backends, named) = (backends(manifest), redis.cluster.as_str());
+    let is_alias = backends.iter().any(|backend| backend.node.text_of("name") == Some(named));
+    if backends.is_empty() || !(is_alias || named.starts_with("envoyextensionpolicy/")) {
+        return false;
+    }
+    if redis.gateway.is_none() && redis.service.is_none() {
+        let message = "a cluster of spec.backends carries HTTP, and the link to Redis needs TCP";
+        report.error("redis-cluster", at, message, USE_SERVICE);
+    } else if !backends.iter().any(|backend| backend.has_cluster(named)) {
+        let clusters: Vec<String> = backends.iter().flat_map(Backend::clusters).collect();
         report.error(
             "redis-cluster",
             at,
@@ -50,16 +94,48 @@ pub fn check_backend(
     true
 }
 
-/// The alias and the cluster of each backend, for each Gateway that the file patches.
-fn backends(manifest: &Manifest) -> Vec<(&str, String)> {
+/// An entry of `spec.backends`, which becomes one cluster for each Gateway.
+struct Backend<'m> {
+    node: &'m Node,
+    prefix: String,
+    /// Each as `NAMESPACE/NAME`; empty if the file names none.
+    gateways: BTreeSet<String>,
+}
+
+impl Backend<'_> {
+    fn clusters(&self) -> Vec<String> {
+        let any = self.gateways.is_empty().then_some("NAMESPACE/GATEWAY");
+        self.gateways
+            .iter()
+            .map(String::as_str)
+            .chain(any)
+            .map(|gateway| format!("{}{gateway}/0", self.prefix))
+            .collect()
+    }
+
+    fn has_cluster(&self, name: &str) -> bool {
+        let gateway = name.strip_prefix(&self.prefix).and_then(|rest| rest.strip_suffix("/0"));
+        gateway.is_some_and(|gateway| {
+            self.gateways.contains(gateway) || (self.gateways.is_empty() && gateway.contains('/'))
+        })
+    }
+}
+
+fn backends(manifest: &Manifest) -> Vec<Backend<'_>> {
     let mut found = Vec::new();
     for policy in manifest.of_kind("EnvoyExtensionPolicy") {
-        let backends = policy.node.list_at(&["spec", "backends"]);
-        for alias in backends.iter().filter_map(|backend| backend.text_of("name")) {
-            let clusters = manifest
-                .of_kind("EnvoyPatchPolicy")
-                .filter_map(|patch| backend_cluster(policy, alias, patch));
-            found.extend(clusters.map(|cluster| (alias, cluster)));
+        let mut gateways = BTreeSet::new();
+        for resource in manifest
+            .of_kind("EnvoyPatchPolicy")
+            .chain(manifest.of_kind("ClientTrafficPolicy"))
+            .chain([policy])
+        {
+            let targets = resource.targets().filter(|(kind, _)| *kind == "Gateway");
+            gateways.extend(targets.map(|(_, name)| format!("{}/{name}", namespace(resource))));
+        }
+        for node in policy.node.list_at(&["spec", "backends"]) {
+            let prefix = backend_prefix(policy, node.text_of("name").unwrap_or_default());
+            found.push(Backend { node, prefix, gateways: gateways.clone() });
         }
     }
     found
@@ -108,9 +184,7 @@ fn check_patches(manifest: &Manifest, patch: &Placed, report: &mut Report) {
 }
 
 /// A policy must be in its target's namespace.
-fn check_target(manifest: &Manifest, policy: &Placed, target: &Node, report: &mut Report) {
-    let (kind, name) =
-        (target.text_of("kind").unwrap_or_default(), target.text_of("name").unwrap_or_default());
+fn check_target(manifest: &Manifest, policy: &Placed, (kind, name): (&str, &str), report: &mut Report) {
     let (_, own) = policy.identity();
     let target =
         manifest.resources.iter().find(|resource| resource.kind() == kind && resource.identity().0 == name);
@@ -130,12 +204,11 @@ fn check_target(manifest: &Manifest, policy: &Placed, target: &Node, report: &mu
 
 /// An `EnvoyFilter` applies to its own namespace, or to all if it is in Istio's root namespace.
 fn check_envoy_filter(manifest: &Manifest, filter: &Placed, report: &mut Report) {
-    const ROOT: &str = "istio-system";
     let (_, own) = filter.identity();
     let services = manifest.of_kind("VirtualService");
     let gateways = services.flat_map(|service| service.node.list_at(&["spec", "gateways"]));
     for namespace in gateways.filter_map(|gateway| Some(gateway.text()?.split_once('/')?.0)) {
-        if !own.is_empty() && own != ROOT && own != namespace {
+        if !own.is_empty() && own != ROOT_NAMESPACE && own != namespace {
             report.error(
                 "namespace",
                 (&filter.path, filter.node.line_at(&["metadata", "namespace"])),

@@ -2,16 +2,21 @@
 
 mod buffers;
 mod direct;
+mod drain;
 pub mod execution;
+mod istio;
 mod link;
 mod matcher;
 mod mesh;
+mod mesh_routes;
 pub mod native;
 mod order;
 mod password;
+mod reader;
 mod reroute;
 mod routes;
 pub mod rules;
+mod service;
 pub mod surroundings;
 
 use std::fmt::Write as _;
@@ -31,7 +36,7 @@ use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 /// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
 /// documents. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
 /// In a file of Envoy, the command also checks everything that the filter relies on: how it is loaded, the filters in front
-/// of it and behind it, the link to Redis, the execution listener, and what copies requests. If a part is missing from the
+/// of it and behind it, the body reader, the way to Redis, the execution listener, and what copies requests. If a part is missing from the
 /// file, the finding is only a warning.
 #[derive(Debug, clap::Args)]
 #[command(
@@ -85,6 +90,7 @@ pub struct Report {
     findings: Vec<Finding>,
     filters: Vec<Found>,
     link_filters: usize,
+    body_readers: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -186,7 +192,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 fn check(file: &File) -> Result<Report, Failure> {
     let manifest = file.manifest()?;
-    let mut report = Report { link_filters: manifest.link_filters.len(), ..Report::default() };
+    let mut report = Report {
+        link_filters: manifest.link_filters.len(),
+        body_readers: manifest.readers.len(),
+        ..Report::default()
+    };
     let mut loaded = Vec::new();
     for missing in &manifest.unread {
         report.warn(
@@ -206,21 +216,28 @@ fn check(file: &File) -> Result<Report, Failure> {
             reroute::check(&manifest, filter, &config, &mut report);
             if let StoreConfig::Redis(redis) = &config.store {
                 link::check(&manifest, filter, redis, &mut report);
+                service::check(&manifest, filter, redis, &mut report);
             }
             execution::check(&manifest, filter, &config, &mut report);
             direct::check(&manifest, filter, &config, &mut report);
             native::check(&manifest, filter, &config, &mut report);
+            drain::check(&manifest, filter, &config, &mut report);
             loaded.push((filter, config));
         }
     }
     order::check_pairs(&loaded, &mut report);
+    reader::check(&manifest, &loaded, &mut report);
     if loaded.iter().any(|(_, config)| matches!(config.store, StoreConfig::Redis(_))) {
         password::check(file, &manifest, &mut report);
     }
     mesh::check(&manifest, &mut report);
+    istio::check(&manifest, &mut report);
     link::warn_of_old_link(&manifest, &mut report);
     let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
-    if manifest.filters.is_empty() && !is_link_plugin {
+    // The filter of a reader can be in another file, unless this one shows all that a request passes.
+    let is_beside_filter = |reader: &Filter| reader.host == Host::EnvoyGateway || manifest.is_closed;
+    let is_reader_alone = !manifest.readers.iter().all(is_beside_filter);
+    if manifest.filters.is_empty() && !is_link_plugin && !is_reader_alone {
         report.error(
             "no-filter",
             ("", 0),
@@ -332,6 +349,7 @@ fn to_json(reports: &[(String, Report)]) -> serde_json::Value {
             "file": name,
             "filters": report.filters,
             "link_filters": report.link_filters,
+            "body_readers": report.body_readers,
             "errors": report.count(Severity::Error),
             "warnings": report.count(Severity::Warning),
             "findings": report.findings,
@@ -346,8 +364,15 @@ fn to_text(file: &str, report: &Report, strict: bool) -> String {
     let names: Vec<&str> =
         report.filters.iter().map(|found| found.name.as_str()).filter(|name| !name.is_empty()).collect();
     let named = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
-    let _ =
-        writeln!(text, "{STRONG}{file}{STRONG:#}: found {}{named}", count(report.filters.len(), "filter"));
+    let readers = match report.body_readers {
+        0 => String::new(),
+        readers => format!(", and {}", count(readers, "body reader")),
+    };
+    let _ = writeln!(
+        text,
+        "{STRONG}{file}{STRONG:#}: found {}{named}{readers}",
+        count(report.filters.len(), "filter")
+    );
     for Finding { severity, code, path, line, message, advice } in &report.findings {
         let (style, word) = match severity {
             Severity::Error => (ERROR, "error"),

@@ -30,7 +30,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if !is_used {
         return;
     }
-    for (kind, line) in unnoticed(filter, chain, place) {
+    for (kind, line) in unnoticed(manifest, filter, chain, place) {
         report.warn(
             "route-stale",
             (&chain.path, line),
@@ -47,12 +47,16 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 ///
 /// Envoy chooses the route anew only when a filter asks for it, and a Wasm module can't ask. A matcher and
 /// `HeaderMutation` do, to find their settings for the route.
-pub fn unnoticed(filter: &Filter, chain: &Chain, place: usize) -> Vec<(String, usize)> {
+pub fn unnoticed(manifest: &Manifest, filter: &Filter, chain: &Chain, place: usize) -> Vec<(String, usize)> {
     if filter.is_native || filter.matcher.is_some() {
         return Vec::new();
     }
-    let earlier = chain.kinds().into_iter().zip(chain.manager.list("http_filters")).take(place).rev();
+    let is_reader =
+        |place: usize| filter.chain.is_some_and(|(chain, _)| manifest.has_reader_at(chain, place));
+    let earlier =
+        chain.kinds().into_iter().zip(chain.manager.list("http_filters")).enumerate().take(place).rev();
     earlier
+        .filter_map(|(place, entry)| (!is_reader(place)).then_some(entry))
         .take_while(|((kind, _), node)| kind != "HeaderMutation" || node.flag("disabled"))
         .filter(|(_, node)| node.any(&may_reroute))
         .map(|(found, _)| found)

@@ -4,11 +4,12 @@ use std::rc::Rc;
 
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
 
-use super::{Report, active, http_options};
+use super::mesh_routes::{
+    SAFE_RETRIES, check_http_route, check_traffic_policy, check_virtual_service, mirrored,
+};
+use super::{Report, active, http_options, istio};
 use crate::manifest::{Filter, Manifest, Node};
 
-/// Retry conditions that resend only requests that never reached the upstream.
-const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];
 const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                     trust_route_retries: true";
 
@@ -17,8 +18,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some(table) = chain.and_then(|chain| manifest.routes_of(chain)) {
         check_table(&table.node, &table.path, manifest, (filter, config), report);
     } else {
+        let is_behind_routes = istio::is_in_servers_sidecar(manifest, filter);
         for table in &manifest.routes {
             match table.node.text_of("kind") {
+                Some("VirtualService" | "HTTPRoute") if is_behind_routes => {}
                 Some("VirtualService") => check_virtual_service(&table.node, &table.path, report),
                 Some("HTTPRoute") => check_http_route(&table.node, &table.path, report),
                 Some("BackendTrafficPolicy") => check_traffic_policy(&table.node, &table.path, report),
@@ -72,7 +75,7 @@ fn check_route<'a>(
     report: &mut Report,
 ) {
     let Some(action) = route.get("route") else { return };
-    let metadata = route.at(&["metadata", "filter_metadata", "idempotency"]);
+    let metadata = metadata(route);
     if metadata.is_some() && !config.route_metadata {
         report.error(
             "route-rule",
@@ -81,10 +84,10 @@ fn check_route<'a>(
             "remove route_metadata from the filter's configuration",
         );
     }
-    if metadata.is_some_and(|metadata| metadata.flag("off") || metadata.flag("false")) {
+    if is_off(route) {
         return;
     }
-    if let Some(name) = metadata.and_then(|metadata| metadata.text_of("rule"))
+    if let Some(name) = named_rule(route)
         && !config.rules.iter().any(|rule| rule.name == name)
     {
         report.error(
@@ -159,10 +162,7 @@ pub fn leads_nowhere(manifest: &Manifest, filter: &Filter, rule: &Rule) -> bool 
         rule.matcher.hosts.is_empty()
             || domains.clone().any(|domain| rule.matcher.hosts.iter().any(|one| may_be(one, domain)))
     };
-    let names_rule = |route: &Node| {
-        route.at(&["metadata", "filter_metadata", "idempotency", "rule"]).and_then(Node::text)
-            == Some(&rule.name)
-    };
+    let names_rule = |route: &Node| named_rule(route) == Some(&rule.name);
     !hosts.is_empty()
         && !hosts.iter().any(|host| {
             let routes = host.list("routes");
@@ -189,6 +189,24 @@ fn may_be(pattern: &HostPattern, domain: &str) -> bool {
                 || domain.strip_prefix('*').is_some_and(|other| end.ends_with(other))
         }
     }
+}
+
+/// Whether a rule can apply on the route, by the route's metadata or by its own `match`.
+pub fn applies(rule: &Rule, route: &Node) -> bool {
+    !is_off(route) && named_rule(route).map_or_else(|| may_cover(rule, route), |name| rule.name == name)
+}
+
+fn metadata(route: &Node) -> Option<&Node> {
+    route.at(&["metadata", "filter_metadata", "idempotency"])
+}
+
+/// Envoy's YAML reads the key `off` as `false`.
+fn is_off(route: &Node) -> bool {
+    metadata(route).is_some_and(|metadata| metadata.flag("off") || metadata.flag("false"))
+}
+
+fn named_rule(route: &Node) -> Option<&str> {
+    metadata(route)?.text_of("rule")
 }
 
 /// Whether a rule can cover a request on the route. Returns `true` if unknown.
@@ -244,75 +262,6 @@ fn check_retries(policy: &Node, path: &str, (filter, config): (&Filter, &Config)
             (path, policy.line_at(&["per_try_timeout"])),
             "per_try_timeout gives up a try that may be executing; with retries of resets or hedging it is run again",
             "take per_try_timeout out of covered routes",
-        );
-    }
-}
-
-fn mirrored(path: &str, line: usize, report: &mut Report) {
-    report.warn(
-        "mirroring",
-        (path, line),
-        "requests are mirrored behind the filter: the mirror also executes each of them",
-        "mirror covered routes only to something without side effects",
-    );
-}
-
-fn check_virtual_service(document: &Node, path: &str, report: &mut Report) {
-    for (index, route) in document.list_at(&["spec", "http"]).iter().enumerate() {
-        let path = format!("{path}spec.http[{index}]");
-        let retries = route.get("retries");
-        let off = retries.is_some_and(|retries| retries.get("attempts").and_then(Node::integer) == Some(0));
-        let retry_on = retries.and_then(|retries| retries.text_of("retryOn"));
-        let safe = retry_on.is_some_and(|retry_on| {
-            retry_on.split(',').map(str::trim).all(|one| SAFE_RETRIES.contains(&one))
-        });
-        if !off && !safe {
-            report.error(
-                "route-retries",
-                (&path, route.line_at(&["retries"])),
-                match retry_on {
-                    Some(retry_on) => format!("retryOn: {retry_on} sends a request again that may have been executed"),
-                    None => "Istio's own retries are on: they resend a request after answers that may come from an execution".to_owned(),
-                },
-                "set retries: { attempts: 0 }, or retryOn: connect-failure,refused-stream,reset-before-request with trust_route_retries: true",
-            );
-        }
-        for mirror in ["mirror", "mirrors"].into_iter().filter_map(|name| route.get(name)) {
-            mirrored(&path, mirror.line, report);
-        }
-    }
-}
-
-fn check_http_route(document: &Node, path: &str, report: &mut Report) {
-    for (index, rule) in document.list_at(&["spec", "rules"]).iter().enumerate() {
-        let mirror =
-            rule.list("filters").iter().find(|filter| filter.text_of("type") == Some("RequestMirror"));
-        if let Some(mirror) = mirror {
-            mirrored(&format!("{path}spec.rules[{index}]"), mirror.line, report);
-        }
-        if let Some(retry) = rule.get("retry") {
-            report.error(
-                "route-retries",
-                (&format!("{path}spec.rules[{index}].retry"), retry.line),
-                "these retries may send a request again that the service has executed",
-                SAFE,
-            );
-        }
-    }
-}
-
-fn check_traffic_policy(document: &Node, path: &str, report: &mut Report) {
-    let Some(retry) = document.at(&["spec", "retry"]) else { return };
-    let triggers = retry.list_at(&["retryOn", "triggers"]);
-    let safe = !triggers.is_empty()
-        && triggers.iter().filter_map(Node::text).all(|one| SAFE_RETRIES.contains(&one))
-        && retry.at(&["retryOn", "httpStatusCodes"]).is_none();
-    if !safe {
-        report.error(
-            "route-retries",
-            (&format!("{path}spec.retry"), retry.line),
-            "these retries may send a request again that the service has executed",
-            "allow only the triggers connect-failure, refused-stream and reset-before-request",
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use idempotency::config::{BodyPart, Config, Mode, PathMatcher, Rule, StoreConfig};
+use idempotency::config::{BodyFrom, BodyPart, Config, Mode, PathMatcher, Rule, StoreConfig};
 
 use super::{Report, active, buffers, did_you_mean};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
@@ -12,10 +12,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
     if !filter.is_native {
-        check_stop_iteration(filter, config, report);
-        check_failure_policy(filter, report);
+        let has_reader = config.body_from == BodyFrom::Reader;
+        if !has_reader {
+            check_stop_iteration(filter, config, report);
+        }
+        check_failure_policy(manifest, filter, has_reader, report);
         check_environment(filter, config, report);
-        check_capabilities(filter, config, report);
+        let is_detached = config.execute_cluster.is_some() || active(config).any(|rule| rule.is_direct);
+        check_capabilities(filter, is_detached, report);
     }
     let Some(chain) = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain)) else {
         buffers::check_mesh(manifest, filter, config, report);
@@ -24,10 +28,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
     buffers::check_chain(chain, largest, report);
     check_upgrades(chain, filter, report);
-    // A bare filter list has no connection manager settings.
-    let is_manager = chain.manager.get("stat_prefix").is_some() || chain.manager.get("@type").is_some();
     let matches_path = active(config).any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
-    if !is_manager || !matches_path {
+    if !chain.is_manager() || !matches_path {
         return;
     }
     let slashes = "path_with_escaped_slashes_action";
@@ -49,6 +51,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
         }
     }
+}
+
+/// Checks how a body reader is loaded.
+pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
+    check_failure_policy(manifest, reader, true, report);
+    check_capabilities(reader, false, report);
 }
 
 /// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
@@ -80,8 +88,8 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
         filter.settings.members().iter().find(|(name, _)| !did_you_mean(name, [SETTING]).is_empty());
     let line = match misspelt {
         Some((_, setting)) => setting.line,
-        // Istio does not expose this setting, so the rule must change.
-        None if filter.host == Host::Istio => filter.plugin.setting_line(index, "fingerprint.body"),
+        // Istio does not expose this setting, so the configuration must change.
+        None if filter.host == Host::Istio => filter.plugin.line_at("body_from"),
         None => filter.settings.line_at(&[SETTING]),
     };
     let at = (filter.path.as_str(), line);
@@ -94,7 +102,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
                 "allow_on_headers_stop_iteration is not true, so the filter can't hold a request for its body, which rule \
                  {name} needs: covered requests with a body are refused with 408"
             ),
-            "set allow_on_headers_stop_iteration: true beside vm_config (Envoy 1.35 or later)",
+            "set allow_on_headers_stop_iteration: true beside vm_config (Envoy 1.35 or later), or use a body reader: docs/body-reader.md",
         ),
         Host::Istio | Host::EnvoyGateway => report.error(
             "stop-iteration",
@@ -103,32 +111,42 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
                 "a resource of this kind can't set allow_on_headers_stop_iteration, which rule {name} needs for the body: \
                  covered requests with a body are refused with 408"
             ),
-            "put the filter in with an EnvoyFilter (Istio), or set it in an EnvoyPatchPolicy (Envoy Gateway), or set fingerprint to \
-             {\"body\": false, \"headers\": [\"content-digest\", \"content-length\"]}",
+            "set body_from: reader, and load the module once more in front of the filter, as a body reader with the configuration \
+             {\"role\": \"body_reader\"}: docs/body-reader.md",
         ),
     }
 }
 
-fn check_failure_policy(filter: &Filter, report: &mut Report) {
+/// `is_pair` says that the instance is a reader, or has one.
+fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, report: &mut Report) {
     let settings = &filter.settings;
     let name = if filter.host == Host::Istio { "failStrategy" } else { "failure_policy" };
     let policy = settings.text_of(name);
     let is_open = policy == Some("FAIL_OPEN") || settings.flag("fail_open");
     let name = if settings.flag("fail_open") { "fail_open" } else { name };
     let at = (filter.path.as_str(), settings.line_at(&[name]));
+    let is_policy = filter.host == Host::EnvoyGateway;
+    // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
+    let can_reload = !(is_policy && is_pair) || manifest.of_kind("EnvoyPatchPolicy").next().is_some();
     if is_open {
+        let is_reader = manifest.readers.iter().any(|reader| std::ptr::eq(reader, filter));
         report.error(
             "fail-open",
             at,
-            "requests run unprotected while the filter's VM is down",
+            if is_reader {
+                "while the reader's VM is down, requests go on without it, and the filter gets no bodies"
+            } else {
+                "requests run unprotected while the filter's VM is down"
+            },
             "set failure_policy: FAIL_RELOAD (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
         );
-    } else if policy != Some("FAIL_RELOAD") {
+    } else if policy != Some("FAIL_RELOAD") && can_reload {
+        let place = if is_policy { " in an EnvoyPatchPolicy" } else { "" };
         report.warn(
             "failure-policy",
             at,
             "a worker whose VM crashed refuses every request until Envoy is restarted",
-            format!("set {name}: FAIL_RELOAD, and the worker gets a new VM"),
+            format!("set {name}: FAIL_RELOAD{place}, and the worker gets a new VM"),
         );
     }
 }
@@ -142,6 +160,7 @@ pub fn variables(config: &Config) -> Vec<&str> {
     }
     if let StoreConfig::Redis(redis) = &config.store {
         needed.extend(redis.gateway.iter().filter_map(|gateway| gateway.token_env.as_deref()));
+        needed.extend(redis.service.iter().filter_map(|service| service.token_env.as_deref()));
     }
     needed
 }
@@ -180,7 +199,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 }
 
 /// A function that Envoy withholds fails in each request, or keeps the module from loading.
-fn check_capabilities(filter: &Filter, config: &Config, report: &mut Report) {
+fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     const SETTING: &str = "capability_restriction_config";
     /// The module works without these, and the list that version 0.2.0 shipped lacks them.
     const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
@@ -196,8 +215,7 @@ fn check_capabilities(filter: &Filter, config: &Config, report: &mut Report) {
     let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
         .filter(|name| allowed.get(name).is_none())
         .partition(|name| FOR_DETACHED.contains(name));
-    if !optional.is_empty() && (config.execute_cluster.is_some() || active(config).any(|rule| rule.is_direct))
-    {
+    if !optional.is_empty() && is_detached {
         report.warn(
             "capabilities",
             (&filter.path, allowed.line),

@@ -1,12 +1,15 @@
 //! The `idempotency` command's side of the configuration: schema, reference, `validate`, `explain`, `envoy-snippet`.
 
+mod cases;
 mod direct;
 mod documents;
 mod explain;
 mod files;
 mod matcher;
+mod meshes;
 mod mistakes;
 mod native;
+mod reader;
 mod schema;
 mod snippet;
 mod usage;

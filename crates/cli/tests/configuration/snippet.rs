@@ -10,7 +10,9 @@ use testkit::envoy::binary;
 use testkit::{Origin, Port, Process, Protocol, Redis, Request, Wasm, new_payment, send_once, unique_key};
 
 fn plugin(store: &str, detached: bool) -> String {
+    let has_reader = store == "service";
     let store = match store {
+        "service" => json!({"redis": {"cluster": "the-store", "service": {}}}),
         "redis" => json!({"redis": {"cluster": "the-link", "timeout": "2s"}}),
         "gateway" => {
             json!({"redis": {"cluster": "rest", "gateway": {"dialect": "upstash_resp2", "authority": "rest"}}})
@@ -21,6 +23,9 @@ fn plugin(store: &str, detached: bool) -> String {
         "store": store,
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}], "trust_route_retries": true}],
     });
+    if has_reader {
+        plugin["body_from"] = json!("reader");
+    }
     if detached {
         plugin["execute_cluster"] = json!("the-execution");
         plugin["rules"][0]["execution"] = json!("detached");
@@ -68,6 +73,7 @@ fn an_envoy_takes_every_topology() {
         ("embedded", false, &[][..]),
         ("embedded", true, &["--upstream", "payments.internal:80"]),
         ("gateway", true, &["--redis", "rest.internal:443", "--tls"]),
+        ("service", false, &["--store-service", "127.0.0.1:9000"]),
         ("redis", true, &["--redis", "10.0.0.1:6380"]),
         (
             "redis",

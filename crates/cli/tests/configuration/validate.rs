@@ -70,7 +70,7 @@ fn two_filters_on_one_prefix_and_a_loop_are_found() {
 }
 
 const RULES: &str = r#"store: { shared_data: {} }
-      rules: [{ name: p, scope: [{ header: x-account-id }], BODY }]"#;
+      rules: [{ name: p, scope: [{ header: x-account-id }], on_abandoned: retain, BODY }]"#;
 
 fn wasm_plugin(phase: &str, body: &str) -> String {
     format!(
@@ -99,19 +99,6 @@ fn the_resources_of_meshes_and_gateways_are_read() {
     // The policy alone can set neither.
     assert_eq!(codes(&policy(false)), ["warning/failure-policy", "warning/buffer-limit"]);
     assert_eq!(codes(&policy(true)), ["error/fail-open", "warning/buffer-limit"]);
-
-    let service = |retries: &str| {
-        format!(
-            "{}---\napiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {{ name: v }}\nspec:\n  http:\n  - route: []\n{retries}",
-            wasm_plugin("STATS", NO_BODY)
-        )
-    };
-    assert_eq!(codes(&service("    retries: { attempts: 0 }\n")), [""; 0]);
-    assert_eq!(codes(&service("")), ["error/route-retries"]);
-    assert_eq!(
-        codes(&service("    retries: { attempts: 0 }\n    mirror: { host: m }\n")),
-        ["warning/mirroring"]
-    );
 }
 
 /// Envoy loads such a configuration, and the filter refuses it.

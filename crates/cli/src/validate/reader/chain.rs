@@ -1,0 +1,82 @@
+//! Compares a reader and a filter in one of Envoy's filter chains.
+
+use idempotency::config::Config;
+
+use super::between::{Between, Effect};
+use super::standing::Standing;
+use crate::manifest::{Filter, Manifest, Node};
+use crate::validate::{active, matcher, routes};
+
+/// A route, its virtual host and its table: the first with a setting for a filter decides.
+type Levels<'m> = [&'m Node; 3];
+
+/// Returns `None` if the reader is not in the chain.
+pub fn standing(
+    manifest: &Manifest,
+    reader: &Filter,
+    (filter, config): (&Filter, &Config),
+    (index, place): (usize, usize),
+) -> Option<Standing> {
+    let (_, readers_place) = manifest.places(reader).into_iter().find(|(chain, _)| *chain == index)?;
+    let chain = manifest.chains.get(index)?;
+    let entries = chain.manager.list("http_filters");
+    let (readers, own) = (entries.get(readers_place)?, entries.get(place)?);
+    if readers_place > place {
+        return Some(Standing::Behind(readers.line, "put the reader right before the filter"));
+    }
+    let conditions = |it: &Filter| it.matcher.as_ref().and_then(matcher::conditions).map(Node::to_json);
+    if conditions(reader) != conditions(filter)
+        && let Some((line, rule)) = matcher::skips_rule(reader, config)
+    {
+        return Some(Standing::OtherTraffic(line, format!("its matcher may skip requests of rule {rule}")));
+    }
+    let table = manifest.routes_of(chain);
+    let routes = table.as_ref().map_or(vec![[&Node::NULL; 3]], |table| covered_routes(&table.node, config));
+    let routes: Vec<_> = routes.into_iter().filter(|levels| is_enabled(own, levels)).collect();
+    if let Some(levels) = routes.iter().find(|levels| !is_enabled(readers, levels)) {
+        let line =
+            setting_for(readers, levels).map_or(readers.line_at(&["disabled"]), |setting| setting.line);
+        return Some(Standing::OtherTraffic(
+            line,
+            "it is disabled on a route that has the filter".to_owned(),
+        ));
+    }
+    let between = entries.iter().enumerate().take(place).skip(readers_place + 1).map(|(at, entry)| {
+        let between = Between::of_entry(entry, &chain.path);
+        let runs = routes.is_empty() || routes.iter().any(|levels| is_enabled(entry, levels));
+        if runs && !manifest.has_reader_at(index, at) {
+            between
+        } else {
+            Between { effect: Effect::None, ..between }
+        }
+    });
+    Some(Standing::InFront(between.collect()))
+}
+
+/// Why a reader may be in front of the filter although the file shows none.
+pub fn doubt(manifest: &Manifest, (index, place): (usize, usize)) -> Option<String> {
+    let chain = manifest.chains.get(index)?;
+    if !chain.is_manager() {
+        return Some("this list of filters may be only a part of the chain".to_owned());
+    }
+    let earlier = chain.manager.list("http_filters").iter().take(place);
+    let mut discovered = earlier.filter(|entry| entry.get("config_discovery").is_some());
+    let name = discovered.next()?.text_of("name")?;
+    Some(format!("Envoy discovers the filter {name} later, which may be the reader"))
+}
+
+fn covered_routes<'m>(table: &'m Node, config: &Config) -> Vec<Levels<'m>> {
+    let hosts = table.list("virtual_hosts").iter();
+    let all = hosts.flat_map(|host| host.list("routes").iter().map(move |route| [route, host, table]));
+    all.filter(|[route, ..]| active(config).any(|rule| routes::applies(rule, route))).collect()
+}
+
+fn setting_for<'m>(entry: &Node, levels: &Levels<'m>) -> Option<&'m Node> {
+    let name = entry.text_of("name")?;
+    levels.iter().find_map(|level| level.at(&["typed_per_filter_config", name]))
+}
+
+/// Any setting of a route enables a filter that is disabled by default.
+fn is_enabled(entry: &Node, levels: &Levels<'_>) -> bool {
+    !setting_for(entry, levels).unwrap_or(entry).flag("disabled")
+}

@@ -1,0 +1,89 @@
+//! Compares a reader and a filter in the plugin resources of Istio and Envoy Gateway.
+
+use std::cmp::{Ordering, Reverse};
+
+use super::between::Between;
+use super::standing::Standing;
+use crate::manifest::{Filter, Manifest, Node, Placed};
+use crate::validate::istio::Selection;
+
+/// Istio's phases in their order. A plugin without one comes last.
+const PHASES: [&str; 3] = ["AUTHN", "AUTHZ", "STATS"];
+
+/// Compares two `WasmPlugin`s or `TrafficExtension`s.
+pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standing {
+    const ADVICE: &str = "give both the same phase, and the reader the higher priority";
+    let selection = Selection::of(filter);
+    if let Some(standing) = other_workloads(reader, filter) {
+        return standing;
+    }
+    let (first, last) = (position(reader), position(filter));
+    let line = reader.node.line_at(&["spec", if first.0 == last.0 { "priority" } else { "phase" }]);
+    match first.cmp(&last) {
+        Ordering::Greater => Standing::Behind(line, ADVICE),
+        Ordering::Equal => Standing::Undefined(line, ADVICE),
+        Ordering::Less => {
+            let is_reader = |other: &Placed| {
+                manifest
+                    .readers
+                    .iter()
+                    .filter_map(|it| manifest.resource_of(it))
+                    .any(|it| it.path == other.path)
+            };
+            let others = manifest.of_kind("WasmPlugin").chain(manifest.of_kind("TrafficExtension"));
+            let between = others
+                .filter(|other| other.path != filter.path && !is_reader(other))
+                .filter(|other| {
+                    (first..=last).contains(&position(other)) && Selection::of(other).overlaps(&selection)
+                })
+                .map(|other| {
+                    Between::plugin(
+                        other.identity().0,
+                        &other.path,
+                        other.node.line_at(&["spec", "priority"]),
+                    )
+                });
+            Standing::InFront(between.collect())
+        }
+    }
+}
+
+/// Finds the setting by which the reader's resource misses workloads or listeners of the filter's.
+pub fn other_workloads(reader: &Placed, filter: &Placed) -> Option<Standing> {
+    let setting = Selection::of(reader).lacks(&Selection::of(filter))?;
+    let line = reader.node.line_at(&[if setting == "namespace" { "metadata" } else { "spec" }, setting]);
+    Some(Standing::OtherTraffic(line, format!("the two differ in {setting}")))
+}
+
+/// Compares two `wasm` entries. A route gets the list of one `EnvoyExtensionPolicy` only.
+pub fn of_envoy_gateway(
+    manifest: &Manifest,
+    (reader, readers_policy): (&Filter, &Placed),
+    (filter, policy): (&Filter, &Placed),
+) -> Standing {
+    let line = reader.settings.line;
+    if readers_policy.path != policy.path {
+        let cause = "it is in another EnvoyExtensionPolicy, and a route gets the wasm list of only one";
+        return Standing::OtherTraffic(line, cause.to_owned());
+    }
+    let (first, last) = (reader.index_in_policy().unwrap_or(0), filter.index_in_policy().unwrap_or(0));
+    if first > last {
+        return Standing::Behind(line, "put the reader's entry of wasm before the filter's");
+    }
+    let is_reader = |index: usize| {
+        manifest.readers.iter().any(|it| it.path == format!("{}spec.wasm[{index}]", policy.path))
+    };
+    let entries = policy.node.list_at(&["spec", "wasm"]).iter().enumerate().take(last).skip(first + 1);
+    let between = entries.filter(|(index, _)| !is_reader(*index)).map(|(index, entry)| {
+        let path = format!("{}spec.wasm[{index}]", policy.path);
+        Between::plugin(entry.text_of("name").unwrap_or("wasm"), &path, entry.line)
+    });
+    Standing::InFront(between.collect())
+}
+
+/// Istio sorts by phase, and then by falling priority. No priority is lower than any number.
+fn position(resource: &Placed) -> (usize, Reverse<Option<i64>>) {
+    let phase = resource.node.at(&["spec", "phase"]).and_then(Node::text);
+    let phase = PHASES.iter().position(|known| Some(*known) == phase).unwrap_or(PHASES.len());
+    (phase, Reverse(resource.priority()))
+}

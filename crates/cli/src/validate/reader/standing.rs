@@ -1,0 +1,28 @@
+//! How one reader stands to one filter.
+
+use super::between::Between;
+
+pub enum Standing {
+    InFront(Vec<Between>),
+    /// The file doesn't show it, for this reason.
+    Unknown(&'static str),
+    /// The line to change, and the remedy.
+    Behind(usize, &'static str),
+    /// The control plane may put either first. With the line to change, and the remedy.
+    Undefined(usize, &'static str),
+    /// The filter gets requests that don't pass the reader. With the line to change, and the cause.
+    OtherTraffic(usize, String),
+}
+
+impl Standing {
+    /// The reader with the lowest rank is the one that is meant for the filter.
+    pub fn rank(&self) -> (u8, usize) {
+        match self {
+            Self::InFront(between) => (0, between.len()),
+            Self::Unknown(_) => (1, 0),
+            Self::Undefined(..) => (2, 0),
+            Self::Behind(..) => (3, 0),
+            Self::OtherTraffic(..) => (4, 0),
+        }
+    }
+}

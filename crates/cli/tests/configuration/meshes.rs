@@ -1,0 +1,186 @@
+//! What `validate` says of Istio and Envoy Gateway, and of the way to the store service.
+
+use super::cases::{Cases, FILTER, READER, buffer, edit, plugin, policy, resource};
+use super::{Scratch, read};
+use crate::records::command::run;
+
+const OUTBOUND: &str = "outbound|9000||store.shop.svc.cluster.local";
+
+/// A `WasmPlugin` that needs no reader.
+fn istio(spec: &str) -> String {
+    let head_only =
+        edit(FILTER, "name: p,", "name: p, fingerprint: { body: false, headers: [content-digest] },");
+    plugin("WasmPlugin", "f", spec, &edit(&head_only, "body_from: reader, ", ""))
+}
+
+fn envoy_gateway() -> String {
+    policy("p", &[READER, FILTER]) + &buffer()
+}
+
+fn with_redis(text: &str, cluster: &str, more: &str) -> String {
+    edit(text, "shared_data: {}", &format!("redis: {{ cluster: \"{cluster}\", {more} }}"))
+}
+
+fn service(port: &str) -> String {
+    resource("Service", "store", &format!("ports: [{{ {port} }}]"))
+}
+
+#[test]
+fn a_plugin_that_istio_never_inserts_is_an_error() {
+    const NEVER: &[&str] = &["error/not-inserted mode:"];
+    const GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: g }]";
+    let mut cases = Cases::default();
+    for (selects, mode, findings) in [
+        ("selector: { matchLabels: { istio: ingressgateway } }", "SERVER", NEVER),
+        ("selector: { matchLabels: { app: istio-ingressgateway } }", "SERVER", NEVER),
+        ("selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: g } }", "SERVER", NEVER),
+        ("selector: { matchLabels: { istio: ingressgateway } }", "CLIENT", &[]),
+        ("selector: { matchLabels: { istio: ingressgateway } }", "CLIENT_AND_SERVER", &[]),
+        ("selector: { matchLabels: { app: payment-gateway } }", "SERVER", &[]),
+        ("targetRefs: [{ kind: Service, name: pay }]", "SERVER", &[]),
+        ("targetRefs: [{ kind: Service, name: pay }]", "CLIENT", NEVER),
+        (GATEWAY, "SERVER", &["warning/not-inserted only if the Gateway is a waypoint"]),
+    ] {
+        cases.add(istio(&format!("{selects}\nmatch:\n- mode: {mode}")), findings);
+    }
+    let on_gateway = istio(&format!("{GATEWAY}\nmatch: [{{ mode: SERVER }}]"));
+    cases.add(on_gateway.clone() + &resource("Gateway", "g", "gatewayClassName: istio"), NEVER);
+    cases.add(on_gateway + &resource("Gateway", "g", "gatewayClassName: istio-waypoint"), &[]);
+    cases.add(istio("type: NETWORK"), &["error/not-inserted type: NETWORK"]);
+    let waypoint =
+        edit(&read("envoy/istio/envoyfilter-embedded.yaml"), "context: GATEWAY", "context: WAYPOINT");
+    cases.add(waypoint, &["error/patch-target context: WAYPOINT"]);
+    cases.check();
+}
+
+#[test]
+fn retries_are_judged_by_the_defaults_of_each_mesh() {
+    let mut cases = Cases::default();
+    let routes =
+        |retries: &str| resource("VirtualService", "v", &format!("http: [{{ route: [], {retries} }}]"));
+    for (retries, findings) in [
+        ("", &["warning/route-retries grpc-status"][..]),
+        ("retries: { attempts: 2 }", &["warning/route-retries connect-failure,refused-stream"]),
+        ("retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }", &[]),
+        ("retries: { attempts: 0 }", &[]),
+        ("retries: { attempts: 2, retryOn: 5xx }", &["error/route-retries 5xx"]),
+        ("retries: { attempts: 2, retryOn: 503 }", &["error/route-retries 503"]),
+        ("retries: { attempts: 0 }, mirror: { host: m }", &["warning/mirroring"]),
+    ] {
+        cases.add(istio("") + &routes(retries), findings);
+        // The clients' proxies retry in front of the service's sidecar.
+        cases.add(istio("match: [{ mode: SERVER }]") + &routes(retries), &[]);
+    }
+    for (retry, findings) in [
+        ("numRetries: 2", &["error/route-retries 503"][..]),
+        ("numRetries: 0", &[]),
+        ("retryOn: {}", &["warning/route-retries grpc-status"]),
+        ("retryOn: { httpStatusCodes: [500] }", &["error/route-retries"]),
+        ("retryOn: { triggers: [reset] }", &["error/route-retries"]),
+        ("retryOn: { triggers: [connect-failure, refused-stream] }", &[]),
+    ] {
+        cases.add(
+            envoy_gateway() + &resource("BackendTrafficPolicy", "b", &format!("retry: {{ {retry} }}")),
+            findings,
+        );
+    }
+    assert!(!cases.check().contains("attempts: 0"));
+}
+
+#[test]
+fn a_mesh_needs_retain_or_a_drain_time() {
+    let mut cases = Cases::default();
+    let takeover = |text: &str| edit(text, "retain", "takeover");
+    let pods = |time: &str| {
+        let annotations = format!("{{ proxy.istio.io/config: \"terminationDrainDuration: {time}\" }}");
+        resource("Deployment", "d", &format!("template: {{ metadata: {{ annotations: {annotations} }} }}"))
+    };
+    let slow = resource("HTTPRoute", "pay", "rules: [{ timeouts: { request: 2m } }]");
+    cases.add(takeover(&istio("")), &["warning/rollout terminationDrainDuration"]);
+    cases.add(takeover(&istio("")) + &pods("1m30s"), &[]);
+    cases.add(takeover(&istio("")) + &pods("5s"), &["warning/rollout too short"]);
+    cases.add(takeover(&istio("")) + &pods("1m30s") + &slow, &["warning/rollout too short"]);
+    cases.add(takeover(&envoy_gateway()), &["warning/rollout drainTimeout"]);
+    cases.add(
+        takeover(&envoy_gateway()) + &resource("EnvoyProxy", "e", "shutdown: { drainTimeout: 90s }"),
+        &[],
+    );
+    cases.check();
+}
+
+#[test]
+fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_the_host() {
+    let mut cases = Cases::default();
+    let right = with_redis(&istio(""), OUTBOUND, "service: {}");
+    cases.add(&right, &[]);
+    for wrong in [
+        "store",
+        "outbound|9000|store.shop.svc.cluster.local",
+        "outbound|9000||store",
+        "outbound|9000||store.shop.svc",
+        "outbound|http||a.b",
+        "inbound|9000||",
+    ] {
+        cases.add(edit(&right, OUTBOUND, wrong), &["error/redis-cluster outbound|PORT||"]);
+    }
+    cases.add(
+        with_redis(&istio(""), OUTBOUND, "gateway: { dialect: webdis, authority: w }"),
+        &["warning/config"],
+    );
+    cases.add(with_redis(&istio(""), "redis-link", ""), &["warning/redis-cluster store.redis.service"]);
+    cases.add(right.clone() + &service("port: 9000, name: grpc-store"), &[]);
+    cases.add(right.clone() + &service("port: 9000, appProtocol: http2"), &[]);
+    cases.add(right.clone() + &service("port: 9000, name: http"), &["error/store-service-http2 name: http"]);
+    cases.add(right + &service("port: 9001, name: grpc"), &["error/redis-cluster 9001"]);
+    for (variable, findings) in [
+        ("name: TOKEN, valueFrom: HOST", &[][..]),
+        ("name: OTHER, valueFrom: HOST", &["error/environment TOKEN"]),
+        ("name: TOKEN, value: s3cret", &["error/store-service-token value: s3cret"]),
+    ] {
+        let text = istio(&format!("vmConfig: {{ env: [{{ {variable} }}] }}"));
+        cases.add(with_redis(&text, OUTBOUND, "service: { token_env: TOKEN }"), findings);
+    }
+    assert!(!cases.check().contains("s3cret"));
+}
+
+#[test]
+fn in_envoy_gateway_the_store_service_is_a_backend() {
+    const CLUSTER: &str = "envoyextensionpolicy/shop/p/backend/records/gateway/shop/eg/0";
+    let mut cases = Cases::default();
+    let backends = "backends: [{ name: records, backendRef: { name: store, port: 9000 } }]\n  wasm:";
+    let right = with_redis(&edit(&envoy_gateway(), "wasm:", backends), CLUSTER, "service: {}");
+    cases.add(right.clone() + &service("port: 9000, appProtocol: kubernetes.io/h2c"), &[]);
+    cases.add(right.clone() + &service("port: 9000, name: grpc"), &["error/store-service-http2 name: grpc"]);
+    cases.add(edit(&right, CLUSTER, "records"), &["error/redis-cluster gateway/shop/eg/0"]);
+    cases.add(edit(&right, "shop/eg/0", "shop/other/0"), &["error/redis-cluster gateway/shop/eg/0"]);
+    cases.check();
+}
+
+#[test]
+fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2() {
+    let scratch = Scratch::new();
+    let plugin = scratch.put("plugin.yaml", &with_redis(FILTER, "store", "service: { token_env: TOKEN }"));
+    let snippet = |more: &[&str]| run(&[&["envoy-snippet", &plugin], more].concat());
+    snippet(&[]).expect(2, "add --store-service");
+    let parts = snippet(&["--store-service", "127.0.0.1:9000"]).expect(0, "port_value: 9000").out;
+    let whole = snippet(&["--store-service", "127.0.0.1:9000", "--whole"]).expect(0, "body_reader").out;
+    let mut cases = Cases::default();
+    cases.add(parts, &[]);
+    cases.add(&whole, &[]);
+    cases.add(
+        edit(&whole, "http2_protocol_options", "http_protocol_options"),
+        &["error/store-service-http2 explicit_http_config"],
+    );
+    cases.add(
+        edit(&whole, "- name: store\n", "- name: stores\n"),
+        &["error/redis-cluster did you mean stores"],
+    );
+    cases.add(whole.replace("[TOKEN]", "[]"), &["error/environment TOKEN"]);
+    let link = edit(
+        &read("envoy/redis.yaml"),
+        "\"cluster\": \"redis-link\"",
+        "\"service\": {}, \"cluster\": \"redis-link\"",
+    );
+    cases.add(link, &["error/redis-cluster is a link"]);
+    cases.check();
+}
