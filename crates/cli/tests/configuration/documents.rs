@@ -33,7 +33,9 @@ fn blocks(page: &str) -> Vec<String> {
             (None, Some("yaml" | "json")) => open = Some((indent, String::new())),
             (Some(_), Some(_)) => {
                 let is_shown = |text: &String| !text.starts_with(['{', '[']) || text.contains("\"rules\"");
-                blocks.extend(open.take().map(|(_, text)| text).filter(is_shown));
+                // The values of the Helm chart are no input of the command.
+                let is_input = |text: &String| !text.starts_with("target: ");
+                blocks.extend(open.take().map(|(_, text)| text).filter(is_shown).filter(is_input));
             }
             (Some((indent, text)), None) => {
                 text.push_str(line.get(*indent..).unwrap_or_default());
