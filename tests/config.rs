@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use idempotency::config::{
-    AuthorityPart, BodyPart, Commit, Config, Dialect, Execution, FingerprintSpec, GatewayConfig, HostPattern,
-    InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError, PathMatcher,
-    RedisConfig, Rule, Scope, ScopePart, ServerConfig, SharedDataConfig, StatusMeaning, Statuses,
-    StoreConfig, Unprotectable, WhenFull, load,
+    AuthorityPart, BodyFrom, BodyPart, Commit, Config, Dialect, Execution, FingerprintSpec, GatewayConfig,
+    HostPattern, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError,
+    PathMatcher, RedisConfig, Rule, Scope, ScopePart, ServerConfig, ServiceConfig, SharedDataConfig,
+    StatusMeaning, Statuses, StoreConfig, Unprotectable, WhenFull, is_body_reader, load,
 };
 use testkit::config_cases;
 
@@ -299,6 +299,27 @@ fn a_gateway_says_its_dialect_and_what_it_wants_to_hear() {
     let own =
         GatewayConfig { dialect: Dialect::UpstashBase64, token_env: Some("TOKEN".to_owned()), ..upstash };
     assert_eq!(gateway("redis_upstash_base64"), own);
+}
+
+#[test]
+fn the_store_service_and_the_replicas_arrive_where_they_belong() {
+    let default = ServiceConfig { authority: "idempotency-store".to_owned(), token_env: None };
+    assert_eq!(redis("redis_service").service, Some(default));
+    let own = ServiceConfig { authority: "store.shop".to_owned(), token_env: Some("TOKEN".to_owned()) };
+    assert_eq!(redis("redis_service_with_token").service, Some(own));
+    assert_eq!(redis("redis_min_replicas").server.unwrap().min_replicas, 2);
+}
+
+#[test]
+fn a_body_reader_has_its_role_and_nothing_else() {
+    assert!(is_body_reader(br#" { "role": "body_reader" } "#));
+    for other in [r#"{"role": "reader"}"#, "{}", "", &config_cases::named("role_beside_settings").input] {
+        assert!(!is_body_reader(other.as_bytes()), "{other}");
+    }
+    assert_eq!(
+        [good("minimal").body_from, good("body_from_reader").body_from],
+        [BodyFrom::Envoy, BodyFrom::Reader]
+    );
 }
 
 #[test]

@@ -131,6 +131,8 @@ RUST
         'if crate::planted("release_too_soon") { now } else { now.after(remote.timeout()) }'
     edit src/worker/health.rs 'now.since(self.answers.until) <= self.gap &&' \
         'crate::planted("outage_unnoticed") || now.since(self.answers.until) <= self.gap &&'
+    edit src/exchange/reading.rs 'cx.push(Effect::Warn(why));' \
+        'if crate::planted("missing_reader_passes") { return State::Bypassed; } cx.push(Effect::Warn(why));'
     unbound_callbacks 'crate::planted("unbounded_callback")'
     remove_window 'crate::planted("no_window")'
     edit src/response/outcome.rs 'OnFailure::Retain =>' \
@@ -220,6 +222,7 @@ plant_native outage_unnoticed regressions::a_new_worker_takes_nothing_over_right
 plant_native first_of_two_keys key_sources::two_keys_in_one_request_are_refused
 plant_native numbers_through_doubles values::no_two_bodies_are_the_same_for_what_they_lack
 plant_native order_of_items_ignored values::a_retry_that_is_serialised_anew_is_replayed
+plant_native missing_reader_passes body_reader::without_a_reader_in_front
 plant_native unbounded_callback overload::a_stall_under_700_requests
 plant_native no_window overload::large_responses_on_a_slow_path
 # Each of these takes a build of the module, and minutes: `tests/planted-bugs.sh cas_none`.

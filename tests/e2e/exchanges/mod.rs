@@ -1,6 +1,7 @@
 //! Requests and responses as clients and other filters send them.
 
 pub mod bad_input;
+pub mod body_reader;
 pub mod chain;
 pub mod fidelity;
 pub mod other_filters;

@@ -78,6 +78,9 @@ const BEYOND_A_SCHEMA: &[&str] = &[
     "store_index_does_not_fit",
     "store_index_does_not_fit_default",
     "store_index_just_does_not_fit",
+    "store_redis_min_replicas_without_url",
+    "store_redis_service_beside_gateway",
+    "store_redis_service_beside_url",
     "store_redis_timeout_above",
     "store_redis_timeout_below",
     "store_redis_url_beside_cluster",
@@ -111,6 +114,8 @@ fn with(place: &[&str], value: Value) -> Value {
     if place.first() == Some(&"store") {
         config["store"] = if place.get(2) == Some(&"gateway") {
             json!({"redis": {"cluster": "c", "gateway": {"dialect": "upstash_resp2"}}})
+        } else if place.get(2) == Some(&"min_replicas") {
+            json!({"redis": {"url": "redis://127.0.0.1"}})
         } else if place.get(2) == Some(&"url") {
             json!({"redis": {}})
         } else if place.get(1) == Some(&"redis") {

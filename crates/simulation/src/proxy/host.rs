@@ -1,7 +1,7 @@
 //! A fake host that imitates Envoy, and fails the test where Envoy would trap, hang or lose data.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
@@ -12,11 +12,13 @@ use idempotency::record::Owner;
 use idempotency::response::reply::LocalReply;
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::worker::ExchangeId;
+use idempotency::worker::body_reader::STATE;
 use idempotency::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, PipeTarget, StreamId,
     open_shared_table,
 };
 
+use super::reader::{AtReader, Chain, REPORT_QUEUE};
 use super::{Answer, Memory, Request};
 use crate::fake_cas::FakeCas;
 
@@ -88,6 +90,7 @@ impl Half {
 pub(super) struct Stream {
     pub exchange: Option<ExchangeId>,
     pub origin: Request,
+    pub at_reader: AtReader,
     pub request: Half,
     pub response: Half,
     /// A response from any source has started.
@@ -127,6 +130,11 @@ pub struct FakeHost {
     /// The tick period and the next tick.
     pub(super) tick: Option<(Duration, Timestamp)>,
     pub(super) is_woken: bool,
+    pub chain: Chain,
+    /// The reports of the reader that the worker has not taken.
+    pub reports: VecDeque<Vec<u8>>,
+    /// Envoy calls the worker once for each report.
+    pub(super) report_callbacks: usize,
     /// The replies and resumes of the current callback.
     pub(super) actions: usize,
     pub(super) has_ended: bool,
@@ -154,8 +162,13 @@ pub struct FakeHost {
 }
 
 impl FakeHost {
-    pub(super) fn new(memory: &Memory) -> Self {
-        Self { memory: memory.clone(), shared_data: memory.shared_data.another_worker(), ..Self::default() }
+    pub(super) fn new(memory: &Memory, chain: Chain) -> Self {
+        Self {
+            chain,
+            memory: memory.clone(),
+            shared_data: memory.shared_data.another_worker(),
+            ..Self::default()
+        }
     }
 
     /// Counts a host call. Returning bytes also makes Envoy call the module's allocator.
@@ -164,7 +177,7 @@ impl FakeHost {
         self.calls.set([calls + 1, returned + usize::from(returns)]);
     }
 
-    fn permit(&self, call: Call) -> Result<(), HostError> {
+    pub(super) fn permit(&self, call: Call) -> Result<(), HostError> {
         if self.refused.contains(&call) { Err(BAD_ARGUMENT) } else { Ok(()) }
     }
 
@@ -276,6 +289,15 @@ impl Host for FakeHost {
         self.is_woken |= self.permit(Call::Wake).is_ok();
     }
 
+    fn report_queue(&self) -> Option<u32> {
+        Some(REPORT_QUEUE)
+    }
+
+    fn next_report(&mut self) -> Option<Vec<u8>> {
+        self.note(!self.reports.is_empty());
+        self.reports.pop_front()
+    }
+
     fn callout(
         &mut self,
         cluster: &str,
@@ -371,6 +393,7 @@ impl Host for FakeHost {
         let stream = self.stream(id);
         let half = if of == Direction::Request { &stream.request } else { &stream.response };
         assert!(self.callback == Some(id) || half.is_held, "a body that is not held, outside its callback");
+        assert!(of == Direction::Response || !(half.is_held && self.chain.hides_held_body), "a hidden body");
         let bytes = half.body.get(start..start + size);
         let bytes =
             bytes.unwrap_or_else(|| panic!("{size} bytes from {start} of a body of {}", half.body.len()));
@@ -418,6 +441,8 @@ impl Host for FakeHost {
         self.stream_mut(stream);
         if name == LOG_LINE {
             self.logs.insert(stream, value.to_owned());
+        } else if name == STATE {
+            self.stream_mut(stream).attributes.insert(name.to_owned(), value.into());
         } else {
             self.log_fields.insert((stream, name.to_owned()), value.to_owned());
         }
@@ -445,11 +470,12 @@ impl Host for FakeHost {
         self.note(false);
         self.count_action();
         assert_ne!(self.callback, Some(id), "a resume in the stream's own callback");
+        let is_hidden = self.chain.hides_held_body;
         let stream = self.act_on(id);
         assert!(side == Direction::Response || !stream.is_answered, "a resume of a request that is answered");
         let half = stream.half(side);
         assert!(half.is_held && !half.is_resumed, "a resume of a {side:?} that is not held");
-        assert!(side == Direction::Response || !half.is_held_in_part(), "{LOSES_DATA}");
+        assert!(side == Direction::Response || is_hidden || !half.is_held_in_part(), "{LOSES_DATA}");
         half.is_resumed = true;
         Ok(())
     }

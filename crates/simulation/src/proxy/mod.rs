@@ -2,9 +2,10 @@
 //!
 //! A test sends requests, whole ([`Proxy::post`]) or in pieces ([`Proxy::begin`]), answers for the upstream
 //! ([`Proxy::respond`]), lets clients leave and time pass, and looks at what reached the upstream ([`Proxy::executions`]) and the
-//! clients ([`Proxy::received`]). `allow_on_headers_stop_iteration` is on.
+//! clients ([`Proxy::received`]). `allow_on_headers_stop_iteration` is on, unless the filter has a body reader ([`Chain`]).
 
 mod host;
+mod reader;
 mod shortcuts;
 
 use std::cell::Cell;
@@ -26,6 +27,7 @@ use idempotency::worker::{self, ExchangeId, Ticket, Worker};
 
 pub use self::host::{Call, FakeHost};
 use self::host::{LOSES_DATA, Stream};
+pub use self::reader::Chain;
 use crate::fake_cas::FakeCas;
 
 /// The status with which Envoy reports a stream that broke.
@@ -211,7 +213,7 @@ impl Proxy {
     }
 
     pub fn open(memory: &Memory, config: &Config, is_store_elsewhere: bool) -> Self {
-        let host = FakeHost::new(memory);
+        let host = FakeHost::new(memory, Chain::of(config));
         Self {
             worker: if is_store_elsewhere {
                 Worker::with_remote_store(host, config.clone(), "elsewhere").unwrap()
@@ -289,21 +291,21 @@ impl Proxy {
             Stream { origin: request.clone(), attributes: request.attributes.clone(), ..Stream::default() };
         self.host().streams.insert(id, stream);
         let lines = HeaderBlock::from_pairs(request.lines.iter().map(|(name, value)| (name, value)));
-        self.receive(id, Direction::Request, Piece::Head(lines), end);
+        self.receive_request(id, Piece::Head(lines), end);
         id
     }
 
     /// Sends a part of the body. Envoy drops it where the client has its answer already.
     pub fn request_body(&mut self, id: StreamId, bytes: impl AsRef<[u8]>, end: bool) {
         if self.is_open(id) {
-            self.receive(id, Direction::Request, Piece::Body(bytes.as_ref()), end);
+            self.receive_request(id, Piece::Body(bytes.as_ref()), end);
         }
     }
 
     /// Sends trailers, which end the request.
     pub fn request_trailers(&mut self, id: StreamId, lines: &[(&str, &str)]) {
         if self.is_open(id) {
-            self.receive(id, Direction::Request, Piece::Trailers(block(lines)), true);
+            self.receive_request(id, Piece::Trailers(block(lines)), true);
         }
     }
 
@@ -515,6 +517,7 @@ impl Proxy {
 
     fn deliver(&mut self, id: StreamId, side: Direction, piece: Piece<'_>, end: bool) {
         let host = self.worker.host();
+        let is_hidden = side == Direction::Request && host.chain.hides_held_body;
         let stream = host.stream_mut(id);
         let exchange = stream.exchange;
         let half = stream.half(side);
@@ -526,6 +529,9 @@ impl Proxy {
             Piece::Head(lines) => half.head = Some(lines.clone()),
             Piece::Body(bytes) => half.body.extend_from_slice(bytes),
             Piece::Trailers(lines) => half.trailers = Some(lines.clone()),
+        }
+        if is_hidden && half.is_held {
+            return;
         }
         let size = half.body.len();
         // Envoy appends to its buffer before calling the filter.
@@ -607,6 +613,9 @@ impl Proxy {
                 self.send_reply(id, &reply);
             } else if let Some((id, side)) = host.next_resumed() {
                 self.let_go(id, side);
+            } else if host.report_callbacks > 0 && !host.chain.delays_reports {
+                host.report_callbacks -= 1;
+                self.worker.on_reports();
             } else if std::mem::take(&mut host.is_woken) {
                 self.worker.on_wake();
             } else {
