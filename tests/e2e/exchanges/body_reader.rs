@@ -93,7 +93,7 @@ async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
                 }
             }
         }
-        let large = Request::post(path).key(unique_key()).body(vec![0; 15 * LIMIT]).chunked(&[16_000]);
+        let large = Request::post(path).key(unique_key()).body(vec![0; 3 * LIMIT]).chunked(&[16_000]);
         let (before, answer) = (origin.requests().len(), ask(&read, proto, &large).await);
         assert_eq!((answer.kind(), origin.requests().len()), (refusal(413, "payload-too-large"), before));
     }
