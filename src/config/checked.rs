@@ -47,6 +47,7 @@ pub struct Config {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a worker has one, and a box would change a stable type")]
 pub enum StoreConfig {
     /// Records in this Envoy process's shared data: lost on restart, shared by its workers.
     SharedData(SharedDataConfig),
