@@ -66,7 +66,6 @@ impl RedisArgs {
     }
 
     /// Starts a client that connects in the background, and again after each failure.
-    #[allow(dead_code, reason = "for the store service")]
     pub fn open(&self, min_replicas: u32) -> Result<Redis, Failure> {
         Redis::start(self.access()?, min_replicas).map_err(Failure::usage)
     }
