@@ -10,6 +10,8 @@ use testkit::*;
 
 use super::{BINARY, TOKEN};
 
+const REPLIES: &str = "commands_total{outcome=\"reply\"}";
+
 /// The cluster chooses at random, as a mesh's does, and never learns that an instance is gone.
 async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
     let mut plugin =
@@ -19,6 +21,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
     cluster["lb_policy"] = json!("LEAST_REQUEST");
     Envoy::builder()
         .native(false)
+        .workers(1)
         .plugin(plugin)
         .extra_cluster(cluster)
         .origin_addr(origin.addr())
@@ -27,12 +30,15 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_envoys_share_a_redis_cluster_whatever_their_clusters_are_called() {
+async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
     let service = StoreService::start(BINARY, redis.addrs()[0]).await;
     let istio = format!("outbound|9000||{}.{}.svc.cluster.local", "s".repeat(63), "n".repeat(63));
-    let (gateway, instances) = ("envoyextensionpolicy/default/idempotency/wasm/1", [service.addr()]);
-    let (one, two) = tokio::join!(envoy(&origin, &istio, &instances), envoy(&origin, gateway, &instances));
+    let gateway = "envoyextensionpolicy/default/idempotency/wasm/1";
+    let sidecar = Envoy::builder().workers(1).without_filter().origin_addr(service.addr()).origin_http2(true);
+    let sidecar = sidecar.hcm_patch(json!({"stream_idle_timeout": "2s"})).start().await;
+    let (direct, proxied) = ([service.addr()], [sidecar.addr()]);
+    let (one, two) = tokio::join!(envoy(&origin, &istio, &direct), envoy(&origin, gateway, &proxied));
 
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
     for path in ["/pay"; 30].into_iter().chain(["/large"]) {
@@ -56,11 +62,13 @@ async fn two_envoys_share_a_redis_cluster_whatever_their_clusters_are_called() {
     }
     barrier.open();
     assert_eq!((first.finish().await.unwrap().status, origin.executions_of(&key)), (200, 1));
-    assert!(
-        !one.log_contains("operations failed") && !two.log_contains("operations failed"),
-        "{}",
-        one.log_text()
-    );
+    assert!(!one.log_contains("operations failed"), "{}", one.log_text());
+
+    eventually("the sidecar has closed its idle streams", async || service.metric("streams").await == 4)
+        .await;
+    let closed = sidecar.stats("http.").await;
+    assert!(closed.iter().any(|(name, count)| name.ends_with("rq_idle_timeout") && *count > 0), "{closed:?}");
+    assert_runs_once(&two, &origin, "/pay").await;
 }
 
 /// Sends new keys from several clients before, during and after `event`. Each must get 200 and its replay, and run once.
@@ -102,10 +110,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     let relay = Relay::to(drained.addr()).await;
     let envoy = envoy(&origin, CLUSTER, &[relay.addr(), restless.addr()]).await;
     let carries_load = async |service: &StoreService| {
-        eventually("streams move here", async || {
-            service.metric("commands_total{outcome=\"reply\"}").await > 20
-        })
-        .await;
+        eventually("all streams move here", async || service.metric("streams").await == 4).await;
     };
 
     under_load(&envoy, &origin, async {
@@ -119,7 +124,14 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     relay.lead_to(killed.addr());
     under_load(&envoy, &origin, async {
         carries_load(&killed).await;
+        // It dies with claims that Redis has granted, and whose replies never arrive.
+        relay.mute(killed.addr());
+        let (before, (key, request)) = (killed.metric(REPLIES).await, new_payment("/pay"));
+        let pending = begin(&envoy, Protocol::Http1, &request).await;
+        eventually("a reply is lost", async || killed.metric(REPLIES).await > before).await;
         assert_eq!(killed.process.kill(), None);
+        assert_eq!((pending.finish().await.unwrap().status, origin.executions_of(&key)), (200, 1));
+        envoy.wait_log("operations failed: no_answer", PATIENCE).await;
     })
     .await;
     envoy.settled().await;

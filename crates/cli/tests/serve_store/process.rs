@@ -1,6 +1,8 @@
 //! The start, the tokens, the probes and the stop of the command.
 
+use idempotency::store::redis::SCRIPTS;
 use idempotency::store::redis::service::{PATH, status};
+use testkit::replicated::Replicated;
 use testkit::{Port, Redis, ServiceStream, StoreService, eventually};
 
 use super::{BINARY, TOKEN};
@@ -92,4 +94,20 @@ async fn a_filter_that_does_not_leave_cannot_keep_it_from_stopping() {
     assert_eq!(stream.reply().await.as_deref(), Ok("+GOAWAY\r\n"));
     assert_eq!(stream.reply().await, Err(status::UNAVAILABLE));
     assert_eq!(service.stop().await.code(), Some(0));
+}
+
+#[tokio::test]
+async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
+    let redis = Replicated::start(&[]).await;
+    let arguments = ["--min-replicas", "1", "--key-prefix", "own:"];
+    let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
+    let claim = |key| {
+        let call = ["EVAL", SCRIPTS.claim.source, "1", key, "7", "99999999999999"];
+        [&call[..], &["owner", "print", "1", "60000", "60000", "retain", "rule", "", ""]].concat()
+    };
+    assert!(ServiceStream::greeted(service.addr()).await.ask(&claim("own:1")).await.contains("claimed"));
+    assert_eq!(redis.replica.ask(&["EXISTS", "own:1"]).await, "1");
+    redis.cut_replication().await;
+    let reply = ServiceStream::greeted_with(service.addr(), "500").await.ask(&claim("own:2")).await;
+    assert!(reply.starts_with('-'), "{reply}");
 }

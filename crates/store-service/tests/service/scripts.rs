@@ -4,6 +4,7 @@ use std::path::Path;
 
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::script::Scripts;
+use idempotency::store::redis::service::PATH;
 use idempotency::store::redis::{Command, Context, PendingCommand, SCRIPTS};
 use testkit::{PATIENCE, Redis, ServiceStream};
 
@@ -42,7 +43,8 @@ fn scripts() -> Vec<(String, String)> {
 async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_digest() {
     let redis = Redis::start().await;
     let instance = Instance::start(redis.addr(), patient()).await;
-    let mut stream = ServiceStream::greeted(instance.addr).await;
+    // A released module sends no header, and expects no greeting.
+    let mut stream = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
     // Every script answers at once for a key of another type.
     redis.command("SET idem:text text").await;
     let scripts = scripts();
