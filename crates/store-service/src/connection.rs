@@ -14,7 +14,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use idempotency::store::redis::service::{PATH, TIMEOUT_HEADER};
+use idempotency::store::redis::service::{PATH, TIMEOUT_METADATA};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -136,8 +136,11 @@ impl Connection {
             }
         }
         let millis = |value: &HeaderValue| value.to_str().ok()?.parse::<u32>().ok().map(u64::from);
-        let millis =
-            request.headers().get(TIMEOUT_HEADER).map(|value| millis(value).ok_or(MALFORMED)).transpose()?;
+        let millis = request
+            .headers()
+            .get(TIMEOUT_METADATA)
+            .map(|value| millis(value).ok_or(MALFORMED))
+            .transpose()?;
         let counted = Counted::below(&metrics.streams, settings.limits.streams).ok_or(TOO_MANY_STREAMS)?;
         Ok((millis.map(Duration::from_millis), counted))
     }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use h2::{RecvStream, SendStream};
 use idempotency::store::redis::resp::{decode, encode_command};
-use idempotency::store::redis::service::{PATH, TIMEOUT_HEADER};
+use idempotency::store::redis::service::{PATH, TIMEOUT_METADATA};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -28,7 +28,7 @@ impl ServiceStream {
 
     pub async fn greeted_with(addr: SocketAddr, timeout_millis: &str) -> ServiceStream {
         let mut stream =
-            ServiceStream::open(addr, PATH, &[(TIMEOUT_HEADER, timeout_millis)]).await.expect("a stream");
+            ServiceStream::open(addr, PATH, &[(TIMEOUT_METADATA, timeout_millis)]).await.expect("a stream");
         assert_eq!(stream.reply().await.as_deref(), Ok("+READY\r\n"));
         stream
     }

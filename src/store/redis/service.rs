@@ -4,12 +4,12 @@
 //! command an attempt. Each later message holds whole commands or whole replies. After [`FAREWELL`], the service still answers; the filter
 //! waits for its replies, closes the stream and opens another.
 //!
-//! A stream without [`TIMEOUT_HEADER`] is that of a filter which takes the service for the link. It gets replies only.
+//! A stream without [`TIMEOUT_METADATA`] is that of a filter which takes the service for the link. It gets replies only.
 
 /// The path of the stream.
 pub const PATH: &str = "/idempotency/redis";
 /// How long the filter waits for a reply, in milliseconds.
-pub const TIMEOUT_HEADER: &str = "idempotency-timeout-ms";
+pub const TIMEOUT_METADATA: &str = "idempotency-timeout-ms";
 
 /// The service's first message.
 pub const GREETING: &[u8] = b"+READY\r\n";

@@ -2,7 +2,7 @@
 
 use super::token::bearer;
 use crate::config::RedisConfig;
-use crate::store::redis::service::{TIMEOUT_HEADER, status};
+use crate::store::redis::service::{TIMEOUT_METADATA, status};
 use crate::worker::host::PipeTarget;
 
 const LINK_IS_SILENT: &str = "nothing was answered on the stream to Redis: is Redis up, and does store.redis.cluster lead to the \
@@ -35,7 +35,7 @@ impl Peer {
         let Some(service) = &settings.service else {
             return Ok((Self::Link, PipeTarget { cluster, authority: None, headers: Vec::new() }));
         };
-        let mut headers = vec![(TIMEOUT_HEADER, attempt_millis.to_string())];
+        let mut headers = vec![(TIMEOUT_METADATA, attempt_millis.to_string())];
         if let Some(token_env) = &service.token_env {
             headers.push(("authorization", bearer("service", token_env)?));
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency::store::redis::service::{PATH, TIMEOUT_HEADER, status};
+use idempotency::store::redis::service::{PATH, TIMEOUT_METADATA, status};
 use idempotency_store_service::Limits;
 use testkit::{PATIENCE, Redis, ServiceStream, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,7 +35,7 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
         assert_eq!(stream.reply().await, Err(status), "{number}");
     }
     let refusal = async |path, timeout| {
-        ServiceStream::open(instance.addr, path, &[(TIMEOUT_HEADER, timeout)]).await.err()
+        ServiceStream::open(instance.addr, path, &[(TIMEOUT_METADATA, timeout)]).await.err()
     };
     assert_eq!(refusal(PATH, "soon").await, Some(status::INVALID_ARGUMENT));
     assert_eq!(refusal("/metrics", "1").await, Some(status::UNIMPLEMENTED));
