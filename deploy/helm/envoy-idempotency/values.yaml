@@ -35,6 +35,8 @@ redis:
   caSecret: ""
   # The name of a Secret with tls.crt and tls.key, if Redis asks for a certificate.
   clientSecret: ""
+  # true if `url` is that of a node of a Redis Cluster.
+  cluster: false
   # The primary's name, if `url` is that of a Sentinel.
   sentinel: ""
   # How many replicas must have a write before it counts.

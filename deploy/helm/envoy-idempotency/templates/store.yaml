@@ -58,6 +58,9 @@ spec:
         {{- with $redis.user }}
         - {{ print "--redis-user=" . | quote }}
         {{- end }}
+        {{- if $redis.cluster }}
+        - --cluster
+        {{- end }}
         {{- with $redis.sentinel }}
         - {{ print "--sentinel=" . | quote }}
         {{- end }}
