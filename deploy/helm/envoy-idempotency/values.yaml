@@ -27,7 +27,7 @@ paths: []
 hosts: []
 
 redis:
-  # Without a password, such as rediss://redis.example.com:6379.
+  # Without a password, such as rediss://redis.example.com:6379. Separate several Sentinels or nodes with commas.
   url: ""
   user: ""
   passwordSecret: { name: "", key: password }
