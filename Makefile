@@ -30,9 +30,9 @@ DEMO := ENVOY_PATH=$$(scripts/install-envoy.sh) "$(TARGET_DIR)/$(DEMO_FOLDER)/de
 WITH_ENVOY := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} ENVOY_PATH=$$(scripts/install-envoy.sh)
 WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-hooks"
 # The end-to-end tests whose result can depend on the build, and those that pass a key from one build to the other.
-ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push mesh::istios_envoy mesh::envoy
+ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push
 ON_BOTH := of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record
-TEST_STEPS := fmt-check build build-tests unit validate e2e cli-and-native-test overload story
+TEST_STEPS := fmt-check build build-tests unit validate e2e e2e-reader cli-and-native-test overload story
 # These depend on no clock. They run beside the other steps, in the time that those leave idle.
 IDLE_STEPS := lint planted
 
@@ -134,11 +134,16 @@ test: setup setup-redis setup-webdis setup-node ## run all checks that need no K
 
 .PHONY: unit
 unit: setup-redis ## run the tests that need no Envoy
-	$(CARGO_TEST) --no-fail-fast --lib $(addprefix --test ,$(NATIVE_TESTS))
+	$(CARGO_TEST) --no-fail-fast --lib $(addprefix --test ,$(NATIVE_TESTS) service)
 
 .PHONY: e2e
 e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## run the tests on a real Envoy; ARGS='name --nocapture' HOST=native
 	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY))
+
+.PHONY: e2e-reader
+e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind a body reader, in one VM and in two
+	@$(WITH_ENVOY) IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: bad_input::random execution::direct
+	@$(WITH_ENVOY) IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storm_on_redis
 
 .PHONY: lint
 lint: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint

@@ -67,10 +67,11 @@ metrics! {
         RejectedTooLarge = "rejected.too_large",
         /// 408: the request body did not arrive in time.
         RejectedBodyTimeout = "rejected.body_timeout",
-        /// 500: the route names an unknown rule.
+        /// 500: the route names an unknown rule, or no body reader provides the body.
         RejectedMisconfigured = "rejected.misconfigured",
         /// Requests whose body never arrived, in a worker that has never received one: `allow_on_headers_stop_iteration`
         /// is probably missing.
+        /// Also requests whose body no body reader provides.
         StopIterationMissing = "headers_stop_iteration_missing",
         /// Abandoned records that a retry took over.
         Takeovers = "takeovers",

@@ -63,6 +63,15 @@ async fn every_released_configuration_is_valid() {
                 assert_eq!((file["link_filters"].as_u64(), warns), expected, "{version}");
             }
         }
-        assert!(output.code == 0 && errors.is_empty(), "{version}:\n{}", errors.join("\n"));
+        // Istio never inserted these two, so "ok" was a wrong result.
+        let never_inserted = errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
+        let never_inserted: Vec<_> =
+            never_inserted.map(|error| error.split('"').nth(1).unwrap().to_owned()).collect();
+        assert_eq!(
+            never_inserted,
+            ["envoy/istio/trafficextension.yaml", "envoy/istio/wasmplugin.yaml"],
+            "{version}"
+        );
+        assert!(output.code == 1 && errors.is_empty(), "{version}:\n{}", errors.join("\n"));
     }
 }
