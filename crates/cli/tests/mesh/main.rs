@@ -10,3 +10,5 @@
 )]
 
 mod dry_run;
+mod release;
+mod targets;

@@ -2,7 +2,7 @@
 
 mod api_server;
 mod cluster_checks;
-mod helm;
+pub mod helm;
 mod values;
 
 use std::io::Write;

@@ -1,0 +1,128 @@
+//! An installed release of the chart: its resources in the model of a mesh, and its store's pods as processes.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use testkit::mesh::{Proxy, Role};
+use testkit::mesh_site::{Site, secret, workload};
+use testkit::store_service::StoreService;
+use testkit::{Redis, Wasm, all_at_once, deep_merge, eventually};
+
+use crate::dry_run::helm::{helm, output};
+
+pub const COMMAND: &str = env!("CARGO_BIN_EXE_idempotency");
+const PASSWORD: &str = "of-redis";
+const TOKEN: &str = "the-token-that-the-proxies-present";
+/// The drain time lets the proxies learn that a pod is leaving. Here they know it before SIGTERM, so the pods that stop needn't wait.
+const SHORT_DRAIN: &str = "100ms";
+
+pub struct Release {
+    pub site: Site,
+    role: Role,
+    stores: Vec<StoreService>,
+    _redis: Redis,
+}
+
+/// The manifests of a target's example with `values` laid over it, in the namespace of what it protects.
+pub fn render(role: Role, values: &Value) -> String {
+    let target = match role {
+        Role::Gateway => "istio-gateway",
+        Role::Sidecar => "istio-sidecar",
+        Role::Waypoint => "istio-waypoint",
+        Role::EnvoyGateway => "envoy-gateway",
+    };
+    let mut command = helm("template", target);
+    command.env("KUBECONFIG", "/dev/null").args(["--namespace", &workload(role).namespace]);
+    output(&mut command, &values.to_string()).unwrap()
+}
+
+impl Release {
+    pub async fn install(role: Role, mut values: Value) -> Release {
+        let (mut site, redis) = (Site::start().await, Redis::start().await);
+        redis.command(&format!("CONFIG SET requirepass {PASSWORD}")).await;
+        // The timeout tolerates a busy machine.
+        let here = json!({"redis": {"url": format!("redis://{}", redis.addr())}, "filter": {"store": {"redis": {"timeout": "8s"}}}});
+        deep_merge(&mut values, &here);
+        let namespace = workload(role).namespace;
+        site.cluster.apply_yaml(&render(role, &values));
+        site.cluster.apply([
+            secret(&namespace, "redis", "password", PASSWORD),
+            secret(&namespace, "idempotency-store", "token", TOKEN),
+            secret("envoy-gateway-system", "idempotency-store", "token", TOKEN),
+        ]);
+        site.cluster.push_image(
+            concat!("registry.example/envoy-idempotency:", env!("CARGO_PKG_VERSION")),
+            Wasm::Dist.path(),
+        );
+        let mut release = Release { site, role, stores: vec![], _redis: redis };
+        let replicas = release.deployment()["spec"]["replicas"].as_u64().unwrap();
+        assert_eq!(replicas, 2);
+        release.stores = all_at_once((0..replicas).map(|_| release.store_pod(Some(SHORT_DRAIN)))).await;
+        let ready: Vec<_> = release.stores.iter().map(StoreService::addr).collect();
+        let host = release.store_host();
+        release.site.cluster.set_endpoints(&host, &ready);
+        release
+    }
+
+    pub async fn pod(&self) -> Proxy {
+        self.site.pod(&workload(self.role)).await
+    }
+
+    /// Replaces each pod of the store under load. A payment that began before must finish.
+    pub async fn roll_out_store(&mut self, pods: [&Proxy; 2]) {
+        assert_eq!(self.deployment()["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"], 0);
+        let (host, running) = (self.store_host(), self.site.running(pods[0]).await);
+        for at in 0..self.stores.len() {
+            let new = self.store_pod(None).await;
+            let mut old = std::mem::replace(&mut self.stores[at], new);
+            let ready: Vec<_> = self.stores.iter().map(StoreService::addr).collect();
+            self.site.cluster.set_endpoints(&host, &ready);
+            let replace = async {
+                all_at_once(pods.map(|pod| pod.set_endpoints(&host, &ready))).await;
+                assert!(old.stop().await.success(), "{}", old.log_text());
+            };
+            self.site.under_load(&pods, replace).await;
+        }
+        let (key, _, first) = running.finish().await;
+        self.site.assert_replays(pods[1], &key, &first).await;
+    }
+
+    /// Runs the Deployment's container with its arguments and environment, but on free ports of this machine.
+    async fn store_pod(&self, drain_time: Option<&str>) -> StoreService {
+        let container = self.container();
+        let arguments = container["args"].as_array().unwrap().iter().map(|argument| {
+            match argument.as_str().unwrap().split_once('=') {
+                Some((flag @ ("--listen" | "--admin-listen"), _)) => format!("{flag}=127.0.0.1:0"),
+                Some((flag @ "--drain-time", own)) => format!("{flag}={}", drain_time.unwrap_or(own)),
+                _ => argument.as_str().unwrap().to_owned(),
+            }
+        });
+        let mut command = Command::new(COMMAND);
+        command.args(arguments).env_clear();
+        command.envs(self.site.cluster.environment(&container["env"], &workload(self.role).namespace));
+        let store = StoreService::spawn(command).await;
+        for probe in ["livenessProbe", "readinessProbe"] {
+            let path = container[probe]["httpGet"]["path"].as_str().unwrap();
+            eventually(probe, async || store.admin_get(path).await.status == 200).await;
+        }
+        store
+    }
+
+    fn deployment(&self) -> &Value {
+        self.site.cluster.all("Deployment").next().unwrap()
+    }
+
+    fn container(&self) -> &Value {
+        &self.deployment()["spec"]["template"]["spec"]["containers"][0]
+    }
+
+    /// The host of the Service that selects the Deployment's pods, and leads to the port on which they listen.
+    fn store_host(&self) -> String {
+        let service = self.site.cluster.service_of(self.deployment());
+        let port = format!(":{}", service["spec"]["ports"][0]["targetPort"]);
+        let mut arguments = self.container()["args"].as_array().unwrap().iter().filter_map(Value::as_str);
+        assert!(arguments.any(|argument| argument.starts_with("--listen=") && argument.ends_with(&port)));
+        testkit::mesh::host(service)
+    }
+}
