@@ -12,10 +12,12 @@ metadata:
   namespace: default
 spec:
   # By default, Wasm filters come before RBAC, so a replay would outlive a revoked grant, and before the compressor, so a stored
-  # response would keep one client's encoding. The second entry applies after the first. Both move every Wasm filter of the
+  # response would keep one client's encoding. The entries apply in their order. They move every Wasm filter of the
   # Gateway: one that sets a header for RBAC then comes too late.
   filterOrder:
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
+  # Keeps the injector behind the filter, where its credential can't give all callers one scope.
+  - { name: envoy.filters.http.credential_injector, after: envoy.filters.http.compressor }
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
   provider:
     type: Kubernetes
@@ -59,6 +61,7 @@ spec:
         on_abandoned: retain
         record_ttl: 24h
         replay_statuses: [ 2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422 ]
+        # Without 408 and 503, which a proxy behind the filter may send for a request that ran. The service's own then block the key, too.
         release_statuses: [ 401, 407, 421, 425, 429, 501 ]
       rules:
       - name: payments

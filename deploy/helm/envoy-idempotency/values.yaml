@@ -5,7 +5,7 @@
 target: ""
 # Where you pushed the two images of the release, such as registry.example/team.
 registry: ""
-# The name of a Secret with the password of that registry.
+# The name of a Secret with the password of that registry. The module's pull can't use the nodes' credentials.
 imagePullSecret: ""
 
 # The labels of the proxies' pods: istio-sidecar, and istio-gateway without the Gateway API.
@@ -23,7 +23,7 @@ routes: []
 scope: []
 # POST and PATCH requests are protected if their path begins with one of these.
 paths: []
-# The hosts to protect, or "*". istio-gateway needs them.
+# The hosts to protect, without a port, or "*". istio-gateway needs them.
 hosts: []
 
 redis:
@@ -56,14 +56,16 @@ bufferBytes: 2097152
 enabled: true
 # Compares the values with the cluster. It needs the right to read the resources that they name.
 checkCluster: true
-# Runs `idempotency validate` in a Job before each install and upgrade.
+# Runs `idempotency validate --strict` in a Job before each install and upgrade.
 checkFilter: true
+# The codes of the warnings that you have reviewed, for its `--allow`.
+allowWarnings: []
 clusterDomain: cluster.local
 
 # The tag of both images is the chart's version. The chart of a release has their digests.
 module:
   repository: envoy-idempotency
-  # An earlier version, with its digest, keeps that module while an upgrade replaces the store's pods.
+  # The tag or the digest of an earlier version keeps that module while an upgrade replaces the store's pods.
   tag: ""
   digest: ""
 
@@ -97,6 +99,7 @@ envoyGateway:
   createEnvoyProxy: true
   createClientTrafficPolicy: true
   # The `wasm` entries of the Gateway's EnvoyExtensionPolicy, which the chart's policy replaces on its routes.
+  # Don't shorten the list under traffic: open connections would lose the filter. Replace the entry with one that does nothing.
   wasmBefore: []
   # The name of a Secret in proxyNamespace with the variables that `filter.protect` names.
   protectSecret: ""

@@ -23,10 +23,16 @@
 {{- if and (include "idempotency.storeHasSidecar" .) (eq (get $namespaceLabels "istio-injection") "disabled") }}
   {{- fail (printf "the store needs a sidecar: remove the label istio-injection=disabled from the namespace %s" $namespace) }}
 {{- end }}
+{{- if .Values.services }}
+  {{- include "idempotency.checkWaypoint" . }}
+{{- end }}
 {{- range $name := .Values.services }}
   {{- $service := lookup "v1" "Service" $namespace $name }}
   {{- if not $service }}
     {{- fail (printf "correct `services`: the namespace %s has no Service %s" $namespace $name) }}
+  {{- end }}
+  {{- if eq ($service.spec.clusterIP | default "") "None" }}
+    {{- fail (printf "the Service %s is headless, so its requests never meet the filter: give it a cluster IP" $name) }}
   {{- end }}
   {{- $labels := $service.metadata.labels | default dict }}
   {{- $labels = ternary $labels $namespaceLabels (hasKey $labels "istio.io/use-waypoint") }}
@@ -41,6 +47,19 @@
   {{- if and $isLocal (not (lookup "v1" "Service" (index $parts 1) (first $parts))) }}
     {{- fail (printf "correct `detachedDirect`: there is no Service %s" $host) }}
   {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The Gateway's label wins over that of its class. */}}
+{{- define "idempotency.checkWaypoint" -}}
+{{- $traffic := "service" }}
+{{- with lookup "gateway.networking.k8s.io/v1" "Gateway" .Release.Namespace .Values.gateway }}
+  {{- range list (lookup "gateway.networking.k8s.io/v1" "GatewayClass" "" .spec.gatewayClassName) . }}
+    {{- $traffic = dig "metadata" "labels" "istio.io/waypoint-for" $traffic . }}
+  {{- end }}
+{{- end }}
+{{- if not (has $traffic (list "service" "all")) }}
+  {{- fail (printf "the waypoint %s takes no requests to Services: label its Gateway istio.io/waypoint-for=service, or all" .Values.gateway) }}
 {{- end }}
 {{- end }}
 
@@ -65,13 +84,7 @@
 {{- if and $root.Values.selector (hasKey $pod.metadata.labels "gateway.networking.k8s.io/gateway-name") }}
   {{- fail (printf "the pod %s belongs to a Gateway, for which Istio may ignore a selector: set `gateway` in place of `selector`" $pod.metadata.name) }}
 {{- end }}
-{{- $names := list }}
-{{- range $proxy.env }}
-  {{- $names = append $names .name }}
-{{- end }}
-{{- range include "idempotency.variables" $root | fromJsonArray }}
-  {{- if not (or (has . $names) $proxy.envFrom) }}
-    {{- fail (printf "give the container istio-proxy of the pod %s the environment variable %s, from a Secret" $pod.metadata.name .) }}
-  {{- end }}
+{{- with include "idempotency.missingVariable" (list $root $proxy) }}
+  {{- fail (printf "give the container istio-proxy of the pod %s the environment variable %s, from a Secret" $pod.metadata.name .) }}
 {{- end }}
 {{- end }}

@@ -11,6 +11,9 @@
 {{- if not (regexMatch "^rediss?://[^/]" $values.redis.url) }}
   {{- fail "begin `redis.url` with redis:// or rediss://" }}
 {{- end }}
+{{- if and $values.module.tag $values.module.digest }}
+  {{- fail "remove `module.tag`, or empty `module.digest`: the digest alone decides which module runs" }}
+{{- end }}
 
 {{- $needed := get (dict
   "istio-gateway" (ternary (list "gateway" "hosts") (list "selector" "serviceAccounts" "hosts") (not (empty $values.gateway)))
@@ -73,6 +76,11 @@
     {{- fail (printf "remove `filter.store.redis.%s`: the filter reaches Redis through the store, so set `redis`" .) }}
   {{- end }}
 {{- end }}
+{{- range .Values.paths }}
+  {{- if regexMatch "[{]|/:" . }}
+    {{- fail (printf "`paths` are compared as text, so %s would protect nothing: end it before the parameter, or write `filter.rules`" .) }}
+  {{- end }}
+{{- end }}
 {{- $config := include "idempotency.filter" . | fromJson }}
 {{- if not $config.rules }}
   {{- fail "set `paths` to the paths to protect, such as [/payments], or write `filter.rules`" }}
@@ -84,6 +92,11 @@
   {{- end }}
   {{- if and (dig "match" "hosts" nil $rule) (has $.Values.target (list "istio-sidecar" "istio-waypoint")) }}
     {{- fail "remove `hosts`: inside the mesh a request reaches the service with any Host header, and would run unprotected" }}
+  {{- end }}
+  {{- range dig "match" "hosts" list $rule }}
+    {{- if regexMatch ":[0-9]+$" . }}
+      {{- fail (printf "remove the port from the host %s: a request with another port or none takes the same route, and would run unprotected" .) }}
+    {{- end }}
   {{- end }}
   {{- $execution := $rule.execution | default "inline" }}
   {{- if not (or (eq $execution "inline") (and (eq $execution "detached_direct") $.Values.detachedDirect)) }}

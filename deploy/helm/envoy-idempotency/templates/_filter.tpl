@@ -29,6 +29,16 @@
 {{- set $config "rules" $rules | toJson }}
 {{- end }}
 
+{{/* The filter's place on Envoy Gateway. The entries apply in their order, each only if the listener has both filters. */}}
+{{- define "idempotency.filterOrder" -}}
+# In front of RBAC, a replay would outlive a revoked grant.
+- { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
+# Keeps the injector behind the filter, where its credential can't give all callers one scope.
+- { name: envoy.filters.http.credential_injector, after: envoy.filters.http.compressor }
+# In front of the compressor, a replay would keep one client's encoding.
+- { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
+{{- end }}
+
 {{/* The environment variables with the keys of `filter.protect`, as JSON. */}}
 {{- define "idempotency.protectVariables" -}}
 {{- $names := list }}
@@ -48,4 +58,14 @@
   {{- $names = prepend $names "IDEMPOTENCY_STORE_TOKEN" }}
 {{- end }}
 {{- toJson $names }}
+{{- end }}
+
+{{/* Takes the root and a proxy's container. The first of those variables that it lacks; `envFrom` may have any. */}}
+{{- define "idempotency.missingVariable" -}}
+{{- $container := last . }}
+{{- $missing := include "idempotency.variables" (first .) | fromJsonArray }}
+{{- range $container.env }}
+  {{- $missing = without $missing .name }}
+{{- end }}
+{{- if and $missing (not $container.envFrom) }}{{ first $missing }}{{ end }}
 {{- end }}

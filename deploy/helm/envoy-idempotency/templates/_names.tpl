@@ -41,6 +41,11 @@ app.kubernetes.io/component: store
 envoy-idempotency/namespace: {{ .Release.Namespace | quote }}
 {{- end }}
 
+{{/* Where the store listens behind its sidecar. In a pod without IPv4, Istio would turn 127.0.0.1 into ::1. */}}
+{{- define "idempotency.storeLoopback" -}}
+{{ ternary "[::1]" "127.0.0.1" (eq .Values.store.bindAddress "[::]") }}:9000
+{{- end }}
+
 {{- define "idempotency.storePodLabels" -}}
 {{- $labels := include "idempotency.storeSelector" . | fromYaml }}
 {{- if include "idempotency.storeHasSidecar" . }}
@@ -71,8 +76,10 @@ gateway.networking.k8s.io/gateway-name: {{ .Values.gateway | quote }}
 {{- .Values.serviceAccounts | default (list (print .Values.gateway $suffix)) | toJson }}
 {{- end }}
 
+{{/* Never a tag and a digest: `helm upgrade --reuse-values` would pair the new tag with the old digest, and the pull would fail. */}}
 {{- define "idempotency.moduleImage" -}}
-{{ .Values.registry }}/{{ .Values.module.repository }}:{{ .Values.module.tag | default .Chart.AppVersion }}
+{{- $module := .Values.module -}}
+{{ .Values.registry }}/{{ $module.repository }}{{ with $module.digest }}@{{ . }}{{ else }}:{{ $module.tag | default .Chart.AppVersion }}{{ end }}
 {{- end }}
 
 {{- define "idempotency.commandImage" -}}

@@ -10,6 +10,7 @@
   {{- $token := .Values.store.tokenSecret }}
   {{- $secrets := list
     (list $here $redis.passwordSecret.name $redis.passwordSecret.key)
+    (list $here .Values.imagePullSecret ".dockerconfigjson")
     (list $here $redis.caSecret "ca.crt")
     (list $here $redis.clientSecret "tls.key")
     (list $here $token.name $token.key) }}

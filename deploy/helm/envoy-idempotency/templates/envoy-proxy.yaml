@@ -8,10 +8,7 @@ metadata:
 spec:
   # Keeps the settings of the GatewayClass.
   mergeType: StrategicMerge
-  # In front of RBAC, a replay would outlive a revoked grant. In front of the compressor, it would keep one client's encoding.
-  filterOrder:
-  - { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
-  - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
+  filterOrder: {{- include "idempotency.filterOrder" . | nindent 2 }}
   bootstrap:
     type: Merge
     value: |

@@ -92,5 +92,5 @@ spec:
     labels: {{- include "idempotency.storeSelector" . | nindent 6 }}
   ingress:
   - port: { number: 9000, name: grpc, protocol: GRPC }
-    defaultEndpoint: 127.0.0.1:9000
+    defaultEndpoint: {{ include "idempotency.storeLoopback" . | quote }}
 {{- end }}

@@ -44,7 +44,7 @@ spec:
         - serve-store
         {{- if $hasSidecar }}
         # Only the sidecar reaches this address, so a pod that got no sidecar serves nobody.
-        - --listen=127.0.0.1:9000
+        - --listen={{ include "idempotency.storeLoopback" . }}
         {{- else }}
         - --listen={{ $store.bindAddress }}:9000
         {{- end }}

@@ -23,7 +23,20 @@ spec:
       containers:
       - name: validate
         {{- include "idempotency.container" . | nindent 8 }}
-        args: [ validate, /etc/idempotency/filter.json ]
+        args:
+        - validate
+        # Helm deletes a Job that succeeds, so nobody would read a warning.
+        - --strict
+        # The chart raises the buffers, and compares this setting with them.
+        - --allow=max_request_body_bytes
+        {{- if .Values.detachedDirect }}
+        # The Job sees no routes. The guide lists what to check in them.
+        - --allow=direct-unchecked
+        {{- end }}
+        {{- range .Values.allowWarnings }}
+        - {{ print "--allow=" . | quote }}
+        {{- end }}
+        - /etc/idempotency/filter.json
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - { name: filter, mountPath: /etc/idempotency, readOnly: true }

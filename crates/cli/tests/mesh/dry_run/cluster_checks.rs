@@ -22,6 +22,7 @@ pub fn istio(server: &ApiServer) {
         pod("outside", json!({"app": "outside"}), "payments", None),
         pod("waypoint", waypoint, "waypoint", Some("waypoint")),
         service(json!({})),
+        resource("v1", "Service", "headless", json!({}), json!({"clusterIP": "None"})),
         secret("default", "redis", "password"),
     ]);
     for (target, values, advice) in [
@@ -37,11 +38,21 @@ pub fn istio(server: &ApiServer) {
             "Secret redis with the key other",
         ),
         ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
+        ("istio-gateway", r#"{"imagePullSecret": "pull"}"#, "Secret pull with the key .dockerconfigjson"),
+        ("istio-waypoint", r#"{"services": ["headless"]}"#, "is headless"),
         ("istio-waypoint", "{}", "label it istio.io/use-waypoint=waypoint"),
     ] {
         assert_refused(server.render(target, values), advice);
     }
-    server.apply(&[service(json!({"istio.io/use-waypoint": "waypoint"}))]);
+    let waypoint_for = |traffic: &str| {
+        let listener = json!({"name": "mesh", "port": 15008, "protocol": "HBONE"});
+        let spec = json!({"gatewayClassName": "istio-waypoint", "listeners": [listener]});
+        let labels = json!({"istio.io/waypoint-for": traffic});
+        resource(&format!("{GATEWAY_API}/v1"), "Gateway", "waypoint", labels, spec)
+    };
+    server.apply(&[service(json!({"istio.io/use-waypoint": "waypoint"})), waypoint_for("workload")]);
+    assert_refused(server.render("istio-waypoint", "{}"), "takes no requests to Services");
+    server.apply(&[waypoint_for("all")]);
     for target in ["istio-gateway", "istio-sidecar"] {
         server.render(target, "{}").unwrap();
     }
@@ -68,9 +79,12 @@ pub fn envoy_gateway(server: &ApiServer) {
     let of_gateway = json!([{"group": GATEWAY_API, "kind": "Gateway", "name": "eg"}]);
     let of_refunds = json!([{"kind": "HTTPRoute", "matchLabels": {"route": "refunds"}}]);
     let waf = json!([{"code": {"type": "Image", "image": {"url": "registry.example/waf:1"}}}]);
+    let mut retrying = route("retrying", "eg");
+    retrying["spec"]["rules"] = json!([{"retry": {"attempts": 2}}]);
 
     server.apply(&[
         gateway(Some("own")),
+        retrying,
         route("payments", "eg"),
         route("refunds", "eg"),
         route("internal", "other"),
@@ -81,6 +95,7 @@ pub fn envoy_gateway(server: &ApiServer) {
     refuses(r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
     refuses(r#"{"routes": ["internal"]}"#, "belongs to the Gateway default/other");
     refuses(r#"{"routes": ["refunds"]}"#, "the EnvoyExtensionPolicy audit would win");
+    refuses(r#"{"routes": ["retrying"]}"#, "remove `retry` from the HTTPRoute retrying");
     refuses("{}", "the Gateway has the EnvoyProxy own");
     refuses(
         r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
@@ -94,7 +109,15 @@ pub fn envoy_gateway(server: &ApiServer) {
     let notes = server.install("envoy-gateway", disabled).unwrap();
     assert!(notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"), "{notes}");
     server.apply(&[gateway(Some("idempotency"))]);
+    refuses("{}", "correct `envoyGateway.proxyNamespace`");
+    server.apply(&[
+        gateway_pod("old", json!([])),
+        gateway_pod("new", json!([{"name": "IDEMPOTENCY_STORE_TOKEN"}])),
+    ]);
+    refuses("{}", "the pod old lacks the variable IDEMPOTENCY_STORE_TOKEN");
+    server.kubectl(&["delete", "pod", "old", "--namespace=envoy-gateway-system"], "").unwrap();
     server.install("envoy-gateway", "{}").unwrap();
+    only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
     // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
     server.render("envoy-gateway", r#"{"envoyGateway": {"createEnvoyProxy": false}}"#).unwrap();
 
@@ -116,6 +139,26 @@ pub fn envoy_gateway(server: &ApiServer) {
     server.apply(&[buffers("2Mi")]);
     let rendered = server.render("envoy-gateway", &values).unwrap();
     assert!(rendered.find("waf:1").unwrap() < rendered.find("body_reader").unwrap(), "{rendered}");
+
+    let proxy = server.kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "").unwrap();
+    let mut spec = serde_json::from_str::<Value>(&proxy).unwrap()["spec"].take();
+    let early = json!({"name": "envoy.filters.http.wasm", "before": "envoy.filters.http.jwt_authn"});
+    spec["filterOrder"].as_array_mut().unwrap().insert(0, early);
+    server.apply(&[policy("EnvoyProxy", "own", spec), gateway(Some("own"))]);
+    let values = json!({"wasmBefore": waf, "createClientTrafficPolicy": false, "createEnvoyProxy": false});
+    refuses(&json!({"envoyGateway": values}).to_string(), "could replay before authentication");
+}
+
+fn only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server: &ApiServer) {
+    server.apply(&[secret("envoy-gateway-system", "keys", "KEY")]);
+    let render = |creates: bool| {
+        let filter = json!({"protect": {"keys": [{"id": "a", "env": "KEY"}]}});
+        let values =
+            json!({"filter": filter, "envoyGateway": {"protectSecret": "keys", "createEnvoyProxy": creates}});
+        server.render("envoy-gateway", &values.to_string())
+    };
+    render(true).unwrap();
+    assert_refused(render(false), "the pod new lacks the variable KEY");
 }
 
 fn resource(api: &str, kind: &str, name: &str, labels: Value, spec: Value) -> Value {
@@ -133,6 +176,17 @@ fn pod(name: &str, labels: Value, account: &str, proxy: Option<&str>) -> Value {
         None => json!({"name": "service", "image": "service"}),
     };
     resource("v1", "Pod", name, labels, json!({"serviceAccountName": account, "containers": [container]}))
+}
+
+fn gateway_pod(name: &str, env: Value) -> Value {
+    let labels = json!({
+        "gateway.envoyproxy.io/owning-gateway-name": "eg",
+        "gateway.envoyproxy.io/owning-gateway-namespace": "default",
+    });
+    let containers = json!([{"name": "envoy", "image": "envoy", "env": env}, {"name": "shutdown-manager", "image": "gateway"}]);
+    let mut pod = resource("v1", "Pod", name, labels, json!({"containers": containers}));
+    pod["metadata"]["namespace"] = json!("envoy-gateway-system");
+    pod
 }
 
 fn secret(namespace: &str, name: &str, key: &str) -> Value {

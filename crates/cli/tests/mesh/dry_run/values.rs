@@ -49,6 +49,31 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
 }
 
 #[test]
+fn a_warning_fails_the_job_unless_it_is_allowed() {
+    let mut values = json!({"filter": {"rules": [{"name": "a", "match": {"path": {"prefix": "/a/:id"}}}]}});
+    assert!(validated(&resources("istio-gateway", &values.to_string())).is_err());
+    values["allowWarnings"] = json!(["rule-path"]);
+    validated(&resources("istio-gateway", &values.to_string())).unwrap();
+}
+
+#[test]
+fn a_module_with_a_digest_is_pulled_without_a_tag() {
+    let values = json!({"module": {"digest": digest()}}).to_string();
+    let image = format!("registry.example/envoy-idempotency@{}", digest());
+    for target in ["istio-gateway", "envoy-gateway"] {
+        assert_eq!(render(target, &values).unwrap().matches(&image).count(), 2, "{target}");
+    }
+}
+
+#[test]
+fn with_ipv6_the_store_listens_where_its_sidecar_connects() {
+    let rendered = resources("istio-sidecar", r#"{"store": {"bindAddress": "[::]"}}"#);
+    let sidecar = rendered.iter().find(|resource| resource["kind"] == "Sidecar").unwrap();
+    assert_eq!(sidecar["spec"]["ingress"][0]["defaultEndpoint"], "[::1]:9000");
+    assert_eq!(pod_of(&rendered, "Deployment")["spec"]["containers"][0]["args"][1], "--listen=[::1]:9000");
+}
+
+#[test]
 fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     let [gateway, sidecar, waypoint, envoy_gateway] = TARGETS;
     let direct = r#"{"detachedDirect": ["payments.default.svc.cluster.local"]}"#;
@@ -57,6 +82,19 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
         (gateway, r#"{"target": "istio"}"#, "istio-waypoint"),
         (gateway, r#"{"path": "/payments"}"#, "'path' not allowed"),
         (gateway, r#"{"paths": ["/payments/*"]}"#, "/paths/0"),
+        (gateway, r#"{"paths": ["/payments/:id/capture"]}"#, "end it before the parameter"),
+        (gateway, r#"{"paths": ["/payments/{id}"]}"#, "end it before the parameter"),
+        (gateway, r#"{"hosts": ["payments.example.com:8443"]}"#, "remove the port"),
+        (
+            gateway,
+            r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a:80"]}}]}}"#,
+            "remove the port",
+        ),
+        (
+            gateway,
+            &json!({"module": {"tag": "0.1.0", "digest": digest()}}).to_string(),
+            "remove `module.tag`",
+        ),
         (gateway, r#"{"redis": {"password": "p"}}"#, "'password' not allowed"),
         (gateway, r#"{"filter": {"defaults": {"onAbandoned": "takeover"}}}"#, "onAbandoned"),
         (gateway, r#"{"registry": ""}"#, "set `registry`"),
@@ -93,6 +131,10 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     assert!(error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"), "{error}");
 }
 
+fn digest() -> String {
+    format!("sha256:{}", "0".repeat(64))
+}
+
 fn resources(target: &str, values: &str) -> Vec<Value> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, render(target, values).unwrap()).unwrap();
@@ -105,8 +147,10 @@ fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
 
 /// Does what the chart's Job does, and returns the configuration that passed.
 fn validated(resources: &[Value]) -> Result<Value, String> {
-    let filter =
-        pod_of(resources, "Job")["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
-    output(Command::new(env!("CARGO_BIN_EXE_idempotency")).args(["validate", "-"]), filter)?;
+    let job = pod_of(resources, "Job");
+    let (_file, arguments) = job["spec"]["containers"][0]["args"].as_array().unwrap().split_last().unwrap();
+    let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
+    let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
+    output(Command::new(env!("CARGO_BIN_EXE_idempotency")).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
 }
