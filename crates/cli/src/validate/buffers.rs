@@ -2,6 +2,7 @@
 
 use idempotency::config::Config;
 
+use super::istio::Selection;
 use super::{Report, active};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
 
@@ -9,13 +10,15 @@ use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
 const ENVOYS_BUFFER: u64 = 1024 * 1024;
 /// Envoy Gateway's default for the listener's buffer.
 const GATEWAYS_BUFFER: u64 = 32 * 1024;
+/// Envoy Gateway's default for the window of an HTTP/2 stream.
+const GATEWAYS_WINDOW: u64 = 64 * 1024;
+const BUFFER: &str = "per_connection_buffer_limit_bytes";
+const WINDOW: &str = "initial_stream_window_size";
 
 /// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
 /// stream's window over HTTP/2.
 pub fn check_chain(chain: &Chain, largest: u64, report: &mut Report) {
     const ROUTES: &str = "request_body_buffer_limit";
-    const LISTENERS: &str = "per_connection_buffer_limit_bytes";
-    const WINDOW: &str = "initial_stream_window_size";
     let mut check = |room: u64, name: &str, at: (&str, usize)| {
         if room < largest {
             too_small(name, room, largest, at, report);
@@ -35,8 +38,8 @@ pub fn check_chain(chain: &Chain, largest: u64, report: &mut Report) {
         return;
     }
     if let Some(listener) = &chain.listener {
-        let room = listener.node.get(LISTENERS).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
-        check(room, LISTENERS, (&listener.path, listener.node.line_at(&[LISTENERS])));
+        let room = listener.node.get(BUFFER).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
+        check(room, BUFFER, (&listener.path, listener.node.line_at(&[BUFFER])));
     }
     if let Some(window) = chain.manager.at(&["http2_protocol_options", WINDOW]) {
         check(window.integer().unwrap_or(u64::MAX), WINDOW, (&chain.path, window.line));
@@ -46,21 +49,27 @@ pub fn check_chain(chain: &Chain, largest: u64, report: &mut Report) {
 /// The limits that patches and policies set for the listeners of a mesh.
 pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
-    let limits: Vec<(&str, &Node, &str)> = manifest.resources.iter().flat_map(limits).collect();
+    let mut limits: Vec<(&str, &Node, &str)> = manifest.resources.iter().flat_map(limits).collect();
+    limits.extend(patched_limits(manifest, filter));
     for (name, value, path) in &limits {
         let room = quantity(value).unwrap_or(u64::MAX);
         if room < largest {
             too_small(name, room, largest, (path, value.line), report);
         }
     }
-    let has = |wanted: &str| limits.iter().any(|(name, ..)| *name == wanted);
-    let is_raised = has("per_connection_buffer_limit_bytes") || has("bufferLimit");
-    if filter.host == Host::EnvoyGateway && !is_raised && largest > GATEWAYS_BUFFER {
+    let defaults = [
+        ("the listener's buffer", [BUFFER, "bufferLimit"], GATEWAYS_BUFFER),
+        ("the window of an HTTP/2 stream", [WINDOW, "initialStreamWindowSize"], GATEWAYS_WINDOW),
+    ];
+    let too_low = defaults
+        .into_iter()
+        .find(|(_, names, room)| largest > *room && !limits.iter().any(|(name, ..)| names.contains(name)));
+    if let (Host::EnvoyGateway, Some((what, _, room))) = (filter.host, too_low) {
         report.warn(
             "buffer-limit",
             (&filter.path, filter.settings.line),
             format!(
-                "nothing in this file raises the listener's buffer: Envoy Gateway sets {GATEWAYS_BUFFER} bytes, and larger \
+                "nothing in this file raises {what}: Envoy Gateway sets {room} bytes, and larger \
                  requests are refused before the filter can read them"
             ),
             "set connection.bufferLimit and http2.initialStreamWindowSize in a ClientTrafficPolicy, or patch the listener",
@@ -68,10 +77,37 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
     }
 }
 
-/// Returns each limit's name, value and resource path.
+/// Like [`limits`], for the `EnvoyFilter`s that may reach the filter. A later patch of the same listeners replaces an earlier one.
+fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<(&'m str, &'m Node, &'m str)> {
+    let own = manifest.resource_of(filter).map(Selection::of);
+    let is_apart = |resource| own.as_ref().is_some_and(|own| own.is_apart(&Selection::of(resource)));
+    let mut resources: Vec<&Placed> = manifest.of_kind("EnvoyFilter").filter(|it| !is_apart(it)).collect();
+    resources.sort_by_key(|resource| resource.priority().unwrap_or(0));
+    let mut found: Vec<(&str, &Node, &Placed, &Node)> = Vec::new();
+    for resource in resources {
+        let selection = Selection::of(resource);
+        let has_all_of = |earlier| {
+            selection.lacks(&Selection::of(earlier)).is_none()
+                || own.as_ref().is_some_and(|own| selection.lacks(own).is_none())
+        };
+        for patch in resource.node.list_at(&["spec", "configPatches"]) {
+            let Some(value) = patch.at(&["patch", "value"]) else { continue };
+            let window = value.at(&["typed_config", "http2_protocol_options", WINDOW]);
+            let listeners = |patch: &Node| patch.get("match").map(Node::to_json);
+            for (name, limit) in [(BUFFER, value.get(BUFFER)), (WINDOW, window)] {
+                let Some(limit) = limit else { continue };
+                found.retain(|&(earlier, _, of, by)| {
+                    !(earlier == name && has_all_of(of) && listeners(by) == listeners(patch))
+                });
+                found.push((name, limit, resource, patch));
+            }
+        }
+    }
+    found.into_iter().map(|(name, limit, resource, _)| (name, limit, resource.path.as_str())).collect()
+}
+
+/// Returns the name, value and resource path of each limit in a resource of Envoy Gateway.
 fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
-    const BUFFER: &str = "per_connection_buffer_limit_bytes";
-    const WINDOW: &str = "initial_stream_window_size";
     let Some(spec) = resource.node.get("spec") else { return Vec::new() };
     let found: Vec<(&str, Option<&Node>)> = match resource.kind() {
         "EnvoyPatchPolicy" => operations(resource)
@@ -84,11 +120,6 @@ fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
             ("bufferLimit", spec.at(&["connection", "bufferLimit"])),
             ("initialStreamWindowSize", spec.at(&["http2", "initialStreamWindowSize"])),
         ],
-        "EnvoyFilter" => {
-            let values = spec.list("configPatches").iter().filter_map(|patch| patch.at(&["patch", "value"]));
-            let window = ["typed_config", "http2_protocol_options", WINDOW];
-            values.flat_map(|value| [(BUFFER, value.get(BUFFER)), (WINDOW, value.at(&window))]).collect()
-        }
         _ => Vec::new(),
     };
     found.into_iter().filter_map(|(name, value)| Some((name, value?, resource.path.as_str()))).collect()

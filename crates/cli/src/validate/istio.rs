@@ -45,15 +45,13 @@ impl<'m> Selection<'m> {
 
     /// The setting by which this selection lacks traffic that `other` has.
     pub fn lacks(&self, other: &Self) -> Option<&'static str> {
-        let is_everywhere = self.namespace == ROOT_NAMESPACE && self.targets.is_empty();
-        let is_left_open = self.namespace.is_empty() || other.namespace.is_empty();
         let has = |(mode, port): &(Option<&str>, Option<u64>)| {
             let takes = |own_mode: Option<&str>, own_port: Option<u64>| {
                 (own_mode.is_none() || own_mode == *mode) && (own_port.is_none() || own_port == *port)
             };
             self.listeners.iter().any(|(own_mode, own_port)| takes(*own_mode, *own_port))
         };
-        if self.namespace != other.namespace && !is_everywhere && !is_left_open {
+        if !self.reaches_namespace(other) {
             Some("namespace")
         } else if self.targets.is_empty() != other.targets.is_empty()
             || !self.targets.is_superset(&other.targets)
@@ -69,8 +67,34 @@ impl<'m> Selection<'m> {
     }
 
     /// Whether one of the two has all traffic of the other.
-    pub fn overlaps(&self, other: &Self) -> bool {
+    pub fn is_nested(&self, other: &Self) -> bool {
         self.lacks(other).is_none() || other.lacks(self).is_none()
+    }
+
+    /// Whether the file proves that the two share no traffic. Different labels may be those of one pod.
+    pub fn is_apart(&self, other: &Self) -> bool {
+        let contradicts =
+            |(name, value): &(&str, &str)| other.labels.iter().any(|it| it.0 == *name && it.1 != *value);
+        let kinds: BTreeSet<&str> = self.targets.union(&other.targets).map(|(kind, _)| *kind).collect();
+        let has_other_targets = !self.targets.is_empty()
+            && !other.targets.is_empty()
+            && kinds.len() == 1
+            && self.targets.is_disjoint(&other.targets);
+        let shares = |(mode, port): &(Option<&str>, Option<u64>)| {
+            other.listeners.iter().any(|it| {
+                mode.zip(it.0).is_none_or(|(a, b)| a == b) && port.zip(it.1).is_none_or(|(a, b)| a == b)
+            })
+        };
+        !(self.reaches_namespace(other) || other.reaches_namespace(self))
+            || self.labels.iter().any(contradicts)
+            || has_other_targets
+            || !self.listeners.iter().any(shares)
+    }
+
+    fn reaches_namespace(&self, other: &Self) -> bool {
+        let is_everywhere = self.namespace == ROOT_NAMESPACE && self.targets.is_empty();
+        let is_left_open = self.namespace.is_empty() || other.namespace.is_empty();
+        self.namespace == other.namespace || is_everywhere || is_left_open
     }
 
     fn has_only(&self, mode: &str) -> bool {
@@ -87,7 +111,8 @@ impl<'m> Selection<'m> {
             _ => matches!(name, "gateway.networking.k8s.io/gateway-name" | "istio.io/gateway-name"),
         };
         let is_its_gateway = |gateway: &Placed| {
-            !self.labels.is_empty() && pairs(gateway.node.at(&["spec", "selector"])) == self.labels
+            let selector = pairs(gateway.node.at(&["spec", "selector"]));
+            !selector.is_empty() && selector.is_subset(&self.labels)
         };
         if self.labels.iter().any(of_label) || manifest.of_kind("Gateway").any(is_its_gateway) {
             return Proxy::Gateway;
@@ -122,7 +147,7 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
             check_mode(manifest, instance, resource, report);
         }
     }
-    for resource in manifest.of_kind("EnvoyFilter") {
+    for resource in manifest.of_kind("EnvoyFilter").filter(|resource| has_module(manifest, resource)) {
         let patches = resource.node.list_at(&["spec", "configPatches"]).iter();
         let contexts = patches.filter_map(|patch| patch.at(&["match", "context"]));
         for context in contexts.filter(|context| context.text() == Some("WAYPOINT")) {
@@ -134,6 +159,18 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
             );
         }
     }
+}
+
+/// Whether an `EnvoyFilter` configures a filter or a reader, or inserts one that Envoy discovers.
+fn has_module(manifest: &Manifest, resource: &Placed) -> bool {
+    let patches = resource.node.list_at(&["spec", "configPatches"]);
+    manifest.filters.iter().chain(&manifest.readers).any(|instance| {
+        let discovers = |entry: &Node| {
+            entry.get("config_discovery").is_some() && entry.text_of("name") == Some(&instance.name)
+        };
+        manifest.resource_of(instance).is_some_and(|own| own.path == resource.path)
+            || patches.iter().filter_map(|patch| patch.at(&["patch", "value"])).any(discovers)
+    })
 }
 
 /// Whether the filter is only in the sidecar of the service, behind the retries of its clients' proxies.

@@ -61,9 +61,14 @@ pub fn check_traffic_policy(document: &Node, path: &str, report: &mut Report) {
     };
     let path = format!("{path}spec.retry");
     let at = (path.as_str(), retry.line);
-    let Some(retry_on) = retry.get("retryOn").filter(|retry_on| !retry_on.is_null()) else {
-        let message =
-            "without retryOn, Envoy Gateway also retries after a 503, which may come from an execution";
+    // Envoy Gateway drops a `retryOn` that has neither list.
+    let has_list = |retry_on: &&Node| {
+        ["triggers", "httpStatusCodes"]
+            .iter()
+            .any(|name| retry_on.get(name).is_some_and(|list| !list.is_null()))
+    };
+    let Some(retry_on) = retry.get("retryOn").filter(has_list) else {
+        let message = "without triggers in retryOn, Envoy Gateway also retries after a 503, which may come from an execution";
         return report.error(CODE, at, message, TRIGGERS);
     };
     // Status codes count only with the trigger retriable-status-codes, which is among the default ones.

@@ -6,29 +6,35 @@ mod drain;
 pub mod execution;
 mod istio;
 mod link;
+mod lookup;
 mod matcher;
 mod mesh;
 mod mesh_routes;
 pub mod native;
 mod order;
 mod password;
+mod print;
 mod reader;
+mod report;
 mod reroute;
 mod routes;
 pub mod rules;
 mod service;
 pub mod surroundings;
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use idempotency::config::{self, Config, StoreConfig};
-use serde::Serialize;
-use serde_json::json;
 
+pub use self::lookup::active;
+use self::lookup::{
+    did_you_mean, endpoint_addresses, http_options, internal_target, network_filters, protocol_line,
+};
+use self::print::{to_json, to_text};
+use self::report::{Found, Report, Severity};
 use crate::exit::{Exit, Failure};
-use crate::manifest::{File, Filter, Host, Manifest, Node};
-use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
+use crate::manifest::{File, Filter, Host};
+use crate::output::Output;
 
 /// Check a plugin configuration, or a whole Envoy, Istio or Envoy Gateway file.
 ///
@@ -53,121 +59,6 @@ pub struct Args {
     /// Don't report this finding: its code, or for a `config` warning the setting, such as on_failure. May be repeated.
     #[arg(long, value_name = "CODE")]
     allow: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    Error,
-    Warning,
-}
-
-/// The field names are those of the `--json` output, as in [`Found`].
-#[derive(Debug, Clone, Serialize)]
-pub struct Finding {
-    severity: Severity,
-    /// A stable identifier for filtering and suppression.
-    code: &'static str,
-    path: String,
-    line: Option<usize>,
-    message: String,
-    advice: String,
-}
-
-impl Finding {
-    /// Whether this finding can be allowed. A missing configuration can not: the filter does not load without it.
-    fn is(&self, allowed: &str) -> bool {
-        if self.code != "config" {
-            return self.code == allowed;
-        }
-        self.severity == Severity::Warning && self.path.rsplit('.').next() == Some(allowed)
-    }
-}
-
-/// The findings of one file.
-#[derive(Debug, Default)]
-pub struct Report {
-    findings: Vec<Finding>,
-    filters: Vec<Found>,
-    link_filters: usize,
-    body_readers: usize,
-}
-
-#[derive(Debug, Serialize)]
-struct Found {
-    name: String,
-    path: String,
-    valid: bool,
-    /// `None` if the configuration is invalid.
-    rules: Option<Vec<String>>,
-    sustained_keys_per_second: Option<f64>,
-    /// The average size of a response up to which that rate holds.
-    sustained_response_bytes: Option<u64>,
-    #[serde(skip)]
-    capacity_note: Option<String>,
-}
-
-impl Report {
-    fn add(
-        &mut self,
-        severity: Severity,
-        code: &'static str,
-        at: (&str, usize),
-        message: impl Into<String>,
-        advice: impl Into<String>,
-    ) {
-        let (path, line) = (at.0.to_owned(), (at.1 > 0).then_some(at.1));
-        let finding = Finding { severity, code, path, line, message: message.into(), advice: advice.into() };
-        // Two filters that share a link produce the same findings.
-        let is_same = |other: &Finding| {
-            (other.code, &other.path, &other.message) == (finding.code, &finding.path, &finding.message)
-        };
-        if !self.findings.iter().any(is_same) {
-            self.findings.push(finding);
-        }
-    }
-
-    pub fn error(
-        &mut self,
-        code: &'static str,
-        at: (&str, usize),
-        message: impl Into<String>,
-        advice: impl Into<String>,
-    ) {
-        self.add(Severity::Error, code, at, message, advice);
-    }
-
-    pub fn warn(
-        &mut self,
-        code: &'static str,
-        at: (&str, usize),
-        message: impl Into<String>,
-        advice: impl Into<String>,
-    ) {
-        self.add(Severity::Warning, code, at, message, advice);
-    }
-
-    /// Reports an error for a self-contained file, and otherwise a warning.
-    pub fn missing(
-        &mut self,
-        manifest: &Manifest,
-        code: &'static str,
-        at: (&str, usize),
-        message: impl Into<String>,
-        advice: impl Into<String>,
-    ) {
-        if manifest.is_closed {
-            self.error(code, at, message, advice);
-        } else {
-            let message =
-                format!("{}; this file is not a complete bootstrap, so it may be elsewhere", message.into());
-            self.warn(code, at, message, advice);
-        }
-    }
-
-    fn count(&self, severity: Severity) -> usize {
-        self.findings.iter().filter(|finding| finding.severity == severity).count()
-    }
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
@@ -297,117 +188,4 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
         capacity_note: config.as_ref().and_then(Config::capacity_note),
     });
     config
-}
-
-/// The rules that are not switched off.
-pub fn active(config: &Config) -> impl Iterator<Item = &config::Rule> {
-    config.rules.iter().map(|rule| &**rule).filter(|rule| rule.mode != config::Mode::Off)
-}
-
-/// Suggests a similar name, if there is one: ` (did you mean redis-link?)`.
-pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
-    let distance = |one: &&str| strsim::damerau_levenshtein(name, one);
-    let nearest = known.into_iter().min_by_key(distance).filter(|nearest| distance(nearest) <= 2);
-    nearest.map(|nearest| format!(" (did you mean {nearest}?)")).unwrap_or_default()
-}
-
-/// The addresses of a cluster's endpoints.
-pub fn endpoint_addresses(cluster: &Node) -> impl Iterator<Item = &Node> {
-    let localities = cluster.list_at(&["load_assignment", "endpoints"]);
-    let endpoints = localities.iter().flat_map(|locality| locality.list("lb_endpoints"));
-    endpoints.filter_map(|endpoint| endpoint.at(&["endpoint", "address"]))
-}
-
-/// The internal listener that a cluster leads to, and the line that names it.
-pub fn internal_target(cluster: &Node) -> Option<(&str, usize)> {
-    endpoint_addresses(cluster).find_map(|address| {
-        let name = address.at(&["envoy_internal_address", "server_listener_name"])?;
-        Some((name.text()?, name.line))
-    })
-}
-
-/// Returns the line that sets a cluster's protocol.
-pub fn protocol_line(cluster: &Node) -> usize {
-    http_options(cluster).map_or(cluster.line, |options| options.line_at(&["explicit_http_config"]))
-}
-
-/// A cluster's `HttpProtocolOptions`.
-pub fn http_options(cluster: &Node) -> Option<&Node> {
-    let options = cluster.get("typed_extension_protocol_options")?;
-    options.members().iter().find(|(name, _)| name.ends_with("HttpProtocolOptions")).map(|(_, node)| node)
-}
-
-/// The network filters of a listener.
-pub fn network_filters(listener: &Node) -> impl Iterator<Item = &Node> {
-    let chains = listener.list("filter_chains").iter().chain(listener.get("default_filter_chain"));
-    chains.flat_map(|chain| chain.list("filters"))
-}
-
-fn to_json(reports: &[(String, Report)]) -> serde_json::Value {
-    let files = reports.iter().map(|(name, report)| {
-        json!({
-            "file": name,
-            "filters": report.filters,
-            "link_filters": report.link_filters,
-            "body_readers": report.body_readers,
-            "errors": report.count(Severity::Error),
-            "warnings": report.count(Severity::Warning),
-            "findings": report.findings,
-        })
-    });
-    json!({ "files": files.collect::<Vec<_>>() })
-}
-
-fn to_text(file: &str, report: &Report, strict: bool) -> String {
-    let mut text = String::new();
-    let count = |count: usize, one: &str| format!("{count} {one}{}", if count == 1 { "" } else { "s" });
-    let names: Vec<&str> =
-        report.filters.iter().map(|found| found.name.as_str()).filter(|name| !name.is_empty()).collect();
-    let named = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
-    let readers = match report.body_readers {
-        0 => String::new(),
-        readers => format!(", and {}", count(readers, "body reader")),
-    };
-    let _ = writeln!(
-        text,
-        "{STRONG}{file}{STRONG:#}: found {}{named}{readers}",
-        count(report.filters.len(), "filter")
-    );
-    for Finding { severity, code, path, line, message, advice } in &report.findings {
-        let (style, word) = match severity {
-            Severity::Error => (ERROR, "error"),
-            Severity::Warning => (WARNING, "warning"),
-        };
-        let line = line.map(|line| format!("line {line}, ")).unwrap_or_default();
-        let path = if path.is_empty() { "the file" } else { path };
-        let _ = writeln!(text, "{style}{word}[{code}]{style:#} {DIM}{line}{DIM:#}{path}: {message}");
-        if !advice.is_empty() {
-            let _ = writeln!(text, "  {DIM}->{DIM:#} {advice}");
-        }
-    }
-    for found in &report.filters {
-        if let (Some(rate), Some(note)) = (found.sustained_keys_per_second, &found.capacity_note) {
-            let _ =
-                writeln!(text, "{file}: the embedded store sustains {rate:.1} new keys per second {note}");
-        }
-    }
-    let (errors, warnings) = (report.count(Severity::Error), report.count(Severity::Warning));
-    let rules: Vec<_> = report.filters.iter().filter_map(|found| found.rules.clone()).flatten().collect();
-    let rules = match rules.as_slice() {
-        [] => String::new(),
-        [one] => format!(", rule {one}"),
-        all => format!(", rules {}", all.join(", ")),
-    };
-    if errors == 0 && !(strict && warnings > 0) {
-        let warned = if warnings > 0 { format!(", {}", count(warnings, "warning")) } else { String::new() };
-        let _ = writeln!(text, "{file}: {GOOD}ok{GOOD:#}{rules}{warned}");
-    } else {
-        let _ = writeln!(
-            text,
-            "{file}: {ERROR}{}{ERROR:#}, {}",
-            count(errors, "error"),
-            count(warnings, "warning")
-        );
-    }
-    text
 }

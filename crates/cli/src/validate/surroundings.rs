@@ -1,8 +1,6 @@
 //! Checks the filter's loading options, connection manager and listener.
 
-use std::rc::Rc;
-
-use idempotency::config::{BodyFrom, BodyPart, Config, Mode, PathMatcher, Rule, StoreConfig};
+use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule, StoreConfig};
 
 use super::{Report, active, buffers, did_you_mean};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
@@ -76,14 +74,20 @@ fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
     }
 }
 
+/// The first rule that needs the body of a request.
+pub fn rule_with_body(config: &Config) -> Option<&Rule> {
+    active(config).find(|rule| {
+        let mut recipes = std::iter::once(&rule.fingerprint).chain(&rule.older_recipes);
+        !rule.key_pointers.is_empty() || recipes.any(|recipe| recipe.body != BodyPart::Ignored)
+    })
+}
+
 fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
     const SETTING: &str = "allow_on_headers_stop_iteration";
-    let needs_body = |rule: &Rc<Rule>| rule.mode != Mode::Off && rule.fingerprint.body != BodyPart::Ignored;
-    let Some(index) = config.rules.iter().position(needs_body) else { return };
+    let Some(Rule { name, .. }) = rule_with_body(config) else { return };
     if filter.settings.flag(SETTING) {
         return;
     }
-    let name = config.rules.get(index).map_or("", |rule| &rule.name);
     let misspelt =
         filter.settings.members().iter().find(|(name, _)| !did_you_mean(name, [SETTING]).is_empty());
     let line = match misspelt {

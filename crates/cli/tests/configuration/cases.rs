@@ -91,6 +91,6 @@ pub fn buffer() -> String {
     resource(
         "ClientTrafficPolicy",
         "c",
-        "targetRefs: [{ kind: Gateway, name: eg }]\nconnection: { bufferLimit: 2Mi }",
+        "targetRefs: [{ kind: Gateway, name: eg }]\nconnection: { bufferLimit: 2Mi }\nhttp2: { initialStreamWindowSize: 2Mi }",
     )
 }

@@ -46,10 +46,37 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
     let on_gateway = istio(&format!("{GATEWAY}\nmatch: [{{ mode: SERVER }}]"));
     cases.add(on_gateway.clone() + &resource("Gateway", "g", "gatewayClassName: istio"), NEVER);
     cases.add(on_gateway + &resource("Gateway", "g", "gatewayClassName: istio-waypoint"), &[]);
+    let on_edge = istio("selector: { matchLabels: { app: edge, version: v1 } }\nmatch: [{ mode: SERVER }]");
+    cases.add(on_edge.clone() + &resource("Gateway", "g", "selector: { app: edge }"), NEVER);
+    cases.add(on_edge + &resource("Gateway", "g", "selector: { app: other }"), &[]);
+    let foreign = resource("EnvoyFilter", "e", "configPatches: [{ match: { context: WAYPOINT } }]");
+    cases.add(istio("") + &foreign, &[]);
     cases.add(istio("type: NETWORK"), &["error/not-inserted type: NETWORK"]);
     let waypoint =
         edit(&read("envoy/istio/envoyfilter-embedded.yaml"), "context: GATEWAY", "context: WAYPOINT");
     cases.add(waypoint, &["error/patch-target context: WAYPOINT"]);
+    cases.check();
+}
+
+#[test]
+fn only_the_last_window_of_the_filters_workloads_counts() {
+    const SMALL: &[&str] = &["error/buffer-limit 65536"];
+    let window = |app: &str, priority: i32, size: u32| {
+        let value = format!(
+            "{{ typed_config: {{ http2_protocol_options: {{ initial_stream_window_size: {size} }} }} }}"
+        );
+        let spec = format!(
+            "workloadSelector: {{ labels: {{ app: {app} }} }}\npriority: {priority}\nconfigPatches: [{{ patch: {{ value: {value} }} }}]"
+        );
+        resource("EnvoyFilter", &format!("{app}{priority}"), &spec)
+    };
+    let (filter, mut cases) = (istio("selector: { matchLabels: { app: pay } }"), Cases::default());
+    let small = filter.clone() + &window("pay", 1, 65_536);
+    cases.add(&small, SMALL);
+    cases.add(filter + &window("shop", 1, 65_536), &[]);
+    cases.add(small.clone() + &window("pay", 2, 2 << 20), &[]);
+    cases.add(small.clone() + &window("pay", 0, 2 << 20), SMALL);
+    cases.add(small + &window("shop", 2, 2 << 20), SMALL);
     cases.check();
 }
 
@@ -74,7 +101,9 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
     for (retry, findings) in [
         ("numRetries: 2", &["error/route-retries 503"][..]),
         ("numRetries: 0", &[]),
-        ("retryOn: {}", &["warning/route-retries grpc-status"]),
+        ("retryOn: {}", &["error/route-retries 503"]),
+        ("retryOn: { triggers: null }", &["error/route-retries 503"]),
+        ("retryOn: { triggers: [] }", &["warning/route-retries grpc-status"]),
         ("retryOn: { httpStatusCodes: [500] }", &["error/route-retries"]),
         ("retryOn: { triggers: [reset] }", &["error/route-retries"]),
         ("retryOn: { triggers: [connect-failure, refused-stream] }", &[]),

@@ -94,6 +94,7 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
     let (changes, holds) =
         (&["error/reader-between changes the body"][..], &["error/reader-between holds"][..]);
+    let delays = &["error/reader-between delays the body"][..];
     let (may_change, may_hold) =
         (&["warning/reader-between change its body"][..], &["warning/reader-between may hold"][..]);
     for (kind, settings, findings) in [
@@ -110,6 +111,9 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         ("ext_authz.v3.ExtAuthz", "", holds),
         ("jwt_authn.v3.JwtAuthentication", "providers: { a: { remote_jwks: {} } }", may_hold),
         ("jwt_authn.v3.JwtAuthentication", "providers: { a: { local_jwks: {} } }", &[]),
+        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: REQUEST_AND_RESPONSE", delays),
+        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: RESPONSE", may_change),
+        ("ext_proc.v3.ExternalProcessor", "processing_mode: { request_body_mode: STREAMED }", delays),
         ("lua.v3.Lua", "", may_change),
         ("ext_proc.v3.ExternalProcessor", "", may_change),
         ("wasm.v3.Wasm", "config: { name: waf }", may_change),
@@ -172,6 +176,17 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             right.clone() + &plugin(kind, "waf", "priority: 3", "{}"),
             &["warning/reader-between priority: 3"],
         );
+        let on_pay = pair(&edit(PAY, "1", "5"), PAY);
+        for (selects, findings) in [
+            ("selector: { matchLabels: { tier: web } }", &["warning/reader-between priority: 3"][..]),
+            ("targetRefs: [{ kind: Gateway, name: g }]", &["warning/reader-between priority: 3"]),
+            ("selector: { matchLabels: { app: shop } }", &[]),
+        ] {
+            cases.add(
+                on_pay.clone() + &plugin(kind, "waf", &format!("priority: 3\n{selects}"), "{}"),
+                findings,
+            );
+        }
         cases.add(right + &plugin(kind, "waf", "priority: 6", "{}"), &[]);
         cases.add(plugin(kind, "f", "", FILTER), &["warning/reader-missing another file"]);
         cases.add(plugin(kind, "r", "", READER), &["warning/reader-unused another file"]);
@@ -224,6 +239,13 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
     cases.add(&right, &[]);
     cases.add(policy("p", &[FILTER, READER]) + &buffer(), &["error/reader-order name: w1"]);
     cases.add(policy("p", &[FILTER]) + &buffer(), &["error/reader-missing"]);
+    let head_only =
+        edit(FILTER, "name: p,", "name: p, fingerprint: { body: false, headers: [content-digest] },");
+    cases.add(policy("p", &[&head_only]) + &buffer(), &[]);
+    cases.add(
+        edit(&right, "http2: { initialStreamWindowSize: 2Mi }", ""),
+        &["warning/buffer-limit HTTP/2 stream"],
+    );
     cases.add(policy("p", &[READER]), &["error/no-filter", "warning/reader-unused"]);
     cases.add(policy("p", &[READER, "{}", FILTER]) + &buffer(), &["warning/reader-between name: w1"]);
     cases.add(

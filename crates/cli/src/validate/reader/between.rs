@@ -15,6 +15,8 @@ pub struct Between {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     ChangesBody,
+    /// It passes the head, and keeps the body for a while.
+    DelaysBody,
     Holds,
     /// It runs the operator's code, or is of an unknown kind.
     Unknown,
@@ -53,7 +55,6 @@ const EFFECTS: [(Effect, &[&str]); 4] = [
         Effect::MayHold,
         &[
             "aws_request_signing",
-            "bandwidth_limit",
             "credential_injector",
             "dynamic_forward_proxy",
             "fault",
@@ -111,6 +112,8 @@ impl Between {
             _ if OF_ISTIO.contains(&name) => Effect::None,
             Some("compressor") if settings.get("request_direction_config").is_some() => Effect::ChangesBody,
             Some("decompressor") if spares_requests(settings) => Effect::None,
+            Some("bandwidth_limit") if limits_requests(settings) => Effect::DelaysBody,
+            Some("ext_proc") if sends_request_body(settings) => Effect::DelaysBody,
             Some("jwt_authn") if settings.any(&|node| node.get("remote_jwks").is_some()) => Effect::MayHold,
             Some(package) => EFFECTS
                 .iter()
@@ -138,6 +141,12 @@ impl Between {
             Effect::ChangesBody => {
                 report.error(CODE, at, says(&format!("changes the body: {OTHER_BODY}")), ADVICE)
             }
+            Effect::DelaysBody => report.error(
+                CODE,
+                at,
+                says("delays the body: the request is cut off, or runs before that filter is done with it"),
+                ADVICE,
+            ),
             Effect::Holds => report.error(CODE, at, says(&format!("holds the request: {TOO_LATE}")), ADVICE),
             Effect::MayHold => {
                 report.warn(CODE, at, says(&format!("may hold the request: then {TOO_LATE}")), ADVICE)
@@ -146,15 +155,25 @@ impl Between {
                 report.warn(
                     CODE,
                     at,
-                    says(&format!(
-                        "may hold the request or change its body: then {OTHER_BODY}, or refuse it"
-                    )),
+                    says(
+                        "may hold the request, or delay or change its body: then the request is refused, or runs with \
+                         another body or without that filter's verdict",
+                    ),
                     ADVICE,
                 );
             }
             Effect::None => {}
         }
     }
+}
+
+fn limits_requests(bandwidth_limit: &Node) -> bool {
+    bandwidth_limit.text_of("enable_mode").is_some_and(|mode| mode.starts_with("REQUEST"))
+}
+
+fn sends_request_body(ext_proc: &Node) -> bool {
+    let mode = ext_proc.at(&["processing_mode", "request_body_mode"]);
+    mode.and_then(Node::text).is_some_and(|mode| mode != "NONE")
 }
 
 fn spares_requests(decompressor: &Node) -> bool {

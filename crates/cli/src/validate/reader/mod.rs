@@ -19,6 +19,7 @@ const REFUSED: &str = "covered requests with a body are refused";
 /// A filter at one of its places, and how the readers stand to it, each with its index.
 struct Need<'m> {
     filter: &'m Filter,
+    needs_body: bool,
     place: Option<(usize, usize)>,
     standings: Vec<(usize, Standing)>,
 }
@@ -32,7 +33,8 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
             let standings = readers().filter_map(|(index, reader)| {
                 Some((index, standing(manifest, reader, (filter, config), place)?))
             });
-            needs.push(Need { filter, place, standings: standings.collect() });
+            let needs_body = surroundings::rule_with_body(config).is_some();
+            needs.push(Need { filter, needs_body, place, standings: standings.collect() });
         }
     }
     let all = needs.iter().flat_map(|need| &need.standings);
@@ -53,7 +55,8 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
                 used.insert(index);
                 report_standing(reader, standing, report);
             }
-            None => report_missing(manifest, need, report),
+            None if need.needs_body => report_missing(manifest, need, report),
+            None => {}
         }
     }
     // A filter whose configuration has a mistake may be the one that uses a reader.

@@ -1,6 +1,6 @@
 //! Compares a reader and a filter that the patches of Istio's `EnvoyFilter`s insert.
 
-use super::between::Between;
+use super::between::{Between, Effect};
 use super::plugins::other_workloads;
 use super::standing::Standing;
 use crate::manifest::{Filter, Manifest, Node, Placed};
@@ -78,7 +78,7 @@ pub fn standing(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Standi
     let selection = Selection::of(own.resource);
     let meets = |other: &&Patch<'_>| {
         (other.lacks(own).is_none() || own.lacks(other).is_none())
-            && Selection::of(other.resource).overlaps(&selection)
+            && !Selection::of(other.resource).is_apart(&selection)
     };
     let chain = apply(patches.iter().filter(meets), first.anchor);
     let place = |wanted: &Patch<'_>| chain.iter().position(|patch| patch.path == wanted.path);
@@ -86,7 +86,16 @@ pub fn standing(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Standi
         (Some(first), Some(last)) if first < last => {
             let between = chain.iter().take(last).skip(first + 1);
             let between = between.filter(|patch| !manifest.readers.iter().any(|it| patch.inserts(it)));
-            Standing::InFront(between.map(|patch| Between::of_entry(patch.entry, &patch.path)).collect())
+            let judge = |patch: &&Patch<'_>| {
+                let between = Between::of_entry(patch.entry, &patch.path);
+                if Selection::of(patch.resource).is_nested(&selection) {
+                    between
+                } else {
+                    // It may select other pods.
+                    Between { effect: between.effect.max(Effect::Unknown), ..between }
+                }
+            };
+            Standing::InFront(between.map(judge).collect())
         }
         (Some(_), Some(_)) => Standing::Behind(line, ADVICE),
         _ => {

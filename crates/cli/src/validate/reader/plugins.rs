@@ -34,7 +34,7 @@ pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standi
             let between = others
                 .filter(|other| other.path != filter.path && !is_reader(other))
                 .filter(|other| {
-                    (first..=last).contains(&position(other)) && Selection::of(other).overlaps(&selection)
+                    (first..=last).contains(&position(other)) && !Selection::of(other).is_apart(&selection)
                 })
                 .map(|other| {
                     Between::plugin(
