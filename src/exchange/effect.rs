@@ -98,6 +98,10 @@ pub enum Warning {
     ReaderPassed,
     /// Envoy refused a body that the reader held.
     BufferTooSmall,
+    /// A body timed out at a size at which Envoy may have stopped reading it.
+    BodyStalled,
+    /// A filter behind the reader delayed or changed a body.
+    BodyAltered,
     /// A record can't be read.
     UnreadableRecord,
     /// A record's encryption key is missing.
@@ -164,6 +168,15 @@ impl Warning {
             Self::BufferTooSmall => {
                 "Envoy refused a request body with 413, because it exceeds Envoy's buffer: raise \
                  per_connection_buffer_limit_bytes and HTTP/2's initial_stream_window_size above max_request_body_bytes"
+            }
+            Self::BodyStalled => {
+                "a request body stalled at the body reader. Unless its client stopped, it has filled Envoy's buffer while a \
+                 filter in front held the request: raise per_connection_buffer_limit_bytes and HTTP/2's \
+                 initial_stream_window_size above max_request_body_bytes"
+            }
+            Self::BodyAltered => {
+                "requests are cut off after their headers, because a filter between the body reader and this one delays or \
+                 changes their body. Put a reader right in front of this filter"
             }
             Self::UnreadableRecord => {
                 "a record in the store is of an unknown format; the request was refused, because it may have run before"

@@ -5,7 +5,7 @@ use super::reading::hold;
 use super::request::Request;
 use super::responding::Responding;
 use super::saving::Delivery;
-use super::{ATTEMPT_HEADER, Effect, State, StepContext};
+use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::StatusMeaning;
 use crate::http::headers::HeaderBlock;
@@ -96,6 +96,18 @@ impl Forwarded {
         cx.count(counter);
         let mut saving = self.lease.end(Outcome::NotSent, None, Delivery::NoClient, cx);
         cx.publish(&word, &saving.rule, saving.claim.attempt, &saving.claim.key);
+        saving.delivery = Delivery::Before(cx.deliver(reply));
+        State::Saving(Box::new(saving))
+    }
+
+    /// Keeps a wrong body from the upstream. That may have the head already, so the outcome is unknown.
+    pub fn cut_off(self, cx: &mut StepContext<'_>) -> State {
+        let reason = Reason::Reset;
+        let reply =
+            cx.problem(Problem::NoAnswer { reason }, Some((&self.lease.client_key, &self.lease.claim.key)));
+        cx.count(Counter::StopIterationMissing);
+        cx.push(Effect::Warn(Warning::BodyAltered));
+        let mut saving = self.lease.end(Outcome::Failed(reason), None, Delivery::NoClient, cx);
         saving.delivery = Delivery::Before(cx.deliver(reply));
         State::Saving(Box::new(saving))
     }

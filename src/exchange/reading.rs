@@ -20,6 +20,8 @@ use crate::response::refusal::Problem;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
 const LONGEST_ORIGIN: usize = 1024;
+/// Envoy Gateway's default, and the least that Envoy recommends.
+const SMALLEST_BUFFER: u64 = 32 * 1024;
 
 /// A request that is hashed as it arrives.
 #[derive(Debug)]
@@ -96,6 +98,13 @@ fn leave(why: Unclaimed, rule: &Rule, marks: HeadersToStrip, cx: &mut StepContex
             State::Bypassed
         }
     }
+}
+
+/// Refuses a request whose body no reader provides as it is.
+pub(super) fn refuse_unread(why: Warning, rule: Option<&Rule>, cx: &mut StepContext<'_>) -> State {
+    cx.count(Counter::StopIterationMissing);
+    cx.push(Effect::Warn(why));
+    cx.refuse(Problem::Misconfigured, Counter::RejectedMisconfigured, rule)
 }
 
 /// Requests the claim once the needed parts of the request have arrived.
@@ -186,18 +195,24 @@ impl Reading {
     }
 
     pub fn on_reader_unavailable(&self, why: Warning, cx: &mut StepContext<'_>) -> State {
-        cx.count(Counter::StopIterationMissing);
-        cx.push(Effect::Warn(why));
-        cx.refuse(Problem::Misconfigured, Counter::RejectedMisconfigured, Some(&self.request.rule))
+        refuse_unread(why, Some(&self.request.rule), cx)
     }
 
     pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
-        if cx.now.since(self.progress_at) < self.request.rule.body_timeout && cx.now < self.until {
+        let is_silent = cx.now.since(self.progress_at) >= self.request.rule.body_timeout;
+        if !is_silent && cx.now < self.until {
             return State::Reading(self);
         }
         if !cx.env.has_seen_body && cx.env.config.body_from == BodyFrom::Envoy {
             cx.count(Counter::StopIterationMissing);
             cx.push(Effect::Warn(Warning::StopIterationMissing));
+        }
+        // A full buffer and a silent client look the same, so neither is refused earlier.
+        if is_silent
+            && cx.env.config.body_from == BodyFrom::Reader
+            && self.request.held.bytes() >= SMALLEST_BUFFER
+        {
+            cx.push(Effect::Warn(Warning::BodyStalled));
         }
         cx.refuse(Problem::BodyTimeout, Counter::RejectedBodyTimeout, Some(&self.request.rule))
     }

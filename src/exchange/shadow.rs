@@ -117,6 +117,7 @@ impl Shadow {
             | Event::RouteMisconfigured
             | Event::RequestCopied { .. }
             | Event::ReaderUnavailable(_)
+            | Event::RequestAltered
             | Event::Executed(_) => cx.count(Counter::UnexpectedEvents),
             Event::RequestUnreadable => return State::Done,
             Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),

@@ -27,11 +27,25 @@ pub struct Entry {
     /// Bytes of the held body that the exchange has seen.
     pub request_seen: usize,
     pub response_seen: usize,
+    /// The size of the body that a reader reported, until it is compared with `request_shown`.
+    reported: Option<usize>,
+    /// The size of the body that Envoy last showed to the filter itself.
+    pub request_shown: usize,
 }
 
 impl Entry {
     pub const fn new(id: ExchangeId, exchange: Exchange, stream: StreamId) -> Self {
-        Self { id, exchange, stream: Some(stream), replied: false, out: 0, request_seen: 0, response_seen: 0 }
+        Self {
+            id,
+            exchange,
+            stream: Some(stream),
+            replied: false,
+            out: 0,
+            request_seen: 0,
+            response_seen: 0,
+            reported: None,
+            request_shown: 0,
+        }
     }
 
     /// Feeds an event in a callback of the stream's own: the returned [`Action`] releases what is no longer held.
@@ -98,7 +112,18 @@ impl Entry {
         refs.shared.effort.add_bytes(report.body.len());
         let seen =
             std::mem::replace(&mut self.request_seen, usize::try_from(report.size).unwrap_or(usize::MAX));
+        self.reported = Some(self.request_seen);
         self.feed_outside(report.into_event(seen), now, refs);
+    }
+
+    /// Envoy resumes a request with whatever is in its buffer, and shows that to the filter. It is not the reported body if a filter
+    /// between the reader and this one has taken or changed it.
+    pub fn check_resumed_body<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) {
+        if self.request_action() == Action::Continue
+            && self.reported.take().is_some_and(|size| size != self.request_shown)
+        {
+            self.feed(Event::RequestAltered, refs.shared.host.now(), refs);
+        }
     }
 
     /// Reserves memory for a detached response body; returns `false` on failure.

@@ -178,6 +178,8 @@ impl<H: Host> Worker<H> {
     /// Handles a request body chunk. `size` counts all buffered bytes.
     pub fn on_request_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
         self.on_stream(id, Action::Pause, |entry, refs, stream| {
+            entry.request_shown = size;
+            entry.check_resumed_body(refs);
             let needs = entry.exchange.needs().request;
             // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's report.
             if needs == Body::Unseen || entry.awaits_reader(refs).is_some() {
@@ -211,6 +213,7 @@ impl<H: Host> Worker<H> {
     /// Handles request trailers, which end the request in place of a final body callback.
     pub fn on_request_trailers(&mut self, id: ExchangeId) -> Action {
         self.on_stream(id, Action::Pause, |entry, refs, stream| {
+            entry.check_resumed_body(refs);
             let needs = entry.exchange.needs().request;
             if needs != Body::Unseen && entry.awaits_reader(refs).is_none() {
                 let host = &refs.shared.host;

@@ -159,6 +159,17 @@ fn a_slow_body_has_its_timeout_and_its_deadline() {
 }
 
 #[test]
+fn a_body_that_stalls_at_the_size_of_a_buffer_is_logged() {
+    for (size, warnings) in [((32 << 10) - 1, 0), (32 << 10, 1)] {
+        let mut proxy = with_reader(json!({"body_timeout": "2s"}));
+        let id = upload(&mut proxy, &Request::post("k", ""), &[&"x".repeat(size)]);
+        proxy.pass(3 * SECOND);
+        assert_eq!((proxy.outcome(id), proxy.executions.len()), ("408 body-timeout".to_owned(), 0));
+        assert_eq!(proxy.host().warnings.iter().filter(|line| line.contains("stalled")).count(), warnings);
+    }
+}
+
+#[test]
 fn a_report_that_comes_too_late_or_without_its_body_claims_nothing() {
     let mut proxy = with_reader(json!({"body_timeout": "1s"}));
     proxy.host().chain.delays_reports = true;

@@ -121,25 +121,42 @@ async fn every_order_of_readers_and_filters_protects_or_refuses() {
     let [f1, f2, r1, r2] = [&one, &two, &one.reader(false), &two.reader(false)].map(FilterSpec::to_json);
     let with_setting = FilterSpec { headers_stop_iteration: true, ..filter("set", &["one"]) }.to_json();
     let holding = lua("function envoy_on_request(request) request:body() end");
+    let delaying = json!({"name": "bandwidth_limit", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.bandwidth_limit.v3.BandwidthLimit",
+        "stat_prefix": "slow", "enable_mode": "REQUEST", "limit_kbps": 1,
+    }});
     let chain = |name, filters: &[&Value]| listener(name, filters.iter().copied().cloned().collect());
-    let small = ListenerSpec {
+    let small = |listener| ListenerSpec {
         per_connection_buffer_limit_bytes: Some(32 << 10),
         hcm_patch: json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}}),
-        ..chain("small", &[&r1, &f1])
+        ..listener
     };
     let continuing =
         ListenerSpec { hcm_patch: json!({"proxy_100_continue": true}), ..chain("continuing", &[&r1, &f1]) };
-    let builder = Envoy::builder()
+    let mut builder = Envoy::builder()
         .workers(1)
         .without_filter()
         .listener(chain("paired", &[&r1, &f1, &r2, &f2]))
         .listener(chain("sorted", &[&r1, &r2, &f1, &f2]))
         .listener(chain("with_setting", &[&r1, &with_setting]))
-        .listener(chain("missing", &[&f1]))
-        .listener(chain("behind", &[&f1, &r1]))
-        .listener(chain("between", &[&r1, &holding, &f1]))
-        .listener(small)
+        .listener(small(chain("small", &[&r1, &f1])))
         .listener(continuing);
+    // A filter logs each cause only once in a while, so each case has its own.
+    let name_of = |case: &str, proto: Protocol| format!("{case}-{proto:?}");
+    for proto in Protocol::BOTH {
+        let mistake = |case, before: &[&Value], behind: &[&Value]| {
+            let name = name_of(case, proto);
+            let own = filter(&name, &["both"]).to_json();
+            listener(&name, [before, &[&own], behind].concat().into_iter().cloned().collect())
+        };
+        builder = builder
+            .listener(mistake("missing", &[], &[]))
+            .listener(mistake("behind", &[], &[&r1]))
+            .listener(mistake("between", &[&r1, &holding], &[]))
+            .listener(mistake("second", &[&r1, &r2, &f1], &[]))
+            .listener(mistake("delayed", &[&r1, &delaying], &[]))
+            .listener(small(mistake("small", &[&r1], &[])));
+    }
     let (envoy, origin) = builder.with_origin().await;
     let post = |path| Request::post(path).body(Rng::new(1).bytes(LIMIT)).chunked(&[16_000]);
     for proto in Protocol::BOTH {
@@ -159,25 +176,41 @@ async fn every_order_of_readers_and_filters_protects_or_refuses() {
         assert!(send(envoy.addr_of("small"), proto, &post("/other")).await.ran());
         assert!(origin.requests().pop().unwrap().body == post("/other").body);
 
-        let before = origin.requests().len();
-        for (name, path, kind, cause) in [
-            ("missing", "/one", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
-            ("behind", "/one", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
-            ("between", "/one", refusal(500, "misconfigured"), "passed the body reader"),
-            ("sorted", "/both", refusal(500, "misconfigured"), "passed the body reader"),
-            ("small", "/one", (413, None), "exceeds Envoy's buffer"),
-        ] {
-            let request = post(path).key(unique_key()).header("idempotency_body_reader", "offer 1 1");
-            assert_eq!(send(envoy.addr_of(name), proto, &request).await.kind(), kind, "{name} {proto:?}");
-            envoy.wait_log(cause, PATIENCE).await;
-        }
-        assert_eq!(origin.requests().len(), before);
-
         let (key, request) = new_payment("/one");
         let client = Client::connect(envoy.addr_of("paired"), proto).await;
         client.leave_within_the_body(&request).await.unwrap();
         assert!(send(envoy.addr_of("paired"), proto, &request.body("another")).await.ran());
         assert_eq!(origin.executions_of(&key), 1);
+    }
+
+    let before = origin.requests().len();
+    for proto in Protocol::BOTH {
+        for (case, kind, cause) in [
+            ("missing", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
+            ("behind", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
+            ("between", refusal(500, "misconfigured"), "passed the body reader"),
+            ("second", refusal(500, "misconfigured"), "passed the body reader"),
+            ("delayed", refusal(502, "failed"), "delays or changes their body"),
+            ("small", (413, None), "exceeds Envoy's buffer"),
+        ] {
+            let name = name_of(case, proto);
+            let request = post("/both")
+                .key(format!("{name}-{}", unique_key()))
+                .header("idempotency_body_reader", "offer 1 1");
+            assert_eq!(send(envoy.addr_of(&name), proto, &request).await.kind(), kind, "{name}");
+            poll_until(PATIENCE, &format!("{cause:?} from {name}"), async || {
+                envoy
+                    .log_text()
+                    .lines()
+                    .any(|line| line.contains(&name) && line.contains(cause))
+                    .then_some(())
+            })
+            .await;
+        }
+    }
+    // At most the head of a delayed request has reached the service.
+    for seen in origin.requests().split_off(before) {
+        assert!(seen.key().unwrap().starts_with(b"delayed") && !seen.complete && seen.body.is_empty());
     }
     envoy.assert_sound().await;
 }
