@@ -55,11 +55,16 @@ fn table(settings: &[Value]) -> String {
         let first = settings.first().map(of).unwrap_or_default();
         text += &format!("| {} (of {}) |", as_text(&first["name"]), as_text(&first["share_of"]));
         for subject in settings.iter().map(of) {
+            let servers = subject["servers_cpu_us"].as_object().into_iter().flatten();
+            let servers: Vec<String> = servers.map(|(name, cpu)| format!("; {name} {cpu} µs")).collect();
             let times =
                 subject["cpu_times"].as_f64().map_or_else(String::new, |times| format!(", {times} ×"));
             text += &format!(
-                " {}; {} µs; {} µs{times} |",
-                subject["requests_per_second"], subject["p50_us"], subject["cpu_us"]
+                " {}; {} µs; {} µs{times}{} |",
+                subject["requests_per_second"],
+                subject["p50_us"],
+                subject["cpu_us"],
+                servers.concat()
             );
         }
         text.push('\n');

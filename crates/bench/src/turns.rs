@@ -51,13 +51,17 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
     Ok(measured)
 }
 
-fn medians(samples: &[Sample]) -> Sample {
+/// Returns the median of each figure.
+pub fn medians(samples: &[Sample]) -> Sample {
     let middle = |part: fn(&Sample) -> f64| median(samples.iter().map(part).collect());
+    let server = |at: usize| median(samples.iter().map(|sample| sample.servers[at].1).collect());
+    let servers = samples.first().into_iter().flat_map(|sample| &sample.servers);
     Sample {
         rate: middle(|sample| sample.rate),
         p50: middle(|sample| sample.p50),
         p99: middle(|sample| sample.p99),
         cpu: middle(|sample| sample.cpu),
+        servers: servers.enumerate().map(|(at, (name, _))| (*name, server(at))).collect(),
     }
 }
 
@@ -89,8 +93,10 @@ impl Measured {
             "", "requests/s", "p50 µs", "p99 µs", "cpu µs", "requests/s and cpu, times that of"
         );
         for (subject, sample) in &self.rows {
+            let servers: Vec<String> =
+                sample.servers.iter().map(|(name, cpu)| format!("; {name} {cpu:.0} µs")).collect();
             text += &format!(
-                "  {:<28} {:>10.0} {:>9.0} {:>9.0} {:>8.0}   {:.2} {:.2} {}\n",
+                "  {:<28} {:>10.0} {:>9.0} {:>9.0} {:>8.0}   {:.2} {:.2} {}{}\n",
                 subject.name,
                 sample.rate,
                 sample.p50,
@@ -98,7 +104,8 @@ impl Measured {
                 sample.cpu,
                 self.times(subject, |sample| sample.rate),
                 self.times(subject, |sample| sample.cpu),
-                subject.against
+                subject.against,
+                servers.concat()
             );
         }
         text
@@ -109,12 +116,16 @@ impl Measured {
             .rows
             .iter()
             .map(|(subject, sample)| {
-                json!({
+                let mut row = json!({
                     "name": subject.name, "requests_per_second": sample.rate.round(),
                     "p50_us": sample.p50, "p99_us": sample.p99, "cpu_us": round(sample.cpu, 1),
                     "share": round(self.times(subject, |sample| sample.rate), 3), "share_of": subject.against,
                     "cpu_times": round(self.times(subject, |sample| sample.cpu), 2),
-                })
+                });
+                for (name, cpu) in &sample.servers {
+                    row["servers_cpu_us"][name] = json!(round(*cpu, 1));
+                }
+                row
             })
             .collect();
         json!({

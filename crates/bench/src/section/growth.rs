@@ -58,8 +58,9 @@ fn point(bench: &Bench, subjects: &[Subject], size: u64, setting: Setting, round
     println!("\n  at {size}:");
     let effort = Effort { rounds, ..bench.effort };
     let measured = take_turns(subjects, setting, effort)?;
-    let samples =
-        subjects.iter().filter_map(|subject| Some((subject.name.clone(), *measured.of(&subject.name)?)));
+    let samples = subjects
+        .iter()
+        .filter_map(|subject| Some((subject.name.clone(), measured.of(&subject.name)?.clone())));
     Ok(Point { size, samples: samples.collect() })
 }
 
@@ -78,7 +79,8 @@ fn with_rules(bench: &Bench, around: Around) -> Fallible<Value> {
     let envoy = Proxy::start(1, around, &variants);
     let subjects = variants.map(|variant| Subject { path: "/v1/pay".to_owned(), ..envoy.subject(&variant) });
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
-    let point = |(name, size)| Some(Point { size, samples: vec![("first".to_owned(), *measured.of(name)?)] });
+    let point =
+        |(name, size)| Some(Point { size, samples: vec![("first".to_owned(), measured.of(name)?.clone())] });
     let points: Vec<Point> = SIZES.into_iter().filter_map(point).collect();
     Ok(describe(&points))
 }

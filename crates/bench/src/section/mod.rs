@@ -6,6 +6,7 @@ mod cpu;
 mod grid;
 mod growth;
 mod memory;
+mod mesh;
 mod peers;
 mod shards;
 mod training;
@@ -22,6 +23,7 @@ pub const TRAINING: (&str, Measure) = ("training", training::measure);
 /// The sections in execution order.
 pub const ALL: &[(&str, Measure)] = &[
     ("cpu", cpu::measure),
+    ("mesh", mesh::measure),
     ("body", body::measure),
     ("grid", grid::measure),
     ("shards", shards::measure),

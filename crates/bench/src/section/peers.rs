@@ -291,6 +291,7 @@ fn service(name: &str, against: &str, port: &Port, path: &str, process: &Process
         content: Content::Text,
         replay_mark: None,
         processes: vec![process.pid()],
+        servers: Vec::new(),
     }
 }
 

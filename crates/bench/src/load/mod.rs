@@ -1,12 +1,16 @@
 //! Generates load, and verifies it by the service's execution count.
 
+mod content;
+mod meter;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use testkit::process::cpu_time;
 use testkit::{Client, H1, H2, Protocol, Request, Response, all_at_once};
 
+pub use self::content::Content;
+pub use self::meter::{Meter, Sample, Server, Shot, percentile};
 use crate::{Fallible, RUNTIME, upstream, wait};
 
 /// The conditions under which all subjects are measured.
@@ -33,44 +37,6 @@ pub enum Keys {
     Executed,
     /// No key.
     Absent,
-}
-
-/// The kind of request body.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Content {
-    Text,
-    /// Repeats `item` to fill the body, replacing each `#` with a number.
-    Items {
-        media_type: &'static str,
-        begin: &'static str,
-        item: &'static str,
-        end: &'static str,
-    },
-}
-
-impl Content {
-    const fn media_type(self) -> &'static str {
-        match self {
-            Self::Text => "text/plain",
-            Self::Items { media_type, .. } => media_type,
-        }
-    }
-
-    /// Builds a body of at most `size` bytes.
-    fn body(self, size: usize) -> String {
-        let Self::Items { begin, item, end, .. } = self else { return "x".repeat(size) };
-        let mut body = begin.to_owned();
-        let mut random = fastrand::Rng::with_seed(7);
-        while body.len() + 2 * item.len() < size {
-            for part in item.split_inclusive('#') {
-                body += part.trim_end_matches('#');
-                if part.ends_with('#') {
-                    body += &random.u16(..).to_string();
-                }
-            }
-        }
-        body + end
-    }
 }
 
 /// The required result of a load. Any other result invalidates the measurement.
@@ -120,29 +86,11 @@ pub struct Subject {
     pub replay_mark: Option<&'static str>,
     /// The processes whose CPU time is measured.
     pub processes: Vec<u32>,
-}
-
-/// The result of one run.
-#[derive(Debug, Clone, Copy)]
-pub struct Sample {
-    /// Requests per second.
-    pub rate: f64,
-    /// Latency, in microseconds.
-    pub p50: f64,
-    pub p99: f64,
-    /// Processor time per request, in microseconds.
-    pub cpu: f64,
+    /// Further processes, whose CPU time is reported separately.
+    pub servers: Vec<Server>,
 }
 
 const EXECUTED_KEYS: u32 = 64;
-
-/// The result of one request.
-#[derive(Debug, Clone, Copy)]
-pub struct Shot {
-    pub took: Duration,
-    /// `None` if the connection failed.
-    pub status: Option<u16>,
-}
 
 /// Connects clients. On HTTP/2 they share a connection.
 pub async fn connect(port: u16, protocol: Protocol, count: u32) -> Vec<Client> {
@@ -186,11 +134,6 @@ pub async fn shoot(
     }
     shots.sort_by_key(|shot| shot.took);
     Ok(shots)
-}
-
-/// Returns a latency percentile in microseconds. `shots` must be sorted.
-pub fn percentile(shots: &[Shot], percent: usize) -> f64 {
-    shots.get(shots.len() * percent / 100).map_or(f64::NAN, |shot| shot.took.as_secs_f64() * 1e6)
 }
 
 /// Sends a single request without a timeout.
@@ -246,9 +189,7 @@ pub struct Load<'a> {
     /// It has no key.
     request: Arc<Request>,
     body: usize,
-    shots: Vec<Shot>,
-    time: Duration,
-    cpu: Duration,
+    meter: Meter,
 }
 
 impl<'a> Load<'a> {
@@ -258,14 +199,14 @@ impl<'a> Load<'a> {
             "GET" => Request::get(&subject.path),
             _ => subject.request("", setting.body).without("idempotency-key"),
         });
-        let (shots, time, cpu) = Default::default();
-        Self { subject, clients, request, body: setting.body, shots, time, cpu }
+        let meter = Meter::new(&subject.processes, &subject.servers);
+        Self { subject, clients, request, body: setting.body, meter }
     }
 
     /// Runs one turn, and checks how often the service ran.
     pub fn run(&mut self, time: Duration) -> Fallible<()> {
         static SENT: AtomicU64 = AtomicU64::new(0);
-        let Subject { name, counter, processes, expected, .. } = self.subject;
+        let Subject { name, counter, expected, .. } = self.subject;
         let (request, keys, body) = (Arc::clone(&self.request), self.subject.keys, self.body);
         let next = move || {
             let (request, number) = (Request::clone(&request), SENT.fetch_add(1, Ordering::Relaxed));
@@ -278,30 +219,18 @@ impl<'a> Load<'a> {
                 }
             }
         };
-        let spent = || -> Duration { processes.iter().map(|id| cpu_time(*id)).sum() };
-        let (executed_before, cpu_before, start) = (counter.read()?, spent(), Instant::now());
-        let shots = wait(shoot(&mut self.clients, time, next))?;
-        self.time += start.elapsed();
-        self.cpu += spent().saturating_sub(cpu_before);
+        let executed_before = counter.read()?;
+        let shots = self.meter.measure(|| wait(shoot(&mut self.clients, time, next)))?;
         let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
         let failed = shots.iter().filter(|shot| shot.status != Some(200)).count();
         if failed > 0 || executed != if *expected == Expected::Executions { sent } else { 0 } {
             return Err(format!("{name}: of {sent} requests, {executed} ran and {failed} failed").into());
         }
-        self.shots.extend(shots);
         Ok(())
     }
 
     /// Sums up the turns since the last call.
     pub fn take_sample(&mut self) -> Sample {
-        let mut shots = std::mem::take(&mut self.shots);
-        shots.sort_by_key(|shot| shot.took);
-        let requests = shots.len() as f64;
-        Sample {
-            rate: requests / std::mem::take(&mut self.time).as_secs_f64(),
-            p50: percentile(&shots, 50),
-            p99: percentile(&shots, 99),
-            cpu: std::mem::take(&mut self.cpu).as_secs_f64() * 1e6 / requests,
-        }
+        self.meter.take_sample()
     }
 }

@@ -1,7 +1,9 @@
 //! One Envoy with one listener per variant.
 
+mod variant;
+
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -12,133 +14,10 @@ use testkit::{
     Envoy, FilterSpec, ListenerSpec, RedisServer, Wasm, native, with_direct_link, with_execution, with_link,
 };
 
-use crate::load::{Content, Counter, Expected, Keys, Subject};
+pub use self::variant::{Action, Filter, Variant};
+use crate::load::{Counter, Subject};
 use crate::upstream::ANSWER;
-use crate::{text, wait};
-
-/// What a listener does with a request.
-#[derive(Debug, Clone)]
-pub enum Action {
-    /// Forwards it to the service.
-    Forward,
-    /// Imitates the service with `direct_response`.
-    Answer,
-}
-
-/// The filter that runs before the action.
-#[derive(Debug, Clone)]
-pub enum Filter {
-    None,
-    /// The idempotency filter and its configuration.
-    Idempotency(Value),
-    /// A minimal module in `target/bench` that measures the base cost of any filter.
-    Floor(&'static str),
-    /// A script for Envoy's Lua filter.
-    Lua(String),
-}
-
-/// One listener, and the load that it gets.
-#[derive(Debug, Clone)]
-pub struct Variant {
-    pub name: &'static str,
-    /// The name of the baseline variant.
-    pub against: &'static str,
-    pub filter: Filter,
-    pub action: Action,
-    pub method: &'static str,
-    pub keys: Keys,
-    pub content: Content,
-    pub expected: Expected,
-    /// A module to load instead of the current build.
-    pub build: Option<PathBuf>,
-    /// The native module in place of the Wasm module.
-    pub is_native: bool,
-    pub has_matcher: bool,
-}
-
-impl Variant {
-    /// Envoy without the filter.
-    pub fn plain() -> Self {
-        Self {
-            name: "plain",
-            against: "plain",
-            filter: Filter::None,
-            action: Action::Forward,
-            method: "POST",
-            keys: Keys::New,
-            content: Content::Text,
-            expected: Expected::Executions,
-            build: None,
-            is_native: false,
-            has_matcher: false,
-        }
-    }
-
-    /// Switches to GET requests.
-    pub fn get(mut self) -> Self {
-        self.method = "GET";
-        self
-    }
-
-    /// Sets the request body.
-    pub fn of(mut self, content: Content) -> Self {
-        self.content = content;
-        self
-    }
-
-    /// Returns a copy that uses another Wasm module, if `OLD` names one.
-    pub fn old(&self, name: &'static str) -> Option<Self> {
-        Some(Self { name, build: Some(text("OLD")?.into()), ..self.clone() })
-    }
-
-    /// Returns a copy that uses the native module.
-    pub fn native(&self, name: &'static str) -> Self {
-        Self { name, is_native: true, ..self.clone() }
-    }
-
-    /// A `direct_response` with the same bytes as a replay.
-    pub fn direct() -> Self {
-        Self {
-            name: "direct_response",
-            against: "direct_response",
-            action: Action::Answer,
-            expected: Expected::NoExecutions,
-            ..Self::plain()
-        }
-    }
-
-    /// First executions under this plugin configuration.
-    pub fn first(name: &'static str, plugin: Value) -> Self {
-        Self { name, filter: Filter::Idempotency(plugin), ..Self::plain() }
-    }
-
-    /// First executions behind a filter that does nothing, or only holds.
-    pub fn floor(name: &'static str) -> Self {
-        Self { name, filter: Filter::Floor(name), ..Self::plain() }
-    }
-
-    /// Replays under this plugin configuration.
-    pub fn replay(name: &'static str, plugin: Value) -> Self {
-        Self {
-            name,
-            against: "direct_response",
-            keys: Keys::Executed,
-            expected: Expected::NoExecutions,
-            ..Self::first(name, plugin)
-        }
-    }
-
-    /// Returns a copy behind the matcher of `envoy-snippet --skip-uncovered` for the prefix `/other`.
-    pub fn matched(&self, name: &'static str) -> Self {
-        Self { name, has_matcher: true, ..self.clone() }
-    }
-
-    /// Sets the baseline variant.
-    pub fn against(mut self, name: &'static str) -> Self {
-        self.against = name;
-        self
-    }
-}
+use crate::wait;
 
 /// Builds a plugin configuration with one rule. `rule` overrides the defaults.
 pub fn plugin(store: Value, rule: Value) -> Value {
@@ -197,6 +76,17 @@ impl Proxy {
         variants: &[Variant],
         clusters: &[(&str, SocketAddr)],
     ) -> Self {
+        let clusters = clusters.iter().map(|(name, addr)| cluster(name, *addr, false)).collect();
+        Self::start_with_clusters(workers, around, variants, clusters)
+    }
+
+    /// `clusters` are further clusters, as Envoy reads them.
+    pub fn start_with_clusters(
+        workers: u32,
+        around: Around,
+        variants: &[Variant],
+        clusters: Vec<Value>,
+    ) -> Self {
         let many =
             json!({"max_connections": 100_000, "max_pending_requests": 100_000, "max_requests": 100_000});
         let mut builder = Envoy::builder()
@@ -207,8 +97,8 @@ impl Proxy {
         for variant in variants {
             builder = builder.listener(listener(variant, around.redis.addr()));
         }
-        for (name, addr) in clusters {
-            builder = builder.extra_cluster(cluster(name, *addr, false));
+        for cluster in clusters {
+            builder = builder.extra_cluster(cluster);
         }
         builder = with_execution(builder, &[forward()]);
         builder = with_direct_link(builder, "redis-direct", around.redis.addr());
@@ -234,6 +124,7 @@ impl Proxy {
             content: variant.content,
             replay_mark: is_filter.then_some("idempotent-replayed"),
             processes: vec![self.envoy.pid()],
+            servers: Vec::new(),
         }
     }
 
@@ -244,6 +135,12 @@ impl Proxy {
 
 fn forward() -> Value {
     json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})
+}
+
+/// A minimal Wasm module of `target/bench`.
+fn floor(name: &str) -> FilterSpec {
+    let module = repository().join("target/bench").join(name).with_extension("wasm");
+    FilterSpec { wasm: Wasm::File(module), ..FilterSpec::new(name, json!({})) }
 }
 
 pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
@@ -261,7 +158,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
             let wasm = variant.build.clone().map_or(Wasm::Dist, Wasm::File);
             let secrets =
                 [("KEY", "1"), ("HASH_KEY", "2")].map(|(name, digit)| (name.to_owned(), digit.repeat(64)));
-            let filter = FilterSpec { wasm, vm_env: secrets.into(), ..filter };
+            let filter = FilterSpec { wasm, vm_env: secrets.into(), body_way: variant.body_way, ..filter };
             if variant.is_native {
                 let mut filter = filter.to_json();
                 native::convert(&mut filter, Some(&format!("redis://{redis}")), Path::new(""));
@@ -273,6 +170,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 parts.set("other_paths", parts.text("skip_other_paths"));
                 listener.filters_before = vec![value_of(&parts.text("http_filter"))];
             } else {
+                listener.filters_before.extend(variant.floor_before.map(|name| floor(name).to_json()));
                 listener.filter = Some(filter);
             }
         }
@@ -282,11 +180,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 "@type": "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
                 "dynamic_module_config": {"module": {"local": {"filename": module}}}}})];
         }
-        Filter::Floor(name) => {
-            let module = repository().join("target/bench").join(name).with_extension("wasm");
-            let filter = FilterSpec::new(variant.name, json!({}));
-            listener.filter = Some(FilterSpec { wasm: Wasm::File(module), ..filter });
-        }
+        Filter::Floor(name) => listener.filter = Some(floor(name)),
         Filter::Lua(script) => {
             listener.filters_before = vec![json!({"name": "lua", "typed_config": {
                 "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
