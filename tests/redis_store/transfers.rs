@@ -8,6 +8,7 @@ use testkit::RedisServer;
 use testkit::redis_store::fixture::{
     LEASE, LIFE, Worker, claim, claim_ref, claim_reply, complete, name, only, write_reply,
 };
+use testkit::replicated::Replicated;
 
 fn large(size: usize) -> Vec<u8> {
     let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
@@ -186,6 +187,24 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     // A Redis that takes no copy still replays.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(stored(&redis) == large(3_000_000));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover() {
+    let redis = Replicated::start(&[]).await;
+    let (primary, replica) = (redis.primary.blocking(), redis.replica.blocking());
+    Worker::of(primary).run(complete(&claim_ref(1, 1), &large(1_000_000)));
+    let mut reader = Worker::of(primary);
+    let ticket = reader.submit(claim(&claim_ref(1, 9)));
+    while primary.command(&["DBSIZE"]) == "1" {
+        let replies = reader.send();
+        assert_eq!(reader.receive(&replies), []);
+    }
+    redis.catch_up().await;
+    assert_eq!(replica.command(&["DBSIZE"]), "1");
+    assert!(matches!(claim_reply(only(reader.run_all(), ticket)), Ok(ClaimReply::Completed { .. })));
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+    assert!(stored(replica) == large(1_000_000));
 }
 
 #[test]

@@ -66,7 +66,7 @@ pub const SCRIPTS: Scripts = Scripts {
     fail: script!("fail.lua", "be174dda20aba2f412893dd5f396b1d573661304"),
     release: script!("release.lua", "afe0c8461ee157816516396963b7ecb861f8689f"),
     upload: script!("upload.lua", "cb0407d9baf800b31684627ae1317d0bda3b654b"),
-    download: script!("download.lua", "f3bb341499e06c5b9e3637637be565fb60131d74"),
+    download: script!("download.lua", "ebb05685ae11c1fcd9140ff695cb94cf82f73f7f"),
 };
 
 impl Script {

@@ -67,7 +67,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
 #[test]
 fn no_script_takes_a_key_from_its_arguments() {
     for (name, source) in scripts() {
-        for call in source.split("call(").skip(1) {
+        for call in source.replace("pcall(redis.set_repl, redis.REPL_NONE)", "").split("call(").skip(1) {
             let mut arguments = call.split([',', ')']).map(str::trim);
             let (command, key) = (arguments.next().unwrap(), arguments.next().unwrap());
             assert!(

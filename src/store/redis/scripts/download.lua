@@ -16,6 +16,8 @@ local function field(block)
 end
 
 if length > HUGE then
+    -- The copy would hold up the writes that wait for replicas. A server that lacks this function, or refuses it, replicates the copy.
+    pcall(redis.set_repl, redis.REPL_NONE)
     local fields = {}
     for block = math.floor(offset / BLOCK), math.floor((offset + bytes - 1) / BLOCK) do
         table.insert(fields, field(block))
