@@ -1,6 +1,6 @@
 //! The worker's side of a stream to the store service.
 
-use idempotency::store::redis::service::{FAREWELL, GREETING, status};
+use idempotency::store::redis::service::{FAREWELL, GREETING, NOT_WRITTEN, status};
 use idempotency::worker::host::PipeId;
 use serde_json::json;
 use simulation::proxy::Proxy;
@@ -54,6 +54,44 @@ fn after_a_farewell_the_worker_takes_its_replies_and_moves_without_a_failure() {
     redis.serve(&mut proxy);
     assert_eq!((proxy.outcome(waiting).as_str(), proxy.executions.len()), ("forwarded", 3));
     assert_eq!(proxy.host().warnings, [""; 0]);
+}
+
+#[test]
+fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
+    let (mut proxy, mut redis, old) = connected();
+    proxy.receive_from(old, FAREWELL);
+    let id = proxy.post("next", "b");
+    for _ in 0..4 {
+        proxy.pass(SECOND / 50);
+        let refused = only_pipe(&mut proxy);
+        proxy.worker.on_pipe_end(refused, status::UNAVAILABLE);
+    }
+    proxy.pass(SECOND / 20);
+    greet(&mut proxy);
+    redis.serve(&mut proxy);
+    assert_eq!((proxy.outcome(id).as_str(), proxy.executions.len()), ("forwarded", 2));
+}
+
+#[test]
+fn moves_between_instances_without_redis_do_not_hide_the_outage() {
+    let (mut proxy, redis, mut pipe) = connected();
+    for round in 0..5 {
+        proxy.receive_from(pipe, FAREWELL);
+        let id = proxy.post(&format!("k{round}"), "b");
+        pipe = greet(&mut proxy);
+        while redis.take(&mut proxy).is_some() {
+            proxy.receive_from(pipe, b"-no upstream host - text\r\n");
+        }
+        assert_eq!(proxy.outcome(id), "503 store-unavailable");
+        proxy.pass(SECOND);
+        assert_eq!(only_pipe(&mut proxy), pipe, "only a farewell makes it move");
+    }
+    proxy.receive_from(pipe, FAREWELL);
+    proxy.post("after", "b");
+    greet(&mut proxy);
+    let (_, claim) = redis.take(&mut proxy).unwrap();
+    assert!(claim.ends_with(b"$1\r\n1\r\n"), "the last argument asks for the grace");
+    assert_eq!(proxy.executions.len(), 1);
 }
 
 #[test]
@@ -126,6 +164,8 @@ fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
         ("-WRONGPREFIX - text\r\n", "--key-prefix", false),
         ("-no upstream host - text\r\n", "no_upstream_host", false),
         ("-upstream failure - text\r\n", "upstream_failure", true),
+        (&format!("-{NOT_WRITTEN}\r\n"), "no_replicas", false),
+        ("-NOREPLICAS too few\r\n", "no_replicas", true),
     ] {
         let (mut proxy, mut redis, pipe) = connected();
         let id = proxy.post("k", "b");

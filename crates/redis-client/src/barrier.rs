@@ -4,14 +4,26 @@
 //! its record and writes nothing, so `WAIT` would return at once. Replication is one ordered stream, so a replica that has a new write
 //! has all earlier ones.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use redis::{ErrorKind, RedisError, RedisResult, ServerErrorKind, Value};
+use tokio::time::Instant;
 
 use crate::node::Node;
 
-/// How long `WAIT` may block its connection. It ends before the cluster client gives the reply up.
+/// The least time for the replicas, however short the timeouts are.
+const MIN_WAIT: Duration = Duration::from_millis(75);
+/// `WAIT` ends before the cluster client gives the reply up.
 const MAX_WAIT: Duration = Duration::from_millis(800);
+/// How long a timeout counts as recent.
+const RECENT: Duration = Duration::from_secs(10);
+
+thread_local! {
+    /// The longest recent timeout of a script, and when it was seen. A shorter one, of a retry or of another filter, must not make
+    /// healthy replicas count as missing for all.
+    static LONGEST_TIMEOUT: Cell<Option<(Duration, Instant)>> = Cell::default();
+}
 
 /// A write that leaves the record as it is. A full Redis allows `HSET` only after another write of the same script.
 const WRITE: &str = "redis.call('HDEL', KEYS[1], 'barrier') \
@@ -25,6 +37,18 @@ pub enum Verdict {
     NoWait(RedisError),
     /// Redis has refused the write. The cause may be this key alone.
     NoWrite(RedisError),
+}
+
+pub fn note_timeout(timeout: Duration) {
+    let now = Instant::now();
+    if LONGEST_TIMEOUT.get().is_none_or(|(longest, seen_at)| timeout >= longest || now - seen_at > RECENT) {
+        LONGEST_TIMEOUT.set(Some((timeout, now)));
+    }
+}
+
+/// How long the replicas may take. `WAIT` blocks its connection, so it ends before the commands behind it time out.
+pub fn time_limit() -> Duration {
+    LONGEST_TIMEOUT.get().map_or(MAX_WAIT, |(timeout, _)| (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT))
 }
 
 /// `key` is any key of this server, with a record or without. An error is one of the connection.
@@ -52,7 +76,7 @@ async fn write_and_wait(
         commands.cmd("ASKING");
     }
     commands.cmd("EVAL").arg(WRITE).arg(1).arg(key);
-    commands.cmd("WAIT").arg(min_replicas).arg(MAX_WAIT.as_millis());
+    commands.cmd("WAIT").arg(min_replicas).arg(time_limit().as_millis());
     let replies: Vec<Value> = commands.ignore_errors().query_async(node.unchecked()).await?;
     match replies.as_slice() {
         [.., Value::ServerError(error), _] => Ok(Verdict::NoWrite(error.clone().into())),

@@ -47,9 +47,12 @@ use self::topology::Topology;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The minimum interval between connection attempts.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
 const MAX_CLUSTER_CONNECTIONS: usize = 16;
-/// The positions of the key and the nonce in the call of a script.
+/// The positions of the script, the key and the nonce in a call.
+const SCRIPT_WORD: usize = 1;
 const KEY_WORD: usize = 3;
 const NONCE_WORD: usize = 4;
 
@@ -96,7 +99,7 @@ impl Redis {
         let slot = words.get(KEY_WORD).map_or(0, |key| slot_of(key.as_ref()));
         let (deadline, outcome, on_outcome) = (Instant::now() + timeout, Outcome::Unsent, Some(on_outcome));
         // If the thread has exited, dropping the request runs its callback.
-        let _ = self.requests.send(Request { command, size, slot, deadline, outcome, on_outcome });
+        let _ = self.requests.send(Request { command, size, slot, timeout, deadline, outcome, on_outcome });
     }
 
     /// Whether Redis, or any node of a cluster, runs a script within `timeout`. It can be awaited on any runtime.
@@ -119,6 +122,9 @@ async fn serve(
     let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
     let mut connection_slots = vec![ConnectionSlot::open(topology, cluster.clone())];
     while let Some(request) = requests.recv().await {
+        if min_replicas > 0 && node::nonce_of(&request.command).is_some() {
+            barrier::note_timeout(request.timeout);
+        }
         let Cluster { seeds, primaries, shards } = &*known.borrow();
         let missing = connection_slots.len()..MAX_CLUSTER_CONNECTIONS.min(primaries.len());
         connection_slots

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use idempotency::store::redis::SCRIPTS;
+use idempotency::store::redis::service::NOT_WRITTEN;
 use redis::aio::ConnectionLike;
 use redis::cluster_async::Connect;
 use redis::{
@@ -15,7 +17,7 @@ use tokio::sync::Mutex;
 use crate::barrier::{self, Verdict};
 use crate::node::{Node, nonce_of, word_of};
 use crate::warnings::{Topic, warn};
-use crate::{KEY_WORD, PAUSE, shortage};
+use crate::{KEY_WORD, PAUSE, SCRIPT_WORD, shortage};
 
 /// The replies that don't wait: with them nothing runs, and no owner takes a write for stored. An error in their place would hide the
 /// record, and `on_store_error: allow` would run its request again.
@@ -68,11 +70,14 @@ impl Primary {
 
 impl Replication {
     async fn request(&self, node: &mut Node, command: &Cmd, key: &[u8]) -> RedisResult<Value> {
-        // A claim that gets no answer blocks its key until it is released, and releases are slow in an outage.
+        // A claim that gets no answer blocks its key until it is released, and releases are slow in an outage. The result of an
+        // unprotected request has no record either, but must be written: it keeps the retries from running.
         if shortage::exists(&self.server)
+            && is_claim(command)
             && node.req_packed_command(redis::cmd("EXISTS").arg(key)).await? == Value::Int(0)
         {
-            return self.too_few_replicas();
+            self.warn_of_shortage();
+            return redis::parse_redis_value(format!("-{NOT_WRITTEN}\r\n").as_bytes());
         }
         let reply = node.req_packed_command(command).await?;
         if !must_wait(&reply) {
@@ -110,6 +115,11 @@ impl Replication {
     }
 
     fn too_few_replicas(&self) -> RedisResult<Value> {
+        self.warn_of_shortage();
+        refusal("too few")
+    }
+
+    fn warn_of_shortage(&self) {
         let (server, count) = (self.server.addr(), self.min_replicas);
         warn(
             Topic::Replicas,
@@ -117,7 +127,6 @@ impl Replication {
                 "too few replicas of {server} confirm its writes in time ({count} required): new keys are refused"
             ),
         );
-        refusal("too few")
     }
 }
 
@@ -130,6 +139,12 @@ impl Drop for Unanswered<'_> {
             shortage::begin(&replication.server, key, replication.min_replicas, PAUSE);
         }
     }
+}
+
+/// Knows only this version's script. Another version's claim is written, refused and released.
+fn is_claim(command: &Cmd) -> bool {
+    let names = [SCRIPTS.claim.sha1, SCRIPTS.claim.source].map(str::as_bytes);
+    word_of(command, SCRIPT_WORD).is_some_and(|script| names.contains(&script))
 }
 
 /// A script's reply has the nonce, the time and then its word. Any other reply is an error to the filter.

@@ -1,5 +1,7 @@
 //! One command on its way to Redis, from the wait for a connection to its outcome.
 
+use std::time::Duration;
+
 use redis::Cmd;
 use tokio::time::{Instant, timeout_at};
 
@@ -25,6 +27,7 @@ pub struct Request {
     pub command: Cmd,
     pub size: usize,
     pub slot: u16,
+    pub timeout: Duration,
     pub deadline: Instant,
     /// What is true if nothing else happens.
     pub outcome: Outcome,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::barrier::{self, Verdict};
 use crate::node::Node;
-use crate::{PATIENCE, PAUSE};
+use crate::{LOOK_AGAIN, PATIENCE, PAUSE};
 
 thread_local! {
     /// When the shortage of each watched address begins.
@@ -47,13 +47,20 @@ pub fn begin(server: &ConnectionInfo, key: &[u8], min_replicas: u32, delay: Dura
 
 /// Returns when the shortage is over. It has a connection of its own, because `WAIT` would hold up the replays.
 async fn watch(server: &ConnectionInfo, key: &[u8], min_replicas: u32) -> RedisResult<()> {
-    let mut node = timeout(PATIENCE, Node::open(server)).await.map_err(std::io::Error::from)??;
     loop {
-        let verdict = timeout(PATIENCE, barrier::pass(&mut node, key, min_replicas)).await;
-        match verdict.map_err(std::io::Error::from)?? {
-            Verdict::Replicated | Verdict::NoWrite(_) => return Ok(()),
-            Verdict::TooFewReplicas => {}
-            Verdict::NoWait(_) => sleep(PAUSE).await,
+        // After a failover the address leads to the new primary, while an open connection stays with the old one.
+        let mut node = timeout(PATIENCE, Node::open(server)).await.map_err(std::io::Error::from)??;
+        let opened_at = Instant::now();
+        while opened_at.elapsed() < LOOK_AGAIN {
+            let asked_at = Instant::now();
+            let verdict = timeout(PATIENCE, barrier::pass(&mut node, key, min_replicas)).await;
+            match verdict.map_err(std::io::Error::from)?? {
+                // An idle Redis ends `WAIT` up to 100 ms late, and counts the replicas that have answered by then.
+                Verdict::Replicated if asked_at.elapsed() > barrier::time_limit() => {}
+                Verdict::Replicated | Verdict::NoWrite(_) => return Ok(()),
+                Verdict::TooFewReplicas => {}
+                Verdict::NoWait(_) => sleep(PAUSE).await,
+            }
         }
     }
 }

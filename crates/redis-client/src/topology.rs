@@ -1,21 +1,16 @@
 //! Finds the configured Redis, and connects to it.
 
-use std::time::Duration;
-
 use redis::cluster::ClusterClientBuilder;
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::sleep;
 
-use crate::PATIENCE;
 use crate::access::{Access, Role};
 use crate::connection::Connection;
 use crate::lookup::{Addresses, addresses_of};
 use crate::node::Node;
 use crate::primary::Primary;
 use crate::sentinel::{Sentinels, WaitFor};
-
-/// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+use crate::{LOOK_AGAIN, PATIENCE};
 
 /// The Redis topology.
 pub enum Topology {

@@ -10,7 +10,7 @@ use idempotency_redis_client::{Access, Certificates, Outcome, Redis, Role};
 use redis::IntoConnectionInfo as _;
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::redis_cluster::{SHARDS, slot_of};
-use testkit::replicated::Replicated;
+use testkit::replicated::{Detour, Replicated};
 use testkit::{PATIENCE, RedisCluster, all_at_once, eventually};
 
 const REFUSED: &str = "NOREPLICAS";
@@ -49,6 +49,13 @@ async fn until_claimed(client: &Redis, key: &str) {
     eventually("the claim is granted", async || claim(client, key, "a").await == "claimed").await;
 }
 
+/// Claims a new key with the default timeout. Returns the word, and whether the claim was written.
+async fn hasty_claim(client: &Redis, primary: &testkit::Redis) -> (String, bool) {
+    let key = testkit::unique_key();
+    let word = claim_within(client, &key, "a", Duration::from_millis(125)).await;
+    (word, primary.ask(&["EXISTS", &key]).await == "1")
+}
+
 async fn calls(server: &testkit::Redis, command: &str) -> usize {
     let info = server.ask(&["INFO", "commandstats"]).await;
     let count =
@@ -75,14 +82,13 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     assert_eq!(claim(&client, "running", "b").await, "completed");
     assert_eq!(claim(&client, "unwritten", "a").await, REFUSED);
     assert_eq!(redis.primary.ask(&["EXISTS", "unwritten"]).await, "0");
+    // With `on_store_error: allow` that request has run, and its result must stop the retries.
+    assert_eq!(complete(&client, "unwritten", "a").await, REFUSED);
+    assert_eq!(claim(&client, "unwritten", "b").await, "completed");
 
-    // A timeout that is shorter than the wait begins a shortage, too.
+    // A short timeout begins a shortage, too.
     eventually("a prompt refusal", async || {
-        let key = testkit::unique_key();
-        let word = claim_within(&hasty, &key, "a", Duration::from_millis(125)).await;
-        let is_written = redis.primary.ask(&["EXISTS", &key]).await == "1";
-        assert!(word == "Missing" || !is_written, "{word}");
-        word == REFUSED
+        hasty_claim(&hasty, &redis.primary).await == (REFUSED.into(), false)
     })
     .await;
 
@@ -128,6 +134,42 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     redis.primary.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     assert_eq!(call(&client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await, "applied");
     assert_eq!(redis.replica.ask(&["EXISTS", "idem:on"]).await, "0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
+    let redis = Replicated::start(&[]).await;
+    let detour = Detour::to(redis.primary.addr(), Duration::from_millis(200)).await;
+    redis.replication.lead_to(detour.addr());
+    let patient = open(redis.url(), None, 1);
+    until_claimed(&patient, "first").await;
+
+    let client = open(redis.url(), None, 1);
+    let claim = async || hasty_claim(&client, &redis.primary).await;
+    eventually("a shortage", async || claim().await == (REFUSED.into(), false)).await;
+    let before = calls(&redis.primary, "wait").await;
+    eventually("the watcher has asked several times", async || {
+        assert!(!claim().await.1, "a claim has blocked the connection again");
+        calls(&redis.primary, "wait").await >= before + 5
+    })
+    .await;
+    until_claimed(&client, "second").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shortage_ends_when_its_address_leads_to_a_primary_with_replicas() {
+    let (old, new) = tokio::join!(testkit::Redis::start(), Replicated::start(&[]));
+    let name = Detour::to(old.addr(), Duration::ZERO).await;
+    let client = open(format!("redis://{}", name.addr()), None, 1);
+    eventually("the old primary is watched", async || {
+        assert_eq!(claim(&client, "before", "a").await, REFUSED);
+        calls(&old, "wait").await > 0 && old.ask(&["INFO", "clients"]).await.contains("blocked_clients:1")
+    })
+    .await;
+    name.lead_new_connections_to(new.primary.addr());
+    client.send(&["QUIT"], PATIENCE, Box::new(drop));
+    until_claimed(&client, "after").await;
+    assert_eq!(new.replica.ask(&["EXISTS", "after"]).await, "1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,9 +1,14 @@
 //! A primary whose replication a test can cut, and a failover that loses what the primary has acknowledged since.
 
 use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 use crate::{
-    Envoy, Origin, Protocol, Redis, Relay, Request, Running, ask, ask_until_decided, first_payment,
+    Envoy, Origin, Protocol, Redis, Relay, Request, Running, Server, ask, ask_until_decided, first_payment,
     new_payment, refusal,
 };
 
@@ -59,6 +64,47 @@ impl Replicated {
         self.primary = std::mem::replace(&mut self.replica, replica);
         self.endpoint.lead_to(self.primary.addr());
         self.catch_up().await;
+    }
+}
+
+/// A way to a server that is as slow as a distant network. Like a DNS name, it can change without closing a connection.
+pub struct Detour {
+    server: Server,
+    target: watch::Sender<SocketAddr>,
+}
+
+impl Detour {
+    /// What a client sends takes at least `lag`.
+    pub async fn to(target: SocketAddr, lag: Duration) -> Detour {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let (target, current) = watch::channel(target);
+        let server = Server::start(listener, move |client| Detour::carry(client, *current.borrow(), lag));
+        Detour { server, target }
+    }
+
+    pub fn addr(&self) -> SocketAddr {
+        self.server.addr
+    }
+
+    pub fn lead_new_connections_to(&self, target: SocketAddr) {
+        self.target.send_replace(target);
+    }
+
+    async fn carry(mut client: TcpStream, target: SocketAddr, lag: Duration) {
+        let Ok(mut server) = TcpStream::connect(target).await else { return };
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+            (client.split(), server.split());
+        let requests = async {
+            let mut buffer = vec![0; 64 * 1024];
+            while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+                tokio::time::sleep(lag).await;
+                let _ = to_server.write_all(&buffer[..length]).await;
+            }
+        };
+        tokio::select! {
+            () = requests => {}
+            _ = tokio::io::copy(&mut from_server, &mut to_client) => {}
+        }
     }
 }
 

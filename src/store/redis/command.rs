@@ -20,6 +20,7 @@ use super::fault::{Cause, Fault};
 use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
 use super::resp::{Value, encode_command};
 use super::script::{Call, Script, Scripts};
+use super::service::NOT_WRITTEN;
 use super::slot::{range_of_slot, slot_of};
 use super::transfer::{Arrival, Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, Step, Upload};
 use super::window::Class;
@@ -293,6 +294,9 @@ impl PendingCommand {
                 }
                 _ => return Settled::Strayed(self),
             },
+            Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
+                return self.fail_unsent(Cause::NoReplicas, context, now);
+            }
             Value::Error(error) => return self.refused(Fault::of_error(error), context, now),
             Value::Simple(_) | Value::Integer(_) | Value::Bulk(_) | Value::Null => {
                 return Settled::Strayed(self);

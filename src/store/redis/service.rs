@@ -18,6 +18,8 @@ pub const FAREWELL: &[u8] = b"+GOAWAY\r\n";
 
 /// The error for a command that has not reached Redis, and never will. Every filter knows it from `redis_proxy`.
 pub const NOT_SENT: &str = "no upstream host";
+/// The error for a claim that the Redis client has kept back, because the primary has too few replicas.
+pub const NOT_WRITTEN: &str = "NOREPLICAS the claim was not written";
 /// The error for a command that may have run. Every filter knows it from `redis_proxy`.
 pub const NO_REPLY: &str = "upstream failure";
 /// The code of the error for a command that is none of the service's scripts. It has not run.

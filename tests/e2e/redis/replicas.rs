@@ -5,9 +5,10 @@ use serde_json::json;
 use testkit::replicated::{Losses, Replicated, lose_writes_in_a_failover};
 use testkit::*;
 
-async fn start(min_replicas: u32, on_abandoned: &str) -> (Replicated, Envoy, Origin) {
+async fn start(min_replicas: u32, on_abandoned: &str, on_store_error: &str) -> (Replicated, Envoy, Origin) {
     let redis = Replicated::start(&[]).await;
     let mut plugin = plugin_with(json!({"lock_ttl": "4800ms", "on_abandoned": on_abandoned}));
+    plugin["on_store_error"] = json!(on_store_error);
     plugin["store"] =
         json!({"redis": {"url": redis.url(), "timeout": Pace::STEADY.timeout, "min_replicas": min_replicas}});
     let (envoy, origin) = Envoy::builder().native(true).workers(1).plugin(plugin).with_origin().await;
@@ -16,7 +17,7 @@ async fn start(min_replicas: u32, on_abandoned: &str) -> (Replicated, Envoy, Ori
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
-    let (mut redis, envoy, origin) = start(0, "takeover").await;
+    let (mut redis, envoy, origin) = start(0, "takeover", "deny").await;
     assert_eq!(
         lose_writes_in_a_failover(&mut redis, &envoy, &origin).await,
         Losses {
@@ -29,7 +30,7 @@ async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
-    let (mut redis, envoy, origin) = start(1, "takeover").await;
+    let (mut redis, envoy, origin) = start(1, "takeover", "deny").await;
     assert_eq!(
         lose_writes_in_a_failover(&mut redis, &envoy, &origin).await,
         Losses {
@@ -43,7 +44,7 @@ async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     // With `retain`, a key that is left blocked stays so.
-    let (redis, envoy, origin) = start(1, "retain").await;
+    let (redis, envoy, origin) = start(1, "retain", "deny").await;
     first_payment(&envoy).await;
     let (_, done) = new_payment("/pay");
     let first = ask(&envoy, Protocol::Http1, &done).await;
@@ -64,4 +65,18 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
         assert_eq!((answer.ran(), origin.executions_of(key)), (true, 1), "{answer:?}");
     }
     envoy.settled().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_too_few_replicas_the_result_of_an_unprotected_request_stops_its_retries() {
+    let (redis, envoy, origin) = start(1, "takeover", "allow").await;
+    first_payment(&envoy).await;
+    redis.cut_replication().await;
+    // The first claim is written and begins the shortage. The second is not written.
+    for _ in 0..2 {
+        let (key, request) = new_payment("/pay");
+        assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200);
+        let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
+        assert_eq!((retry.status, origin.executions_of(&key)), (200, 1));
+    }
 }
