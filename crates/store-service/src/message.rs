@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Body;
 use idempotency::store::redis::resp::{Value, decode};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::refusal::{MALFORMED, MESSAGE_TOO_LARGE, OfStream, UNFINISHED_MESSAGE};
 use crate::settings::Limits;
@@ -12,6 +12,14 @@ use crate::state::{Budget, Part};
 
 /// A message begins with a flag for compression, and its length.
 pub const HEADER_BYTES: usize = 5;
+
+pub struct Message {
+    pub bytes: Bytes,
+    /// Its part of the budget.
+    pub part: Part,
+    /// When its header was read, which is before the wait for the budget.
+    pub arrived_at: Instant,
+}
 
 pub struct Messages<B> {
     body: B,
@@ -26,20 +34,17 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     /// Returns the next message with its part of `budget`, or `None` at the end. The part is taken whole and first, so that
     /// halves of messages can't use the budget up and wait for each other.
-    pub async fn next(
-        &mut self,
-        limits: &Limits,
-        budget: &Budget,
-    ) -> Result<Option<(Bytes, Part)>, OfStream> {
+    pub async fn next(&mut self, limits: &Limits, budget: &Budget) -> Result<Option<Message>, OfStream> {
         let Some(header) = self.take(HEADER_BYTES).await else { return Ok(None) };
         let [0, a, b, c, d] = *header else { return Err(MALFORMED) };
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
         if length > limits.message_bytes {
             return Err(MESSAGE_TOO_LARGE);
         }
+        let arrived_at = Instant::now();
         let part = budget.take(length).await.ok_or(MESSAGE_TOO_LARGE)?;
         let message = timeout(limits.patience, self.take(length)).await.map_err(|_| UNFINISHED_MESSAGE)?;
-        Ok(message.map(|message| (message, part)))
+        Ok(message.map(|bytes| Message { bytes, part, arrived_at }))
     }
 
     /// Copies only bytes that span chunks. Returns `None` if the stream ends before them.
@@ -96,8 +101,8 @@ mod tests {
         let (budget, mut commands) = (Budget::new(limits.message_bytes), Vec::new());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let end = runtime.block_on(async {
-            while let Some((message, _part)) = messages.next(&limits, &budget).await? {
-                let mut rest = &*message;
+            while let Some(message) = messages.next(&limits, &budget).await? {
+                let mut rest = &*message.bytes;
                 while !rest.is_empty() {
                     let words = take_command(&mut rest)?;
                     assert!(script::check(&words, "").is_err());

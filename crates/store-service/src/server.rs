@@ -23,6 +23,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// The pause after a failed probe or `accept`.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Envoy may choose this instance again, and all instances may have lost Redis. Each move then costs a connection.
+const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves the filter on `listener`, and probes and metrics on `admin`. After `stop`, it returns when the last stream has left.
 ///
@@ -36,11 +38,12 @@ pub async fn serve(
 ) {
     let state = Arc::new(State::new(settings, redis));
     let mut background = JoinSet::new();
-    background.spawn(watch_redis(Arc::clone(&state)));
+    let (connections, has_lost_redis) = (watch::Sender::new(()), watch::Sender::new(false));
+    background.spawn(dismiss_filters(has_lost_redis.subscribe(), connections.clone()));
+    background.spawn(watch_redis(Arc::clone(&state), has_lost_redis));
     if let Some(admin) = admin {
         background.spawn(accept_admin(admin, Arc::clone(&state)));
     }
-    let connections = watch::Sender::new(());
     let drain = async {
         stop.await;
         state.is_stopping.store(true, Ordering::Relaxed);
@@ -100,10 +103,20 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-async fn watch_redis(state: Arc<State>) {
+/// Asks the filters to move for as long as Redis is lost. If another instance still reaches it, the requests there see no outage,
+/// and would take over the leases that can't be renewed here.
+async fn dismiss_filters(mut has_lost_redis: watch::Receiver<bool>, connections: watch::Sender<()>) {
+    while has_lost_redis.wait_for(|is_lost| *is_lost).await.is_ok() {
+        connections.send_replace(());
+        sleep(DISMISSAL_PAUSE).await;
+    }
+}
+
+async fn watch_redis(state: Arc<State>, has_lost_redis: watch::Sender<bool>) {
     let mut was_up = None;
     loop {
         let is_up = state.redis.is_reachable(PROBE_TIMEOUT).await;
+        has_lost_redis.send_replace(!is_up);
         state.metrics.redis_up.set(is_up.into());
         state.has_reached_redis.fetch_or(is_up, Ordering::Relaxed);
         match (was_up.replace(is_up) == Some(is_up), is_up) {

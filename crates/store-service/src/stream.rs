@@ -8,9 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::{Frame, Incoming};
 use idempotency::store::redis::service::{FAREWELL, GREETING, status};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use crate::message::{Messages, take_command};
+use crate::message::{Message, Messages, take_command};
 use crate::refusal::{OVERLOADED, OfStream, UNREAD_REPLIES};
 use crate::reply::{PendingReply, Replies, Reply, notice};
 use crate::script;
@@ -75,8 +75,10 @@ impl Stream {
             .map_or(DEFAULT_TIMEOUT, |time| (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT));
         let (mut messages, reply_bytes) =
             (Messages::new(body), Budget::new(settings.limits.stream_reply_bytes));
-        while let Some((message, bytes)) = messages.next(&settings.limits, command_bytes).await? {
-            let (arrived_at, bytes, mut rest) = (Instant::now(), Arc::new(bytes), &*message);
+        while let Some(Message { bytes, part, arrived_at }) =
+            messages.next(&settings.limits, command_bytes).await?
+        {
+            let (part, mut rest) = (Arc::new(part), &*bytes);
             while !rest.is_empty() {
                 let words = take_command(&mut rest)?;
                 let Ok(place) = queue.reserve().await else { return Ok(()) };
@@ -89,7 +91,7 @@ impl Stream {
                     continue;
                 }
                 let (state, reply_bytes, parts) =
-                    (Arc::clone(&self.state), reply_bytes.clone(), (turn, Arc::clone(&bytes)));
+                    (Arc::clone(&self.state), reply_bytes.clone(), (turn, Arc::clone(&part)));
                 let on_outcome = move |outcome| {
                     drop(parts);
                     state.metrics.duration.observe(arrived_at.elapsed().as_secs_f64());

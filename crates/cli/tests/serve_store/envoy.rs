@@ -139,6 +139,38 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_results_through_another() {
+    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let relay = Relay::to(redis.addr()).await;
+    let (cut_off, healthy) =
+        tokio::join!(StoreService::start(BINARY, relay.addr()), StoreService::start(BINARY, redis.addr()));
+    let mut plugin = on_service(default_plugin(), CLUSTER, Pace::STEADY);
+    plugin["store"]["redis"]["streams"] = json!(4);
+    let cluster = service_cluster(CLUSTER, &[cut_off.addr(), healthy.addr()]);
+    let builder = Envoy::builder().native(false).workers(1).plugin(plugin).extra_cluster(cluster);
+    let envoy = builder.origin_addr(origin.addr()).start().await;
+    first_payment(&envoy).await;
+
+    let (barrier, mut payments) = (origin.hold("/held"), Vec::new());
+    while payments.len() < 16 || cut_off.metric("streams").await + healthy.metric("streams").await < 4 {
+        let (key, request) = new_payment("/held");
+        let pending = begin(&envoy, Protocol::Http1, &request).await;
+        payments.push((key, request, pending));
+        barrier.wait_arrived(payments.len(), PATIENCE).await;
+    }
+    assert!(cut_off.metric("streams").await > 0);
+    relay.cut();
+    barrier.open();
+    envoy.wait_log("operations failed", PATIENCE).await;
+    for (key, request, pending) in payments {
+        let first = pending.finish().await.unwrap();
+        eventually("the replay", async || ask(&envoy, Protocol::Http1, &request).await.replays(&first)).await;
+        assert_eq!(origin.executions_of(&key), 1);
+    }
+    assert_eq!((cut_off.metric("redis_up").await, cut_off.admin_get("/readyz").await.status), (0, 200));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let service = StoreService::start_with(BINARY, redis.addr(), &[], &[(TOKEN, "s3cret")]).await;

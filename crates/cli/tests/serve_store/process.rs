@@ -2,11 +2,17 @@
 
 use idempotency::store::redis::SCRIPTS;
 use idempotency::store::redis::service::{PATH, status};
+use testkit::redis::{PRIMARY, Sentinel};
 use testkit::replicated::Replicated;
-use testkit::{Port, Redis, ServiceStream, StoreService, eventually};
+use testkit::{Port, Redis, ServiceStream, StoreService, Tls, eventually};
 
 use super::{BINARY, TOKEN};
 use crate::records::command::run_with;
+
+fn claim(key: &str) -> Vec<&str> {
+    let call = ["EVAL", SCRIPTS.claim.source, "1", key, "7", "99999999999999"];
+    [&call[..], &["owner", "print", "1", "60000", "60000", "retain", "rule", "", ""]].concat()
+}
 
 #[test]
 fn a_mistake_at_the_start_is_a_usage_error() {
@@ -101,13 +107,29 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
     let redis = Replicated::start(&[]).await;
     let arguments = ["--min-replicas", "1", "--key-prefix", "own:"];
     let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
-    let claim = |key| {
-        let call = ["EVAL", SCRIPTS.claim.source, "1", key, "7", "99999999999999"];
-        [&call[..], &["owner", "print", "1", "60000", "60000", "retain", "rule", "", ""]].concat()
-    };
     assert!(ServiceStream::greeted(service.addr()).await.ask(&claim("own:1")).await.contains("claimed"));
     assert_eq!(redis.replica.ask(&["EXISTS", "own:1"]).await, "1");
     redis.cut_replication().await;
     let reply = ServiceStream::greeted_with(service.addr(), "500").await.ask(&claim("own:2")).await;
     assert!(reply.starts_with('-'), "{reply}");
+}
+
+#[tokio::test]
+async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
+    let tls = Tls::new("IP:127.0.0.1");
+    let redis = Redis::start_with(&tls.arguments()).await;
+    let sentinel = Sentinel::of(&redis).await;
+    let (plain, secure) = (format!("redis://{}", sentinel.addr()), format!("rediss://{}", tls.addr()));
+    for (key, access) in [
+        ("idem:sentinel", [&plain, "--sentinel", PRIMARY]),
+        ("idem:tls", [&secure, "--redis-ca", &tls.certificate()]),
+    ] {
+        let mut command = std::process::Command::new(BINARY);
+        command.env_clear().args(["serve-store", "--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
+        command.arg("--redis").args(access);
+        let service = StoreService::spawn(command).await;
+        service.wait_ready().await;
+        assert!(ServiceStream::greeted(service.addr()).await.ask(&claim(key)).await.contains("claimed"));
+        assert_eq!(redis.ask(&["EXISTS", key]).await, "1");
+    }
 }

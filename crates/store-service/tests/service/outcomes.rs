@@ -5,12 +5,19 @@ use std::time::Duration;
 use idempotency::store::redis::service::{PATH, status};
 use idempotency::store::redis::{Cause, Fault};
 use idempotency_store_service::Limits;
-use testkit::{Port, Redis, ServiceStream};
+use testkit::{Port, Redis, Relay, ServiceStream};
 
 use crate::instance::{Instance, assert_claimed, claim, patient};
 
-fn fault(reply: &str) -> Fault {
-    Fault::of_error(reply.strip_prefix('-').expect(reply).as_bytes())
+const FAREWELL: &str = "+GOAWAY\r\n";
+
+/// The next reply's fault. A failed probe of Redis may put the farewell before it.
+async fn fault(stream: &mut ServiceStream) -> Fault {
+    let mut reply = stream.reply().await.unwrap();
+    if reply == FAREWELL {
+        reply = stream.reply().await.unwrap();
+    }
+    Fault::of_error(reply.strip_prefix('-').expect(&reply).as_bytes())
 }
 
 #[tokio::test]
@@ -18,7 +25,8 @@ async fn a_command_without_a_connection_is_not_sent() {
     let closed = Port::new();
     let instance = Instance::start(closed.addr(), patient()).await;
     let mut stream = ServiceStream::greeted_with(instance.addr, "125").await;
-    assert_eq!(fault(&stream.ask(&claim(1)).await), Fault::Unavailable(Cause::NoUpstreamHost));
+    stream.send(&claim(1));
+    assert_eq!(fault(&mut stream).await, Fault::Unavailable(Cause::NoUpstreamHost));
 }
 
 #[tokio::test]
@@ -33,13 +41,35 @@ async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_ne
         idempotency::store::redis::resp::encode_command(&mut message, &claim(number));
     }
     stream.send_message(&message);
-    assert_eq!(fault(&stream.reply().await.unwrap()), Fault::Unavailable(Cause::UpstreamFailure));
-    assert_eq!(fault(&stream.reply().await.unwrap()), Fault::Unavailable(Cause::NoUpstreamHost));
+    assert_eq!(fault(&mut stream).await, Fault::Unavailable(Cause::UpstreamFailure));
+    assert_eq!(fault(&mut stream).await, Fault::Unavailable(Cause::NoUpstreamHost));
     redis.resume();
+    instance.wait_metric("redis_up", 1).await;
     assert_claimed(&ServiceStream::greeted(instance.addr).await.ask(&claim(3)).await, 3);
     assert_eq!(redis.ask(&["EXISTS", "idem:2"]).await, "0");
     assert_eq!(instance.refusals("overloaded").await, 1);
     assert_eq!(instance.metric("commands_total{outcome=\"no_reply\"}").await, 1);
+}
+
+#[tokio::test]
+async fn a_command_that_waits_for_memory_past_its_timeout_is_not_sent() {
+    let redis = Redis::start().await;
+    let relay = Relay::to(redis.addr()).await;
+    let one_claim = claim(1).concat().len() * 3 / 2;
+    let limits = Limits { message_bytes: one_claim, command_bytes: one_claim, ..patient() };
+    let instance = Instance::start(relay.addr(), limits).await;
+    instance.wait_metric("redis_up", 1).await;
+    let mut holder = ServiceStream::greeted(instance.addr).await;
+    let mut hasty = ServiceStream::greeted_with(instance.addr, "125").await;
+    relay.mute(redis.addr());
+    holder.send(&claim(1));
+    redis.wait_reply("EXISTS idem:1", ":1").await;
+    hasty.send(&claim(2));
+    // The farewell takes a failed probe, which is far longer than the timeout.
+    assert_eq!(hasty.reply().await.as_deref(), Ok(FAREWELL));
+    relay.cut();
+    assert_eq!(fault(&mut hasty).await, Fault::Unavailable(Cause::NoUpstreamHost));
+    assert_eq!(instance.refusals("overloaded").await, 1);
 }
 
 #[tokio::test]
@@ -49,7 +79,7 @@ async fn an_old_connection_says_farewell_and_still_answers() {
     let mut stream = ServiceStream::greeted(instance.addr).await;
     // A filter that takes the service for the link understands neither the greeting nor the farewell.
     let mut plain = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
-    assert_eq!(stream.reply().await.as_deref(), Ok("+GOAWAY\r\n"));
+    assert_eq!(stream.reply().await.as_deref(), Ok(FAREWELL));
     assert_claimed(&stream.ask(&claim(1)).await, 1);
     assert_eq!(plain.reply().await, Err(status::UNAVAILABLE));
     drop((stream, plain));
