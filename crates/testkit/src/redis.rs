@@ -117,7 +117,7 @@ impl Redis {
 
     /// Starts a replica of `primary` and waits until it is in sync.
     pub async fn replica_of(primary: SocketAddr) -> Redis {
-        let replica = Redis::start_with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]).await;
+        let replica = Redis::start_with(&["--replicaof", "127.0.0.1", &primary.port().to_string()]).await;
         replica.wait_reply("INFO replication", "master_link_status:up").await;
         replica
     }
