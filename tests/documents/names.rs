@@ -48,7 +48,7 @@ fn every_test_that_is_named_exists() {
             // A test, or a case of the list that the store contract runs.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
             let is_case = source.contains("cases![") && source.contains(&format!("    {name},\n"));
-            let is_test = ["#[test]", "#[tokio::test("].iter().any(|mark| attributes.contains(mark));
+            let is_test = ["#[test]", "#[tokio::test"].iter().any(|mark| attributes.contains(mark));
             assert!(is_test || is_case, "{here}: no test");
             assert!(!attributes.contains("#[ignore"), "{here}: ignored");
             count += 1;
