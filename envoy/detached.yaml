@@ -120,6 +120,7 @@ static_resources:
                   # run again. `detached`: runs to its end even if the client disconnects. `payments`: all others; after an error
                   # the outcome is unknown, so they don't run again.
                   # trust_route_retries is true because the retry_policy below is safe. Change them together.
+                  # validate --allow on_failure@rule/atomic
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

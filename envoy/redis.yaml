@@ -112,6 +112,7 @@ static_resources:
                   # The first matching rule applies. `atomic`: handlers that roll back when they fail, so a failed request may
                   # run again. `payments`: all others; after an error the outcome is unknown, so they don't run again.
                   # trust_route_retries is true because the retry_policy below is safe. Change them together.
+                  # validate --allow on_failure@rule/atomic
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

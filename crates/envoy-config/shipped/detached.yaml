@@ -21,6 +21,7 @@
 # run again. `detached`: runs to its end even if the client disconnects. `payments`: all others; after an error
 # the outcome is unknown, so they don't run again.
 # trust_route_retries is true because the retry_policy below is safe. Change them together.
+# validate --allow on_failure@rule/atomic
 --- # upstream_limits
 # One caller can have about 1,100 detached requests running on each worker. With the default of 1,024 for all workers,
 # it would keep the other callers from the service.

@@ -48,7 +48,7 @@ impl Filter {
 
     /// A filter whose place in a chain is not known.
     pub fn new(name: &str, host: Host, path: String, settings: Node, plugin: Plugin) -> Self {
-        let (name, is_native) = (name.to_owned(), path.contains(NATIVE));
+        let (name, is_native) = (name.to_owned(), path.contains(&format!("spec.{NATIVE}[")));
         Self { name, host, is_native, path, settings, plugin, chain: None, insertion: None, matcher: None }
     }
 

@@ -1,10 +1,17 @@
 //! Searches documents for the filter, its filter chain, and the resources that it depends on.
 
-use super::filter::{Filter, Host, names_us};
+mod walk;
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use self::walk::{Around, join};
+use super::documents::{Documents, is_bootstrap};
+use super::filter::Filter;
 use super::mesh;
 use super::node::{Node, Value};
 use super::placed::Placed;
-use super::plugin::{Plugin, is_ours};
+use super::plugin::Plugin;
 
 /// The parts of a file that affect the filter.
 #[derive(Debug, Default)]
@@ -31,7 +38,9 @@ pub struct Manifest {
     /// The file is self-contained, so a resource that it lacks does not exist.
     pub is_closed: bool,
     /// The positions at which chains load a filter by ECDS.
-    discoveries: Vec<Discovery>,
+    discoveries: HashMap<String, Discovery>,
+    /// The index of the first cluster of each name.
+    cluster_names: HashMap<String, usize>,
 }
 
 /// An HTTP filter chain: a connection manager.
@@ -39,7 +48,7 @@ pub struct Manifest {
 pub struct Chain {
     pub path: String,
     pub manager: Node,
-    pub listener: Option<Placed>,
+    pub listener: Option<Rc<Placed>>,
 }
 
 impl Chain {
@@ -64,26 +73,25 @@ impl Chain {
 
 #[derive(Debug)]
 struct Discovery {
-    name: String,
     chain: Option<(usize, usize)>,
     insertion: Option<(String, usize)>,
 }
 
 impl Manifest {
-    /// `own` holds the file's documents and `referred` those of the files that it names, with their path prefixes.
-    pub fn new(own: Vec<Node>, referred: Vec<(String, Node)>, unread: Vec<Placed>) -> Self {
-        let several = own.len() > 1;
-        let is_whole = |document: &Node| {
-            ["static_resources", "dynamic_resources"].iter().any(|part| document.get(part).is_some())
-        };
-        let is_closed = unread.is_empty() && !own.is_empty() && own.iter().all(is_whole);
-        let mut manifest = Self { is_closed, unread, ..Self::default() };
-        for (index, document) in own.iter().enumerate() {
-            let path = if several { format!("document {}: ", index + 1) } else { String::new() };
-            manifest.document(document, &path);
-        }
-        for (path, document) in &referred {
-            manifest.document(document, path);
+    /// Searches the documents of files that are used together.
+    pub(super) fn of<'d>(files: impl IntoIterator<Item = &'d Documents>) -> Self {
+        let mut manifest = Self { is_closed: true, ..Self::default() };
+        for Documents { prefix, own, referred, unread } in files {
+            manifest.is_closed &= unread.is_empty() && !own.is_empty() && own.iter().all(is_bootstrap);
+            manifest.unread.extend_from_slice(unread);
+            for (index, document) in own.iter().enumerate() {
+                let number = if own.len() > 1 { format!("document {}: ", index + 1) } else { String::new() };
+                manifest.document(document, &format!("{prefix}{number}"));
+            }
+            for file in referred {
+                let path = format!("{prefix}{}: ", file.name);
+                file.documents.iter().for_each(|document| manifest.document(document, &path));
+            }
         }
         manifest.settle();
         manifest
@@ -97,12 +105,17 @@ impl Manifest {
         manifest
     }
 
+    /// All instances of the module, whatever their role.
+    pub fn instances(&self) -> impl Iterator<Item = &Filter> {
+        self.filters.iter().chain(&self.readers).chain(&self.link_filters)
+    }
+
     pub fn of_kind(&self, kind: &str) -> impl Iterator<Item = &Placed> {
         self.resources.iter().filter(move |resource| resource.kind() == kind)
     }
 
     pub fn cluster(&self, name: &str) -> Option<&Placed> {
-        self.clusters.iter().find(|cluster| cluster.name() == name)
+        self.clusters.get(*self.cluster_names.get(name)?)
     }
 
     pub fn listener(&self, name: &str) -> Option<&Placed> {
@@ -130,6 +143,11 @@ impl Manifest {
     fn document(&mut self, document: &Node, path: &str) {
         let placed = || Placed { path: path.to_owned(), node: document.clone() };
         let kind = document.text_of("kind");
+        if let Some(of_items) = kind.and_then(|kind| kind.strip_suffix("List"))
+            && let Some(items) = document.get("items")
+        {
+            return self.list(items, of_items, path);
+        }
         self.bootstrap(document, path);
         if kind.is_some() {
             self.resources.push(placed());
@@ -153,13 +171,6 @@ impl Manifest {
                 }
                 return;
             }
-            // What `kubectl get` prints for several resources.
-            Some("List") => {
-                for (index, item) in document.list("items").iter().enumerate() {
-                    self.document(item, &format!("{path}items[{index}]: "));
-                }
-                return;
-            }
             Some("EnvoyProxy") => {
                 if let Some(bootstrap) = document.at(&["spec", "bootstrap", "value"]) {
                     self.embedded(bootstrap, &format!("{path}spec.bootstrap.value: "));
@@ -170,6 +181,21 @@ impl Manifest {
             Some(_) | None => {}
         }
         self.walk(document, path, &Around::default());
+    }
+
+    /// What `kubectl get` prints for several resources. The API server may name their kind only in that of the list.
+    fn list(&mut self, items: &Node, kind: &str, path: &str) {
+        for (index, item) in items.items().iter().enumerate() {
+            let path = format!("{path}items[{index}]: ");
+            if kind.is_empty() || item.get("kind").is_some() {
+                self.document(item, &path);
+            } else {
+                let mut named = item.clone();
+                named
+                    .set("kind", Node { line: item.line, value: Value::Text(kind.to_owned()), ..Node::NULL });
+                self.document(&named, &path);
+            }
+        }
     }
 
     /// Notes the settings of a bootstrap that apply to the whole process.
@@ -187,87 +213,10 @@ impl Manifest {
         }
     }
 
-    fn walk(&mut self, node: &Node, path: &str, around: &Around) {
-        let mut around = around.clone();
-        let placed = || Placed { path: path.to_owned(), node: node.clone() };
-        match &node.value {
-            Value::Map(members) => {
-                if is_listener(node) {
-                    self.listeners.push(placed());
-                    around.listener = Some(placed());
-                } else if is_cluster(node) {
-                    self.clusters.push(placed());
-                }
-                if let Some(operation) = node.at(&["patch", "operation"]) {
-                    around.insertion =
-                        Some((operation.text().unwrap_or_default().to_owned(), operation.line));
-                }
-                if node.get("virtual_hosts").is_some() || node.text_of("applyTo").is_some_and(is_route_patch)
-                {
-                    self.routes.push(placed());
-                }
-                // A /config_dump has the bootstrap as a member, and an EnvoyFilter as a patch.
-                if let Some(bootstrap) = node.get("bootstrap") {
-                    self.bootstrap(bootstrap, &join(path, "bootstrap"));
-                }
-                if node.text_of("applyTo") == Some("BOOTSTRAP")
-                    && let Some(patch) = node.at(&["patch", "value"])
-                {
-                    self.bootstrap(patch, &join(&join(path, "patch"), "value"));
-                }
-                if let Some(extensions) = node.get("bootstrap_extensions") {
-                    self.extensions =
-                        Some(Placed { path: join(path, "bootstrap_extensions"), node: extensions.clone() });
-                }
-                if node.get("http_filters").is_some() {
-                    around.chain = Some(self.chains.len());
-                    self.chains.push(Chain {
-                        path: path.to_owned(),
-                        manager: node.clone(),
-                        listener: around.listener.clone(),
-                    });
-                }
-                if let (Some(name), Some(_)) = (node.text_of("name"), node.get("config_discovery")) {
-                    self.discoveries.push(Discovery {
-                        name: name.to_owned(),
-                        chain: around.chain.zip(around.place),
-                        insertion: around.insertion.clone(),
-                    });
-                }
-                if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
-                    self.is_closed = false;
-                }
-                if let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) {
-                    match kind {
-                        "Wasm" => self.filters.extend(filter(node, typed.get("config"), path, &around)),
-                        "DynamicModuleFilter" => {
-                            self.filters.extend(filter(node, Some(typed), path, &around))
-                        }
-                        "InternalListener" => self.has_internal_listener_extension = true,
-                        "ExtensionWithMatcher" => around.matcher = Some(typed.clone()),
-                        _ => {}
-                    }
-                }
-                for (name, member) in members {
-                    let path = join(path, name);
-                    self.walk(member, &path, &around);
-                }
-            }
-            Value::List(items) => {
-                let in_chain = path.ends_with("http_filters") || path.ends_with("httpFilters");
-                for (index, item) in items.iter().enumerate() {
-                    around.place = if in_chain { Some(index) } else { around.place };
-                    self.walk(item, &format!("{path}[{index}]"), &around);
-                }
-            }
-            Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {}
-        }
-    }
-
     /// Places ECDS filters in the chains that refer to them, and applies patches.
     fn settle(&mut self) {
         for filter in self.filters.iter_mut().filter(|filter| filter.chain.is_none()) {
-            if let Some(place) = self.discoveries.iter().find(|discovery| discovery.name == filter.name) {
+            if let Some(place) = self.discoveries.get(&filter.name) {
                 filter.chain = place.chain;
                 filter.insertion.clone_from(&place.insertion);
             }
@@ -275,80 +224,5 @@ impl Manifest {
         mesh::apply_patches(&self.resources, &mut self.filters);
         self.link_filters = self.filters.extract_if(.., |filter| filter.plugin.is_of_link()).collect();
         self.readers = self.filters.extract_if(.., |filter| filter.is_reader()).collect();
-    }
-}
-
-/// The context that the walk has collected from a node's ancestors.
-#[derive(Debug, Clone, Default)]
-struct Around {
-    listener: Option<Placed>,
-    chain: Option<usize>,
-    place: Option<usize>,
-    insertion: Option<(String, usize)>,
-    matcher: Option<Node>,
-}
-
-/// Whether the source is an xDS server.
-fn is_remote(source: &Node) -> bool {
-    source.get("ads").is_some() || source.get("api_config_source").is_some()
-}
-
-fn is_listener(node: &Node) -> bool {
-    let has = |name| node.get(name).is_some();
-    has("filter_chains") || has("default_filter_chain") || (has("internal_listener") && has("name"))
-}
-
-fn is_cluster(node: &Node) -> bool {
-    let has = |name| node.get(name).is_some();
-    let marks = ["load_assignment", "cluster_type", "eds_cluster_config", "connect_timeout"];
-    has("name") && marks.into_iter().any(has)
-}
-
-fn is_route_patch(apply_to: &str) -> bool {
-    matches!(apply_to, "HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION")
-}
-
-/// Parses an Envoy filter entry if it loads this module.
-fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around) -> Option<Filter> {
-    let settings = settings?;
-    let native = settings.get("filter_config");
-    let plugin = native.or_else(|| settings.get("configuration")).and_then(plugin_in);
-    let plugin = plugin.unwrap_or_else(|| Plugin::tree(None, settings.line));
-    if !is_ours(&plugin.json) && !names_us(settings) {
-        return None;
-    }
-    Some(Filter {
-        name: filter.text_of("name").or(settings.text_of("name")).unwrap_or("wasm").to_owned(),
-        host: Host::Envoy,
-        is_native: settings.get("dynamic_module_config").is_some(),
-        path: path.to_owned(),
-        settings: settings.clone(),
-        plugin,
-        chain: around.chain.zip(around.place),
-        insertion: around.insertion.clone(),
-        matcher: around.matcher.clone(),
-    })
-}
-
-/// Extracts the configuration from a `google.protobuf.Any`.
-fn plugin_in(configuration: &Node) -> Option<Plugin> {
-    let (kind, typed) = configuration.typed()?;
-    match kind {
-        "StringValue" => typed.get("value").map(Plugin::text),
-        "Struct" => {
-            let value = typed.get("value").unwrap_or(typed);
-            Some(Plugin::tree(Some(value), value.line))
-        }
-        _ => None,
-    }
-}
-
-fn join(path: &str, name: &str) -> String {
-    let name = if name.contains(['.', ' ', '/']) { format!("[\"{name}\"]") } else { name.to_owned() };
-    match path {
-        "" => name,
-        whole if whole.ends_with(": ") => format!("{whole}{name}"),
-        rest if name.starts_with('[') => format!("{rest}{name}"),
-        rest => format!("{rest}.{name}"),
     }
 }

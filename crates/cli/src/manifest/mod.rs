@@ -3,16 +3,21 @@
 //! All subcommands use this module, so all accept standalone plugin configurations, Envoy configurations and mesh
 //! resources.
 
+mod alternatives;
+mod documents;
 mod dump;
 mod filter;
 mod find;
+mod folder;
 mod mesh;
 mod node;
 mod parse;
 mod placed;
 mod places;
 mod plugin;
+mod set;
 mod syntax;
+mod unrelated;
 mod yaml;
 
 use std::ffi::OsStr;
@@ -21,12 +26,14 @@ use std::path::{Path, PathBuf};
 
 use idempotency::config::{self, Config};
 
+use documents::{Documents, is_resource};
 pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
 pub use node::Node;
 pub use placed::Placed;
 pub use plugin::Plugin;
+pub use set::{Group, Set};
 
 use crate::exit::Failure;
 
@@ -35,6 +42,13 @@ use crate::exit::Failure;
 pub struct File {
     pub name: String,
     pub bytes: Vec<u8>,
+}
+
+/// What a file has.
+#[derive(Debug)]
+enum Content {
+    Plugin(Plugin),
+    Documents(Documents),
 }
 
 impl File {
@@ -64,6 +78,13 @@ impl File {
 
     /// Parses this file and the files that it refers to.
     pub fn manifest(&self) -> Result<Manifest, Failure> {
+        Ok(match self.content()? {
+            Content::Plugin(plugin) => Manifest::of_plugin(plugin),
+            Content::Documents(documents) => Manifest::of([&documents]),
+        })
+    }
+
+    fn content(&self) -> Result<Content, Failure> {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
         let documents = match syntax::line_of_invalid_utf8(bytes) {
@@ -73,15 +94,15 @@ impl File {
         let is_json = self.is_meant_as_json(&text);
         match documents {
             Ok(documents) if is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
-                Ok(Manifest::of_plugin(match documents.into_iter().find(|document| !document.is_null()) {
+                Ok(Content::Plugin(match documents.into_iter().find(|document| !document.is_null()) {
                     Some(document) if !is_json && !document.members().is_empty() => Plugin::of_yaml(document),
                     tree => Plugin::of_json(bytes, tree),
                 }))
             }
-            Ok(documents) => Ok(self.search(parse::as_deployed(documents, &text))),
+            Ok(documents) => Ok(Content::Documents(self.follow(parse::as_deployed(documents, &text)))),
             // The loader reports the syntax error.
             Err(_) if syntax::begins_as_json(&text, is_json) => {
-                Ok(Manifest::of_plugin(Plugin::of_json(bytes, None)))
+                Ok(Content::Plugin(Plugin::of_json(bytes, None)))
             }
             Err(error) => Err(Failure::usage(format!("{}: neither JSON nor YAML: {error}", self.name))),
         }
@@ -131,34 +152,18 @@ impl File {
         }
     }
 
-    fn search(&self, mut documents: Vec<Node>) -> Manifest {
+    /// Adds the xDS files that the documents refer to.
+    fn follow(&self, mut own: Vec<Node>) -> Documents {
         // A dump has what Envoy read from other files.
-        if documents.iter().any(dump::is_dump) {
-            documents.iter_mut().for_each(dump::keep_what_is_in_use);
-            return Manifest::new(documents, Vec::new(), Vec::new());
+        if own.iter().any(dump::is_dump) {
+            own.iter_mut().for_each(dump::keep_what_is_in_use);
+            return Documents { own, ..Documents::default() };
         }
-        let (referred, unread) = self.follow(&documents);
-        Manifest::new(documents, referred, unread)
-    }
-
-    /// Reads the referenced xDS files. Returns their documents and the names of unreadable files.
-    fn follow(&self, documents: &[Node]) -> (Vec<(String, Node)>, Vec<Placed>) {
-        let (mut read, mut unread) = (Vec::new(), Vec::new());
-        let mut named = Vec::new();
-        documents.iter().for_each(|document| xds_files(document, &mut named));
-        let mut known: Vec<&str> = Vec::new();
-        for node in named {
-            let Some(path) = node.text().filter(|path| !known.contains(path)) else { continue };
-            known.push(path);
-            let text = self.beside(path).and_then(|path| std::fs::read_to_string(path).ok());
-            match text.and_then(|text| Node::parse_all(&text).ok()) {
-                Some(documents) => {
-                    read.extend(documents.into_iter().map(|document| (format!("{path}: "), document)));
-                }
-                None => unread.push(Placed { path: path.to_owned(), node: node.clone() }),
-            }
-        }
-        (read, unread)
+        Documents::following(own, |name| {
+            let path = self.beside(name)?;
+            let text = String::from_utf8(Self::read(&path).ok()?.bytes).ok()?;
+            Some((path, Node::parse_all(&text).ok()?))
+        })
     }
 
     /// Envoy resolves paths from its working directory, which may be any folder above the file.
@@ -214,12 +219,6 @@ fn is_plugin(documents: &[Node], is_json: bool) -> bool {
     let has = |names: &[&str]| names.iter().any(|name| document.get(name).is_some());
     let is_container =
         !document.members().is_empty() || document.items().iter().any(|item| !item.members().is_empty());
-    !is_container || has(&OWN) || (is_json && !has(&MARKS))
-}
-
-/// The paths of the files from which Envoy reads a part of its configuration.
-fn xds_files<'a>(node: &'a Node, found: &mut Vec<&'a Node>) {
-    found.extend(node.at(&["path_config_source", "path"]));
-    node.members().iter().for_each(|(_, member)| xds_files(member, found));
-    node.items().iter().for_each(|item| xds_files(item, found));
+    // A Role of Kubernetes has `rules` too.
+    !is_container || (has(&OWN) && !is_resource(document)) || (is_json && !has(&MARKS))
 }

@@ -1,6 +1,8 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
+mod allow;
 mod buffers;
+mod codes;
 mod direct;
 mod drain;
 pub mod execution;
@@ -10,9 +12,12 @@ mod lookup;
 mod matcher;
 mod mesh;
 mod mesh_routes;
+mod module_path;
 pub mod native;
 mod order;
+mod outcome;
 mod password;
+mod presence;
 mod print;
 mod reader;
 mod report;
@@ -30,64 +35,69 @@ pub use self::lookup::active;
 use self::lookup::{
     did_you_mean, endpoint_addresses, http_options, internal_target, network_filters, protocol_line,
 };
+use self::outcome::Outcome;
 use self::print::{to_json, to_text};
-use self::report::{Found, Report, Severity};
+use self::report::{Finding, Found, Report, Severity};
 use crate::exit::{Exit, Failure};
-use crate::manifest::{File, Filter, Host};
+use crate::manifest::{Filter, Group, Set};
 use crate::output::Output;
 
-/// Check a plugin configuration, or a whole Envoy, Istio or Envoy Gateway file.
+/// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
 ///
 /// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file or /config_dump, EnvoyFilter, WasmPlugin,
 /// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
-/// documents. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
+/// documents. Kubernetes resources are compared across files. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
 /// In a file of Envoy, the command also checks everything that the filter relies on: how it is loaded, the filters in front
 /// of it and behind it, the body reader, the way to Redis, the execution listener, and what copies requests. If a part is missing from the
 /// file, the finding is only a warning.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
-    The codes in brackets are explained in docs/command.md."
+    The codes in brackets are explained in docs/validate.md."
 )]
 pub struct Args {
-    /// The files to check; - is standard input.
+    /// The files and folders to check; - is standard input.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
-    /// Don't report this finding: its code, or for a `config` warning the setting, such as on_failure. May be repeated.
+    /// Don't report this finding: its code, or for a `config` warning the setting, such as on_failure. CODE@PLACE allows it
+    /// in one place: FILE, FILE:LINE, FILE:PATH, KIND/NAME or rule/NAME. May be repeated.
     #[arg(long, value_name = "CODE")]
     allow: Vec<String>,
+    /// Check each file alone, and not as one set.
+    #[arg(long)]
+    separately: bool,
+    /// Treat a module path that doesn't exist on this machine as an error.
+    #[arg(long)]
+    require_module: bool,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let mut reports = Vec::new();
-    for path in &args.files {
-        let file = File::read(path)?;
-        let mut report = check(&file)?;
-        report.findings.retain(|finding| !args.allow.iter().any(|allowed| finding.is(allowed)));
-        reports.push((file.name, report));
+    let set = Set::read(&args.files, args.separately)?;
+    let has_filter = !args.separately && set.filters().next().is_some();
+    let mut reports: Vec<Report> = set.groups.iter().map(|group| check(&set, group)).collect();
+    for (group, report) in set.groups.iter().zip(&mut reports) {
+        presence::check_filter(group, has_filter, report);
+        module_path::check(&set, group, args.require_module, report);
     }
-    let errors: usize = reports.iter().map(|(_, report)| report.count(Severity::Error)).sum();
-    let warnings: usize = reports.iter().map(|(_, report)| report.count(Severity::Warning)).sum();
+    if !args.separately {
+        presence::check_duplicates(&set, &mut reports);
+    }
+    let outcome = Outcome::new(&set, reports, &args.allow);
     if output.json {
-        output.print_json(&to_json(&reports));
+        output.print_json(&to_json(&set, &outcome));
     } else {
-        output.print(
-            &reports.iter().map(|(name, report)| to_text(name, report, args.strict)).collect::<String>(),
-        );
+        output.print(&to_text(&set, &outcome, args.strict));
     }
-    Ok(if errors > 0 || (args.strict && warnings > 0) { Exit::Findings } else { Exit::Ok })
+    let fails = outcome.count(Severity::Error) > 0 || (args.strict && outcome.count(Severity::Warning) > 0);
+    Ok(if fails { Exit::Findings } else { Exit::Ok })
 }
 
-fn check(file: &File) -> Result<Report, Failure> {
-    let manifest = file.manifest()?;
-    let mut report = Report {
-        link_filters: manifest.link_filters.len(),
-        body_readers: manifest.readers.len(),
-        ..Report::default()
-    };
+fn check(set: &Set, group: &Group) -> Report {
+    let manifest = &group.manifest;
+    let mut report = Report::default();
     let mut loaded = Vec::new();
     for missing in &manifest.unread {
         report.warn(
@@ -96,49 +106,39 @@ fn check(file: &File) -> Result<Report, Failure> {
             format!("{} can't be read, so what is in it is not checked", missing.path),
             "run the command where Envoy runs, or in a folder above the file",
         );
+        report.unchecked("files that can't be read");
     }
     for filter in &manifest.filters {
         if let Some(config) = load(filter, &mut report) {
-            rules::check(&manifest, filter, &config, &mut report);
-            surroundings::check(&manifest, filter, &config, &mut report);
-            order::check(&manifest, filter, &config, &mut report);
+            rules::check(manifest, filter, &config, &mut report);
+            surroundings::check(manifest, filter, &config, &mut report);
+            order::check(manifest, filter, &config, &mut report);
             matcher::check(filter, &config, &mut report);
-            routes::check(&manifest, filter, &config, &mut report);
-            reroute::check(&manifest, filter, &config, &mut report);
+            routes::check(manifest, filter, &config, &mut report);
+            reroute::check(manifest, filter, &config, &mut report);
             if let StoreConfig::Redis(redis) = &config.store {
-                link::check(&manifest, filter, redis, &mut report);
-                service::check(&manifest, filter, redis, &mut report);
+                link::check(manifest, filter, redis, &mut report);
+                service::check(manifest, filter, redis, &mut report);
             }
-            execution::check(&manifest, filter, &config, &mut report);
-            direct::check(&manifest, filter, &config, &mut report);
-            native::check(&manifest, filter, &config, &mut report);
-            drain::check(&manifest, filter, &config, &mut report);
+            execution::check(manifest, filter, &config, &mut report);
+            direct::check(manifest, filter, &config, &mut report);
+            native::check(manifest, filter, &config, &mut report);
+            drain::check(manifest, filter, &config, &mut report);
+            presence::note_gaps(manifest, filter, &mut report);
             loaded.push((filter, config));
+        } else {
+            report.unchecked("all around a configuration with errors");
         }
     }
     order::check_pairs(&loaded, &mut report);
-    reader::check(&manifest, &loaded, &mut report);
+    reader::check(manifest, &loaded, &mut report);
     if loaded.iter().any(|(_, config)| matches!(config.store, StoreConfig::Redis(_))) {
-        password::check(file, &manifest, &mut report);
+        password::check(set, group, &mut report);
     }
-    mesh::check(&manifest, &mut report);
-    istio::check(&manifest, &mut report);
-    link::warn_of_old_link(&manifest, &mut report);
-    let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
-    // The filter of a reader can be in another file, unless this one shows all that a request passes.
-    let is_beside_filter = |reader: &Filter| reader.host == Host::EnvoyGateway || manifest.is_closed;
-    let is_reader_alone = !manifest.readers.iter().all(is_beside_filter);
-    if manifest.filters.is_empty() && !is_link_plugin && !is_reader_alone {
-        report.error(
-            "no-filter",
-            ("", 0),
-            "there is no idempotency filter in this file",
-            "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, root_id or \
-             module; a file of routes is checked with the file that refers to it",
-        );
-    }
-    report.findings.sort_by_key(|finding| finding.severity);
-    Ok(report)
+    mesh::check(manifest, &mut report);
+    istio::check(manifest, &mut report);
+    link::warn_of_old_link(manifest, &mut report);
+    report
 }
 
 /// Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
@@ -153,7 +153,12 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
         Ok((config, warnings)) => {
             for warning in warnings {
                 let line = plugin.line_at(&warning.path);
-                report.warn("config", (&at(&warning.path), line), warning.message, "");
+                let index = warning.path.strip_prefix("rules[").and_then(|rest| rest.split(']').next());
+                let rule = index.and_then(|index| config.rules.get(index.parse::<usize>().ok()?));
+                let place = (&*at(&warning.path), line);
+                let finding =
+                    Finding::new(Severity::Warning, "config", place, warning.message, String::new());
+                report.push(Finding { rule: rule.map(|rule| rule.name.clone()), ..finding });
             }
             for number in plugin.grouped_numbers() {
                 let (written, read) = (number.unquoted.as_deref(), number.integer());

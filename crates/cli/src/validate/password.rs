@@ -3,10 +3,11 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use super::Report;
-use crate::manifest::{File, Manifest, Node};
+use crate::manifest::{File, Group, Node, Set};
 
-pub fn check(file: &File, manifest: &Manifest, report: &mut Report) {
-    for cluster in &manifest.clusters {
+pub fn check(set: &Set, group: &Group, report: &mut Report) {
+    for cluster in &group.manifest.clusters {
+        let file = &set.files[group.holder(&cluster.path, 0)];
         let path = ["typed_extension_protocol_options", "envoy.filters.network.redis_proxy"];
         let Some((_, options)) = cluster.node.at(&path).and_then(Node::typed) else { continue };
         for holder in std::iter::once(options).chain(options.list("credentials")) {

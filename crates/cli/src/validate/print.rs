@@ -4,27 +4,81 @@ use std::fmt::Write as _;
 
 use serde_json::json;
 
-use super::report::{Finding, Report, Severity};
+use super::outcome::{FileOutcome, Outcome};
+use super::report::{Finding, Severity};
+use crate::manifest::Set;
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
-pub fn to_json(reports: &[(String, Report)]) -> serde_json::Value {
-    let files = reports.iter().map(|(name, report)| {
+pub fn to_json(set: &Set, outcome: &Outcome) -> serde_json::Value {
+    let files = outcome.files.iter().map(|file| {
+        // Programs that read `findings` know only errors and warnings.
+        let (notes, findings): (Vec<_>, Vec<_>) =
+            file.findings.iter().partition(|finding| finding.severity == Severity::Note);
         json!({
-            "file": name,
-            "filters": report.filters,
-            "link_filters": report.link_filters,
-            "body_readers": report.body_readers,
-            "errors": report.count(Severity::Error),
-            "warnings": report.count(Severity::Warning),
-            "findings": report.findings,
+            "file": file.name,
+            "filters": file.filters,
+            "link_filters": file.link_filters,
+            "body_readers": file.body_readers,
+            "errors": file.count(Severity::Error),
+            "warnings": file.count(Severity::Warning),
+            "findings": findings,
+            "notes": notes,
         })
     });
-    json!({ "files": files.collect::<Vec<_>>() })
+    json!({
+        "files": files.collect::<Vec<_>>(),
+        "skipped": set.skipped,
+        "checked": checked(set, outcome),
+        "not_checked": unchecked(set, outcome),
+        "allow_mistakes": outcome.allow_mistakes,
+    })
 }
 
-pub fn to_text(file: &str, report: &Report, strict: bool) -> String {
-    let mut text = String::new();
-    let count = |count: usize, one: &str| format!("{count} {one}{}", if count == 1 { "" } else { "s" });
+pub fn to_text(set: &Set, outcome: &Outcome, strict: bool) -> String {
+    let mut text: String = outcome.files.iter().map(|file| file_to_text(file, strict)).collect();
+    for skipped in &set.skipped {
+        let _ = writeln!(text, "{DIM}{}: skipped: {}{DIM:#}", skipped.file, skipped.reason);
+    }
+    for mistake in &outcome.allow_mistakes {
+        let _ = writeln!(text, "{WARNING}note{WARNING:#}: {mistake}");
+    }
+    let _ = writeln!(
+        text,
+        "Checked {}: {}, {}. Not checked: {}, which `idempotency verify` tests.",
+        checked(set, outcome).join(", "),
+        count(outcome.count(Severity::Error), "error"),
+        count(outcome.count(Severity::Warning), "warning"),
+        unchecked(set, outcome).join("; "),
+    );
+    text
+}
+
+fn count(count: usize, one: &str) -> String {
+    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+}
+
+fn checked(set: &Set, outcome: &Outcome) -> Vec<String> {
+    let mut parts = [0; 4];
+    for (index, group) in set.groups.iter().enumerate() {
+        let it = &group.manifest;
+        for (sum, all) in parts.iter_mut().zip([&it.resources, &it.listeners, &it.routes, &it.clusters]) {
+            *sum += all.iter().filter(|part| set.is_home(index, group.holder(&part.path, 0))).count();
+        }
+    }
+    let readers = outcome.files.iter().map(|file| file.body_readers).sum();
+    let parts = parts.into_iter().zip(["Kubernetes resource", "listener", "route table", "cluster"]);
+    let parts = [(readers, "body reader")].into_iter().chain(parts).filter(|(number, _)| *number > 0);
+    let always = [(set.files.len() - set.unreadable.len(), "file"), (set.filters().count(), "filter")];
+    always.into_iter().chain(parts).map(|(number, one)| count(number, one)).collect()
+}
+
+fn unchecked(set: &Set, outcome: &Outcome) -> Vec<String> {
+    let skipped = (!set.skipped.is_empty()).then(|| count(set.skipped.len(), "skipped path"));
+    outcome.unchecked.iter().cloned().chain(skipped).chain(["the running system".to_owned()]).collect()
+}
+
+fn file_to_text(report: &FileOutcome, strict: bool) -> String {
+    let (file, mut text) = (&report.name, String::new());
     let names: Vec<&str> =
         report.filters.iter().map(|found| found.name.as_str()).filter(|name| !name.is_empty()).collect();
     let named = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
@@ -37,13 +91,14 @@ pub fn to_text(file: &str, report: &Report, strict: bool) -> String {
         "{STRONG}{file}{STRONG:#}: found {}{named}{readers}",
         count(report.filters.len(), "filter")
     );
-    for Finding { severity, code, path, line, message, advice } in &report.findings {
+    for Finding { severity, code, path, line, message, advice, .. } in &report.findings {
         let (style, word) = match severity {
             Severity::Error => (ERROR, "error"),
             Severity::Warning => (WARNING, "warning"),
+            Severity::Note => (STRONG, "note"),
         };
         let line = line.map(|line| format!("line {line}, ")).unwrap_or_default();
-        let path = if path.is_empty() { "the file" } else { path };
+        let path = if path.is_empty() { "the file" } else { path.trim_end_matches(": ") };
         let _ = writeln!(text, "{style}{word}[{code}]{style:#} {DIM}{line}{DIM:#}{path}: {message}");
         if !advice.is_empty() {
             let _ = writeln!(text, "  {DIM}->{DIM:#} {advice}");
@@ -62,13 +117,16 @@ pub fn to_text(file: &str, report: &Report, strict: bool) -> String {
         [one] => format!(", rule {one}"),
         all => format!(", rules {}", all.join(", ")),
     };
-    if errors == 0 && !(strict && warnings > 0) {
+    if errors + warnings == 0 && report.is_in_doubt {
+        let _ = writeln!(text, "{file}: no findings here, but in files that it is used with");
+    } else if !(report.is_in_doubt || report.has_doubt() || strict && warnings > 0) {
         let warned = if warnings > 0 { format!(", {}", count(warnings, "warning")) } else { String::new() };
         let _ = writeln!(text, "{file}: {GOOD}ok{GOOD:#}{rules}{warned}");
     } else {
+        let style = if errors > 0 || strict { ERROR } else { WARNING };
         let _ = writeln!(
             text,
-            "{file}: {ERROR}{}{ERROR:#}, {}",
+            "{file}: {style}{}{style:#}, {}{rules}",
             count(errors, "error"),
             count(warnings, "warning")
         );

@@ -1,4 +1,6 @@
-//! Collects the findings of one file.
+//! Collects the findings of files that are checked together.
+
+use std::collections::{BTreeSet, HashSet};
 
 use serde::Serialize;
 
@@ -9,6 +11,8 @@ use crate::manifest::Manifest;
 pub enum Severity {
     Error,
     Warning,
+    /// It has no effect on the exit code.
+    Note,
 }
 
 /// The field names are those of the `--json` output, as in [`Found`].
@@ -21,25 +25,45 @@ pub struct Finding {
     pub line: Option<usize>,
     pub message: String,
     pub advice: String,
+    /// The Kubernetes resource that has the line.
+    pub resource: Option<Resource>,
+    /// The rule that a warning of the loader is about.
+    #[serde(skip)]
+    pub rule: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Resource {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
 }
 
 impl Finding {
-    /// Whether this finding can be allowed. A missing configuration can not: the filter does not load without it.
-    pub fn is(&self, allowed: &str) -> bool {
-        if self.code != "config" {
-            return self.code == allowed;
-        }
-        self.severity == Severity::Warning && self.path.rsplit('.').next() == Some(allowed)
+    pub fn new(
+        severity: Severity,
+        code: &'static str,
+        at: (&str, usize),
+        message: String,
+        advice: String,
+    ) -> Self {
+        let (path, line) = (at.0.to_owned(), (at.1 > 0).then_some(at.1));
+        Self { severity, code, path, line, message, advice, resource: None, rule: None }
+    }
+
+    /// Findings that agree in this are reported once.
+    pub fn identity(&self) -> (&'static str, String, String) {
+        (self.code, self.path.clone(), self.message.clone())
     }
 }
 
-/// The findings of one file.
+/// The findings of one group of files, with the paths and lines of its manifest.
 #[derive(Debug, Default)]
 pub struct Report {
     pub findings: Vec<Finding>,
     pub filters: Vec<Found>,
-    pub link_filters: usize,
-    pub body_readers: usize,
+    pub unchecked: BTreeSet<String>,
+    known: HashSet<(&'static str, String, String)>,
 }
 
 #[derive(Debug, Serialize)]
@@ -65,13 +89,12 @@ impl Report {
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {
-        let (path, line) = (at.0.to_owned(), (at.1 > 0).then_some(at.1));
-        let finding = Finding { severity, code, path, line, message: message.into(), advice: advice.into() };
+        self.push(Finding::new(severity, code, at, message.into(), advice.into()));
+    }
+
+    pub fn push(&mut self, finding: Finding) {
         // Two filters that share a link produce the same findings.
-        let is_same = |other: &Finding| {
-            (other.code, &other.path, &other.message) == (finding.code, &finding.path, &finding.message)
-        };
-        if !self.findings.iter().any(is_same) {
+        if self.known.insert(finding.identity()) {
             self.findings.push(finding);
         }
     }
@@ -96,6 +119,21 @@ impl Report {
         self.add(Severity::Warning, code, at, message, advice);
     }
 
+    pub fn note(
+        &mut self,
+        code: &'static str,
+        at: (&str, usize),
+        message: impl Into<String>,
+        advice: impl Into<String>,
+    ) {
+        self.add(Severity::Note, code, at, message, advice);
+    }
+
+    /// Names something that the files don't show, in a few words for the last line.
+    pub fn unchecked(&mut self, what: impl Into<String>) {
+        self.unchecked.insert(what.into());
+    }
+
     /// Reports an error for a self-contained file, and otherwise a warning.
     pub fn missing(
         &mut self,
@@ -112,9 +150,5 @@ impl Report {
                 format!("{}; this file is not a complete bootstrap, so it may be elsewhere", message.into());
             self.warn(code, at, message, advice);
         }
-    }
-
-    pub fn count(&self, severity: Severity) -> usize {
-        self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
 }

@@ -21,7 +21,7 @@ impl Cases {
         let files =
             self.0.iter().enumerate().map(|(index, (text, _))| scratch.put(&format!("{index}.yaml"), text));
         let files: Vec<String> = files.collect();
-        let mut arguments = vec!["--json", "validate", "--allow", "on_failure"];
+        let mut arguments = vec!["--json", "validate", "--separately", "--allow", "on_failure"];
         arguments.extend(files.iter().map(String::as_str));
         let ended = run(&arguments);
         let (report, mut wrong) = (ended.json(), vec![]);

@@ -62,8 +62,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         }
     }
     assert!(sources.len() > 35, "{}", sources.len());
-    // `atomic` in the shipped files is there to show what on_failure does.
-    let mut arguments = vec!["--json", "validate", "--strict", "--allow", "on_failure"];
+    let mut arguments = vec!["--json", "validate", "--separately", "--strict", "--allow", "on_failure"];
     arguments.extend(sources.iter().map(|(.., file)| file.as_str()));
     let ended = run_in(&root, &arguments).json();
     let mut wrong = vec![];

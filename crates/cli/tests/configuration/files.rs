@@ -233,7 +233,7 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
     assert_eq!((send("/payments", &key, "b").await, origin.executions_of(&key)), (412, 1));
 
     let dump = envoy.admin_get("/config_dump").await;
-    validate("dump.json", &dump).expect(0, "found 1 filter").expect(0, "ok, rules health, payments");
+    validate("dump.json", &dump).expect(0, "found 1 filter").expect(0, "rules health, payments");
     on_file(&["explain", "--path", "/p", "-H", "idempotency-key: a"], "dump.json", &dump)
         .expect(0, "payments");
 }

@@ -373,7 +373,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     }
     let right: std::collections::BTreeSet<&str> = MISTAKES.iter().map(|mistake| mistake.0).collect();
     files.extend(right.iter().map(|file| project(format!("envoy/{file}.yaml")).to_str().unwrap().to_owned()));
-    let mut arguments = vec!["--json", "validate", "--allow", "on_failure"];
+    let mut arguments = vec!["--json", "validate", "--separately", "--allow", "on_failure"];
     arguments.extend(files.iter().map(String::as_str));
     let ended = run_in(&project(""), &arguments).expect(1, "").json();
     let found = |index: usize| ended["files"][index]["findings"].as_array().unwrap();

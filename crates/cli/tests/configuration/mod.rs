@@ -11,6 +11,7 @@ mod mistakes;
 mod native;
 mod reader;
 mod schema;
+mod sets;
 mod snippet;
 mod usage;
 mod validate;
@@ -25,8 +26,13 @@ impl Scratch {
         Self(tempfile::tempdir().unwrap())
     }
 
+    pub fn path(&self) -> &std::path::Path {
+        self.0.path()
+    }
+
     pub fn put(&self, name: &str, text: &str) -> String {
         let path = self.0.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     }

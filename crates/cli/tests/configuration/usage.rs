@@ -65,7 +65,7 @@ fn each_subcommand_has_a_manual_page() {
 
 #[test]
 fn every_exit_code_and_every_finding_is_in_the_page() {
-    let page = super::read("docs/command.md");
+    let page = super::read("docs/command.md") + &super::read("docs/validate.md");
     for code in 0..=6 {
         assert!(page.contains(&format!("| {code} |")), "exit code {code}");
     }
@@ -82,7 +82,7 @@ fn every_exit_code_and_every_finding_is_in_the_page() {
     }
     assert!(codes.len() > 25, "{codes:?}");
     for code in codes {
-        assert!(page.contains(&format!("`{code}`")), "docs/command.md does not explain {code}");
+        assert!(page.contains(&format!("`{code}`")), "docs/validate.md does not explain {code}");
     }
 }
 

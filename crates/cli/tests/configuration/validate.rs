@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 use testkit::config_cases;
+use testkit::files::files;
 
 use super::{Scratch, project, read};
-use crate::records::command::{Ended, run};
+use crate::records::command::{Ended, run, run_in};
 
 fn validate(text: &str, more: &[&str]) -> Ended {
     let scratch = Scratch::new();
@@ -22,14 +23,15 @@ fn fields(ended: &Ended, names: [&str; 2], between: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_projects_own_files_have_no_errors() {
-    for file in ["embedded", "redis", "redis-cluster", "detached", "detached-rds"] {
-        let path = project(format!("envoy/{file}.yaml"));
-        let ended = run(&["--json", "validate", path.to_str().unwrap()]).expect(0, "");
-        let found = &ended.json()["files"][0];
-        assert_eq!(found["filters"][0]["name"], "idempotency", "{file}");
-        assert!(findings(&ended).iter().all(|finding| finding["code"] == "config"), "{file}: {found:#}");
+fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
+    let mut paths = files("envoy", "yaml");
+    paths.retain(|path| path.parent().unwrap().ends_with("envoy"));
+    assert!(paths.len() >= 10, "{paths:?}");
+    for path in paths {
+        run_in(&project(""), &["validate", "--strict", path.to_str().unwrap()])
+            .expect(0, ": ok, rules atomic");
     }
+    run_in(&project(""), &["validate", "envoy"]).expect(0, "envoy/rds/routes.yaml: ok");
 }
 
 #[test]
@@ -160,8 +162,6 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
     assert_eq!(missing["severity"], "warning");
     assert!(missing["message"].as_str().unwrap().contains("elsewhere"));
     validate(&patch("INSERT_BEFORE"), &["--strict"]).expect(1, "");
-    run(&["validate", "--strict", project("envoy/embedded.yaml").to_str().unwrap()])
-        .expect(1, ": 0 errors, 1 warning");
     validate(&patch("INSERT_FIRST"), &[]).expect(1, "filter-order");
 
     let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");

@@ -1,0 +1,87 @@
+//! Decides which files of Kubernetes resources can be applied together.
+//!
+//! Two files that load the module under one name, or for different proxies, are alternatives. Each is checked with
+//! all other files, and never with its alternative.
+
+use std::collections::HashSet;
+
+use super::filter::Host;
+use super::find::Manifest;
+use super::mesh::namespace;
+
+/// What a file that loads the module takes for itself.
+#[derive(Debug, Default)]
+pub struct Claim {
+    proxy: Option<Proxy>,
+    /// The kind, the namespace and the name of resources.
+    names: HashSet<[String; 3]>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Proxy {
+    Istio,
+    EnvoyGateway,
+    /// An Envoy whose own configuration is in a ConfigMap of the file with this index.
+    Envoy(usize),
+}
+
+impl Claim {
+    /// `None` if the file doesn't load the module.
+    pub fn of(file: usize, manifest: &Manifest) -> Option<Self> {
+        manifest.instances().next()?;
+        let mut claim = Self::default();
+        for instance in manifest.instances() {
+            let Some(resource) = manifest.resource_of(instance) else { continue };
+            let proxy = match (instance.host, resource.kind()) {
+                (Host::None, _) => None,
+                (Host::Istio, _) | (_, "EnvoyFilter") => Some(Proxy::Istio),
+                (Host::EnvoyGateway, _) | (_, "EnvoyPatchPolicy" | "EnvoyProxy") => Some(Proxy::EnvoyGateway),
+                (Host::Envoy, _) => Some(Proxy::Envoy(file)),
+            };
+            claim.proxy = claim.proxy.or(proxy);
+            // A WasmPlugin and a TrafficExtension of one name are two ways to do one thing.
+            let kind = if proxy.is_some() { "" } else { resource.kind() };
+            claim.names.insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
+        }
+        for patch in manifest.of_kind("EnvoyFilter").chain(manifest.of_kind("EnvoyPatchPolicy")) {
+            claim.names.insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
+        }
+        Some(claim)
+    }
+
+    /// Adds the other claim, unless the two conflict.
+    fn join(&mut self, other: &Self) -> bool {
+        let fits = self.proxy.zip(other.proxy).is_none_or(|(own, other)| own == other)
+            && self.names.is_disjoint(&other.names);
+        if fits {
+            self.proxy = self.proxy.or(other.proxy);
+            self.names.extend(other.names.iter().cloned());
+        }
+        fits
+    }
+}
+
+/// Groups of file indices. Each file is in at least one, and each group has all files that fit into it.
+pub fn groups(files: &[(usize, Option<Claim>)]) -> Vec<Vec<usize>> {
+    let claims = || files.iter().filter_map(|(file, claim)| Some((*file, claim.as_ref()?)));
+    let (mut groups, mut placed) = (Vec::new(), HashSet::new());
+    for (first, _) in claims() {
+        if placed.contains(&first) {
+            continue;
+        }
+        let (old, new): (Vec<_>, Vec<_>) = claims().partition(|(file, _)| placed.contains(file));
+        let mut whole = Claim::default();
+        let fitting = new.into_iter().chain(old).filter(|(_, claim)| whole.join(claim));
+        let group: Vec<usize> = fitting.map(|(file, _)| file).collect();
+        placed.extend(group.iter().copied());
+        groups.push(group);
+    }
+    if groups.is_empty() && !files.is_empty() {
+        groups.push(Vec::new());
+    }
+    // They come last, so that a look-up by name finds the copy beside the filter first.
+    for group in &mut groups {
+        group.extend(files.iter().filter(|(_, claim)| claim.is_none()).map(|(file, _)| *file));
+    }
+    groups
+}

@@ -1,0 +1,173 @@
+//! Walks through a configuration of Envoy, and collects its listeners, clusters, routes and filters.
+
+use std::rc::Rc;
+
+use super::{Chain, Discovery, Manifest};
+use crate::manifest::filter::{Filter, Host, names_us};
+use crate::manifest::node::{Node, Value};
+use crate::manifest::placed::Placed;
+use crate::manifest::plugin::{Plugin, is_ours};
+
+impl Manifest {
+    pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, around: &Around<'n>) {
+        let mut around = around.clone();
+        let placed = || Placed { path: path.to_owned(), node: node.clone() };
+        match &node.value {
+            Value::Map(members) => {
+                if is_listener(node) {
+                    self.listeners.push(placed());
+                    around.listener = Some(Rc::new(placed()));
+                } else if is_cluster(node) {
+                    let name = node.text_of("name").unwrap_or_default().to_owned();
+                    self.cluster_names.entry(name).or_insert(self.clusters.len());
+                    self.clusters.push(placed());
+                }
+                if let Some(operation) = node.at(&["patch", "operation"]) {
+                    around.insertion = Some((operation.text().unwrap_or_default(), operation.line));
+                }
+                if node.get("virtual_hosts").is_some() || node.text_of("applyTo").is_some_and(is_route_patch)
+                {
+                    self.routes.push(placed());
+                }
+                // A /config_dump has the bootstrap as a member, and an EnvoyFilter as a patch.
+                if let Some(bootstrap) = node.get("bootstrap") {
+                    self.bootstrap(bootstrap, &join(path, "bootstrap"));
+                }
+                if node.text_of("applyTo") == Some("BOOTSTRAP")
+                    && let Some(patch) = node.at(&["patch", "value"])
+                {
+                    self.bootstrap(patch, &join(&join(path, "patch"), "value"));
+                }
+                if let Some(extensions) = node.get("bootstrap_extensions") {
+                    self.extensions =
+                        Some(Placed { path: join(path, "bootstrap_extensions"), node: extensions.clone() });
+                }
+                if node.get("http_filters").is_some() {
+                    around.chain = Some(self.chains.len());
+                    self.chains.push(Chain {
+                        path: path.to_owned(),
+                        manager: node.clone(),
+                        listener: around.listener.clone(),
+                    });
+                }
+                if let (Some(name), Some(_)) = (node.text_of("name"), node.get("config_discovery")) {
+                    self.discoveries.entry(name.to_owned()).or_insert(Discovery {
+                        chain: around.chain.zip(around.place),
+                        insertion: around.insertion(),
+                    });
+                }
+                if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
+                    self.is_closed = false;
+                }
+                if let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) {
+                    match kind {
+                        "Wasm" => self.filters.extend(filter(node, typed.get("config"), path, &around)),
+                        "DynamicModuleFilter" => {
+                            self.filters.extend(filter(node, Some(typed), path, &around))
+                        }
+                        "InternalListener" => self.has_internal_listener_extension = true,
+                        "ExtensionWithMatcher" => around.matcher = Some(typed),
+                        _ => {}
+                    }
+                }
+                for (name, member) in members.iter().filter(|(_, member)| is_container(member)) {
+                    let path = join(path, name);
+                    self.walk(member, &path, &around);
+                }
+            }
+            Value::List(items) => {
+                let in_chain = path.ends_with("http_filters") || path.ends_with("httpFilters");
+                for (index, item) in items.iter().enumerate() {
+                    around.place = if in_chain { Some(index) } else { around.place };
+                    self.walk(item, &format!("{path}[{index}]"), &around);
+                }
+            }
+            Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {}
+        }
+    }
+}
+
+/// The context that the walk has collected from a node's ancestors. Each node copies it, so it owns no tree.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Around<'n> {
+    listener: Option<Rc<Placed>>,
+    chain: Option<usize>,
+    place: Option<usize>,
+    insertion: Option<(&'n str, usize)>,
+    matcher: Option<&'n Node>,
+}
+
+impl Around<'_> {
+    fn insertion(&self) -> Option<(String, usize)> {
+        self.insertion.map(|(operation, line)| (operation.to_owned(), line))
+    }
+}
+
+fn is_container(node: &Node) -> bool {
+    matches!(node.value, Value::Map(_) | Value::List(_))
+}
+
+/// Whether the source is an xDS server.
+fn is_remote(source: &Node) -> bool {
+    source.get("ads").is_some() || source.get("api_config_source").is_some()
+}
+
+fn is_listener(node: &Node) -> bool {
+    let has = |name| node.get(name).is_some();
+    has("filter_chains") || has("default_filter_chain") || (has("internal_listener") && has("name"))
+}
+
+fn is_cluster(node: &Node) -> bool {
+    let has = |name| node.get(name).is_some();
+    let marks = ["load_assignment", "cluster_type", "eds_cluster_config", "connect_timeout"];
+    has("name") && marks.into_iter().any(has)
+}
+
+fn is_route_patch(apply_to: &str) -> bool {
+    matches!(apply_to, "HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION")
+}
+
+/// Parses an Envoy filter entry if it loads this module.
+fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around<'_>) -> Option<Filter> {
+    let settings = settings?;
+    let native = settings.get("filter_config");
+    let plugin = native.or_else(|| settings.get("configuration")).and_then(plugin_in);
+    let plugin = plugin.unwrap_or_else(|| Plugin::tree(None, settings.line));
+    if !is_ours(&plugin.json) && !names_us(settings) {
+        return None;
+    }
+    Some(Filter {
+        name: filter.text_of("name").or(settings.text_of("name")).unwrap_or("wasm").to_owned(),
+        host: Host::Envoy,
+        is_native: settings.get("dynamic_module_config").is_some(),
+        path: path.to_owned(),
+        settings: settings.clone(),
+        plugin,
+        chain: around.chain.zip(around.place),
+        insertion: around.insertion(),
+        matcher: around.matcher.cloned(),
+    })
+}
+
+/// Extracts the configuration from a `google.protobuf.Any`.
+fn plugin_in(configuration: &Node) -> Option<Plugin> {
+    let (kind, typed) = configuration.typed()?;
+    match kind {
+        "StringValue" => typed.get("value").map(Plugin::text),
+        "Struct" => {
+            let value = typed.get("value").unwrap_or(typed);
+            Some(Plugin::tree(Some(value), value.line))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn join(path: &str, name: &str) -> String {
+    let name = if name.contains(['.', ' ', '/']) { format!("[\"{name}\"]") } else { name.to_owned() };
+    match path {
+        "" => name,
+        whole if whole.ends_with(": ") => format!("{whole}{name}"),
+        rest if name.starts_with('[') => format!("{rest}{name}"),
+        rest => format!("{rest}.{name}"),
+    }
+}

@@ -1,0 +1,92 @@
+//! Lists the files that paths stand for, and says which ones it leaves out.
+
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use crate::exit::Failure;
+
+/// A file or folder below a given folder that is not checked.
+#[derive(Debug, Serialize)]
+pub struct Skipped {
+    pub file: String,
+    pub reason: &'static str,
+}
+
+#[derive(Debug)]
+pub struct Listed {
+    pub path: PathBuf,
+    /// The user named it, so it is meant to be checked.
+    pub is_named: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Listing {
+    pub files: Vec<Listed>,
+    pub skipped: Vec<Skipped>,
+    /// Real paths, so that links lead to nothing twice.
+    seen: HashSet<PathBuf>,
+}
+
+impl Listing {
+    /// The paths in their order, with the content of each folder by name.
+    pub fn of(paths: &[PathBuf]) -> Result<Self, Failure> {
+        let is_folder = |path: &Path| path != Path::new("-") && path.is_dir();
+        let named = paths.iter().filter(|path| !is_folder(path));
+        let seen = named.filter_map(|path| path.canonicalize().ok()).collect();
+        let mut listing = Self { seen, ..Self::default() };
+        for path in paths {
+            if !is_folder(path) {
+                listing.files.push(Listed { path: path.clone(), is_named: true });
+            } else if listing.is_new(path) {
+                listing
+                    .folder(path)
+                    .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+            }
+        }
+        Ok(listing)
+    }
+
+    pub fn skip(&mut self, path: &Path, reason: &'static str) {
+        self.skipped.push(Skipped { file: path.display().to_string(), reason });
+    }
+
+    fn is_new(&mut self, path: &Path) -> bool {
+        self.seen.insert(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
+    }
+
+    fn folder(&mut self, folder: &Path) -> io::Result<()> {
+        let entries = folder.read_dir()?.map(|entry| Ok(entry?.path()));
+        let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
+        entries.sort();
+        let is_chart = folder.join("Chart.yaml").is_file();
+        for path in entries {
+            let (name, is_folder) =
+                (path.file_name().and_then(OsStr::to_str).unwrap_or_default(), path.is_dir());
+            let extension = path.extension().and_then(OsStr::to_str).map(str::to_ascii_lowercase);
+            if !is_folder && !matches!(extension.as_deref(), Some("yaml" | "yml" | "json")) {
+                continue;
+            }
+            if name.starts_with('.') {
+                self.skip(&path, "hidden");
+            } else if is_folder && name == "node_modules" {
+                self.skip(&path, "packages of other projects");
+            } else if is_folder && is_chart && name == "templates" {
+                self.skip(&path, "the templates of a Helm chart: check the output of `helm template`");
+            } else if !is_folder && path.exists() && !path.is_file() {
+                self.skip(&path, "not a regular file");
+            } else if !self.is_new(&path) {
+                if path.is_symlink() {
+                    self.skip(&path, "a link to what is read under another name");
+                }
+            } else if !is_folder || self.folder(&path).is_err() {
+                // A folder that can't be listed is reported like a file that can't be read.
+                self.files.push(Listed { path, is_named: false });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,236 @@
+//! Reads files and folders as one set, and tells which file a part of it comes from.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use super::alternatives::{self, Claim};
+use super::folder::{Listed, Listing, Skipped};
+use super::node::Node;
+use super::{Content, Documents, File, Filter, Manifest, unrelated};
+use crate::exit::Failure;
+
+/// Where files are searched together, a line number has the number of its file above this many bits.
+const LINE_BITS: u32 = 32;
+
+#[derive(Debug, Default)]
+pub struct Set {
+    pub files: Vec<File>,
+    pub groups: Vec<Group>,
+    pub skipped: Vec<Skipped>,
+    /// The index of each file of a folder that can't be read, and the cause.
+    pub unreadable: Vec<(usize, String)>,
+    /// The first group that has each file.
+    homes: HashMap<usize, usize>,
+}
+
+/// Files that are checked together: Kubernetes resources, or one other file with those that it refers to.
+#[derive(Debug)]
+pub struct Group {
+    pub manifest: Manifest,
+    /// Indices of the set's files.
+    pub files: Vec<usize>,
+    pub referred: Vec<Referred>,
+    /// The file for each beginning of a path.
+    prefixes: HashMap<String, usize>,
+}
+
+/// An xDS file that a file of a group refers to.
+#[derive(Debug)]
+pub struct Referred {
+    /// The beginning of its paths.
+    prefix: String,
+    pub path: PathBuf,
+    /// Its index, if it is a file of the set too.
+    pub file: Option<usize>,
+}
+
+/// A filter of a set.
+pub struct Member<'s> {
+    pub file: &'s str,
+    pub group: usize,
+    pub manifest: &'s Manifest,
+    pub filter: &'s Filter,
+}
+
+/// A place as its own file has it.
+pub struct Origin<'p> {
+    pub file: usize,
+    pub path: &'p str,
+    pub line: usize,
+}
+
+impl Set {
+    /// With `separately`, no file is the neighbour of another.
+    pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, Failure> {
+        let mut set = Self::default();
+        let contents = set.parse(paths)?;
+        let real = |(index, file): (usize, &File)| Some((Path::new(&file.name).canonicalize().ok()?, index));
+        let known: HashMap<PathBuf, usize> =
+            set.files.iter().enumerate().filter(|_| !separately).filter_map(real).collect();
+        let is_neighbour = |content: &Content| {
+            !separately && matches!(content, Content::Documents(it) if it.own.iter().any(super::is_resource))
+        };
+        let has_neighbours = contents.iter().filter(|(_, content)| is_neighbour(content)).count() > 1;
+        let mut neighbours = HashMap::new();
+        for (index, content) in contents {
+            let is_joined = has_neighbours && is_neighbour(&content);
+            match content {
+                Content::Plugin(plugin) => set.groups.push(Group::alone(index, Manifest::of_plugin(plugin))),
+                Content::Documents(mut documents) if is_joined => {
+                    documents.mark(index, &set.files[index].name);
+                    neighbours.insert(index, documents);
+                }
+                Content::Documents(documents) => set.groups.push(Group::new(&[(index, &documents)], &known)),
+            }
+        }
+        set.drop_referred();
+        let claim = |index| Some((index, Claim::of(index, &Manifest::of([neighbours.get(&index)?]))));
+        let claims: Vec<_> = (0..set.files.len()).filter_map(claim).collect();
+        for files in alternatives::groups(&claims) {
+            let files: Vec<_> =
+                files.iter().filter_map(|file| Some((*file, neighbours.get(file)?))).collect();
+            set.groups.push(Group::new(&files, &known));
+        }
+        for (index, group) in set.groups.iter().enumerate().rev() {
+            set.homes.extend(group.files.iter().map(|file| (*file, index)));
+        }
+        Ok(set)
+    }
+
+    /// Each filter once, though its file may be in several groups.
+    pub fn filters(&self) -> impl Iterator<Item = Member<'_>> {
+        self.groups.iter().enumerate().flat_map(move |(index, group)| {
+            group.manifest.filters.iter().filter_map(move |filter| {
+                let file = group.holder(&filter.path, 0);
+                let member =
+                    Member { file: &self.files[file].name, group: index, manifest: &group.manifest, filter };
+                self.is_home(index, file).then_some(member)
+            })
+        })
+    }
+
+    /// Whether this is the first group that has the file.
+    pub fn is_home(&self, group: usize, file: usize) -> bool {
+        self.homes.get(&file) == Some(&group)
+    }
+
+    /// Reads the files. Returns the content of each with its index.
+    fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, Failure> {
+        let mut listing = Listing::of(paths)?;
+        let mut contents = Vec::new();
+        for Listed { path, is_named } in std::mem::take(&mut listing.files) {
+            let file = match File::read(&path) {
+                Ok(file) => file,
+                Err(failure) if is_named => return Err(failure),
+                Err(failure) => {
+                    self.unreadable.push((self.files.len(), failure.message));
+                    self.files.push(File { name: path.display().to_string(), bytes: Vec::new() });
+                    continue;
+                }
+            };
+            let content = file.content();
+            if !is_named && let Some(reason) = unrelated::reason(&file, content.as_ref().ok()) {
+                listing.skip(&path, reason);
+                continue;
+            }
+            contents.push((self.files.len(), content?));
+            self.files.push(file);
+        }
+        self.skipped = listing.skipped;
+        if contents.is_empty() {
+            let skipped = self.skipped.iter().map(|it| format!("\n  {}: {}", it.file, it.reason));
+            let unread = self.unreadable.iter().map(|(_, cause)| format!("\n  {cause}"));
+            let left_out: String = skipped.chain(unread).collect();
+            let folders: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
+            let folders = folders.join(", ");
+            return Err(Failure::usage(format!("{folders}: no YAML or JSON file to check{left_out}")));
+        }
+        Ok(contents)
+    }
+
+    /// An xDS file is checked as a part of the files that refer to it. Of files that refer to each other, one stays.
+    fn drop_referred(&mut self) {
+        let mut is_dropped = vec![false; self.files.len()];
+        for group in &self.groups {
+            if group.files.iter().any(|file| is_dropped[*file]) {
+                continue;
+            }
+            for file in group.referred.iter().filter_map(|referred| referred.file) {
+                is_dropped[file] |= !group.files.contains(&file);
+            }
+        }
+        self.groups.retain(|group| !group.files.iter().any(|file| is_dropped[*file]));
+    }
+}
+
+impl Group {
+    fn new(files: &[(usize, &Documents)], known: &HashMap<PathBuf, usize>) -> Self {
+        let mut referred = Vec::new();
+        for (_, documents) in files {
+            referred.extend(documents.referred.iter().map(|xds| Referred {
+                prefix: format!("{}{}: ", documents.prefix, xds.name),
+                path: xds.path.clone(),
+                file: xds.path.canonicalize().ok().and_then(|real| known.get(&real).copied()),
+            }));
+        }
+        Self {
+            manifest: Manifest::of(files.iter().map(|(_, documents)| *documents)),
+            files: files.iter().map(|(file, _)| *file).collect(),
+            referred,
+            prefixes: files.iter().map(|(file, documents)| (documents.prefix.clone(), *file)).collect(),
+        }
+    }
+
+    fn alone(file: usize, manifest: Manifest) -> Self {
+        Self { manifest, files: vec![file], referred: Vec::new(), prefixes: HashMap::new() }
+    }
+
+    /// The file of the group that has this place, or refers to the file that has it. Line 0 stands for none.
+    pub fn holder(&self, path: &str, line: usize) -> usize {
+        let by_line = (line >> LINE_BITS).checked_sub(1);
+        by_line.or_else(|| Some(self.split(path)?.0)).or(self.files.first().copied()).unwrap_or_default()
+    }
+
+    /// Translates a path and a line of the manifest.
+    pub fn origin<'p>(&self, path: &'p str, line: usize) -> Origin<'p> {
+        let in_referred = |referred: &Referred| Some((referred.file?, path.strip_prefix(&referred.prefix)?));
+        let (file, path) = self.referred.iter().find_map(in_referred).unwrap_or_else(|| {
+            let file = self.holder(path, line);
+            // A patch in one file can change a filter in another, whose path then keeps the name of its file.
+            (file, self.split(path).filter(|(of_path, _)| *of_path == file).map_or(path, |(_, rest)| rest))
+        });
+        Origin { file, path, line: line & ((1 << LINE_BITS) - 1) }
+    }
+
+    /// The path that stands for a whole file.
+    pub fn prefix_of(&self, file: usize) -> &str {
+        self.prefixes.iter().find(|(_, own)| **own == file).map_or("", |(prefix, _)| prefix)
+    }
+
+    fn split<'p>(&self, path: &'p str) -> Option<(usize, &'p str)> {
+        path.match_indices(": ").find_map(|(at, separator)| {
+            let (prefix, rest) = path.split_at_checked(at + separator.len())?;
+            Some((*self.prefixes.get(prefix)?, rest))
+        })
+    }
+}
+
+impl Documents {
+    /// Makes the paths and lines differ from those of all other files.
+    fn mark(&mut self, index: usize, name: &str) {
+        fn shift(node: &mut Node, lines: usize) {
+            for line in [&mut node.line, &mut node.value_line, &mut node.last_line] {
+                *line += lines;
+            }
+            node.children_mut().for_each(|child| shift(child, lines));
+        }
+        self.prefix = format!("{name}: ");
+        let referred = self.referred.iter_mut().flat_map(|xds| &mut xds.documents);
+        let unread = self.unread.iter_mut().map(|unread| &mut unread.node);
+        self.own
+            .iter_mut()
+            .chain(referred)
+            .chain(unread)
+            .for_each(|node| shift(node, (index + 1) << LINE_BITS));
+    }
+}

@@ -1,0 +1,78 @@
+//! Checks that a set has a filter and each resource once, and notes what its files don't show.
+
+use std::collections::HashMap;
+
+use super::Report;
+use crate::manifest::{Filter, Group, Host, Manifest, Set, namespace};
+
+/// `is_elsewhere` says that another group of the set has a filter.
+pub fn check_filter(group: &Group, is_elsewhere: bool, report: &mut Report) {
+    const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
+                          root_id or module; give a file of routes together with the file that loads the filter";
+    let manifest = &group.manifest;
+    let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
+    // The filter of a reader can be in another file, unless this one shows all that a request passes.
+    let is_beside_filter = |reader: &Filter| reader.host == Host::EnvoyGateway || manifest.is_closed;
+    if !manifest.filters.is_empty() || is_link_plugin || !manifest.readers.iter().all(is_beside_filter) {
+        return;
+    }
+    for file in &group.files {
+        let path = group.prefix_of(*file);
+        if is_elsewhere {
+            let message = "none of the filters applies to this file, so what it serves may be unprotected";
+            report.warn("no-filter", (path, 0), message, ADVICE);
+            report.unchecked("files that no filter applies to");
+        } else {
+            report.error("no-filter", (path, 0), "there is no idempotency filter in this file", ADVICE);
+        }
+    }
+}
+
+/// Notes each resource that an earlier one has the name of.
+pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
+    let mut first = HashMap::new();
+    for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
+        for resource in &group.manifest.resources {
+            let (name, file) = (resource.identity().0, group.holder(&resource.path, 0));
+            if name.is_empty() || !set.is_home(index, file) {
+                continue;
+            }
+            // Istio and the Gateway API both have a Gateway.
+            let api = resource.node.text_of("apiVersion").and_then(|version| version.split_once('/'));
+            let identity = (api.map(|(api, _)| api), resource.kind(), namespace(resource), name);
+            let Some((other_group, other_file)) = first.get(&identity).copied() else {
+                first.insert(identity, (index, file));
+                continue;
+            };
+            let other = &set.files[other_file].name;
+            let how =
+                if other_group == index { "both are checked" } else { "each is checked with its own filter" };
+            report.note(
+                "duplicate",
+                (&resource.path, resource.node.line_at(&["metadata", "name"])),
+                format!(
+                    "the {} {name} is also in {other}, and a cluster keeps only one: {how}",
+                    resource.kind()
+                ),
+                "for an exact result, give only the files that are applied together",
+            );
+        }
+    }
+}
+
+/// Names what the checks of a filter could not see.
+pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
+    if filter.host == Host::None {
+        return report.unchecked("the Envoy around a bare plugin configuration");
+    }
+    let chain = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
+    let has_routes = chain.map_or(!manifest.routes.is_empty(), |chain| manifest.routes_of(chain).is_some());
+    if !has_routes {
+        report.unchecked("retries, for lack of routes");
+    }
+    if chain.is_none() {
+        report.unchecked("the filter chain that the control plane builds");
+    } else if !manifest.is_closed {
+        report.unchecked("what Envoy gets from elsewhere");
+    }
+}
