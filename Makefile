@@ -12,6 +12,7 @@ export CARGO_TERM_COLOR ?= auto
 export IDEMPOTENCY_HOST := $(if $(filter command,$(origin HOST)),$(HOST),wasm)
 MODULE := $(if $(filter wasm,$(IDEMPOTENCY_HOST)),,native)
 WASM_ONLY = $(shell sed -n 's/^[a-z]/--skip &/p' tests/e2e/wasm-only.txt)
+NATIVE_ONLY := the_native_module_protects
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 # The command embeds this file, so each target that builds the command depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
@@ -30,7 +31,7 @@ DEMO := ENVOY_PATH=$$(scripts/install-envoy.sh) "$(TARGET_DIR)/$(DEMO_FOLDER)/de
 WITH_ENVOY := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} ENVOY_PATH=$$(scripts/install-envoy.sh)
 WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-hooks"
 # The end-to-end tests whose result can depend on the build, and those that pass a key from one build to the other.
-ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push
+ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push $(NATIVE_ONLY)
 ON_BOTH := of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record
 TEST_STEPS := fmt-check build build-tests unit validate e2e e2e-reader cli-and-native-test overload story
 # These depend on no clock. They run beside the other steps, in the time that those leave idle.
@@ -138,7 +139,7 @@ unit: setup-redis ## run the tests that need no Envoy
 
 .PHONY: e2e
 e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## run the tests on a real Envoy; ARGS='name --nocapture' HOST=native
-	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY))
+	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY),--skip $(NATIVE_ONLY))
 
 .PHONY: e2e-reader
 e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind a body reader, in one VM and in two
@@ -210,7 +211,7 @@ fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
 
 .PHONY: e2e-matrix
 e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on several versions of Envoy; VERSIONS=…
-	@scripts/e2e-matrix.sh $(VERSIONS) -- --skip overload:: $(ARGS)
+	@scripts/e2e-matrix.sh $(VERSIONS) -- --skip overload:: --skip $(NATIVE_ONLY) $(ARGS)
 
 .PHONY: clients
 clients: setup setup-node build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)
