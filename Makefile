@@ -12,7 +12,8 @@ export CARGO_TERM_COLOR ?= auto
 export IDEMPOTENCY_HOST := $(if $(filter command,$(origin HOST)),$(HOST),wasm)
 MODULE := $(if $(filter wasm,$(IDEMPOTENCY_HOST)),,native)
 WASM_ONLY = $(shell sed -n 's/^[a-z]/--skip &/p' tests/e2e/wasm-only.txt)
-NATIVE_ONLY := the_native_module_protects
+# These load the native module whatever HOST is.
+NATIVE_ONLY := the_native_module_protects redis::replicas::
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 # The command embeds this file, so each target that builds the command depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
@@ -139,7 +140,7 @@ unit: setup-redis ## run the tests that need no Envoy
 
 .PHONY: e2e
 e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## run the tests on a real Envoy; ARGS='name --nocapture' HOST=native
-	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY),--skip $(NATIVE_ONLY))
+	@$(WITH_ENVOY) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(WASM_ONLY),$(addprefix --skip ,$(NATIVE_ONLY)))
 
 .PHONY: e2e-reader
 e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind a body reader, in one VM and in two
@@ -211,7 +212,7 @@ fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
 
 .PHONY: e2e-matrix
 e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on several versions of Envoy; VERSIONS=…
-	@scripts/e2e-matrix.sh $(VERSIONS) -- --skip overload:: --skip $(NATIVE_ONLY) $(ARGS)
+	@scripts/e2e-matrix.sh $(VERSIONS) -- --skip overload:: $(addprefix --skip ,$(NATIVE_ONLY)) $(ARGS)
 
 .PHONY: clients
 clients: setup setup-node build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)
