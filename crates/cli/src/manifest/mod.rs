@@ -37,6 +37,9 @@ pub use set::{Group, Set};
 
 use crate::exit::Failure;
 
+/// The members by which a plugin configuration is recognised.
+const OWN: [&str; 4] = ["store", "rules", "defaults", "role"];
+
 /// An input file.
 #[derive(Debug)]
 pub struct File {
@@ -200,7 +203,6 @@ fn without_mark(bytes: &[u8]) -> &[u8] {
 
 /// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
 fn is_plugin(documents: &[Node], is_json: bool) -> bool {
-    const OWN: [&str; 4] = ["store", "rules", "defaults", "role"];
     const MARKS: [&str; 11] = [
         "configs",
         "static_resources",

@@ -71,10 +71,14 @@ impl Set {
             !separately && matches!(content, Content::Documents(it) if it.own.iter().any(super::is_resource))
         };
         let has_neighbours = contents.iter().filter(|(_, content)| is_neighbour(content)).count() > 1;
+        let has_own = !separately && !contents.iter().all(|(_, content)| unrelated::is_foreign(content));
         let mut neighbours = HashMap::new();
         for (index, content) in contents {
             let is_joined = has_neighbours && is_neighbour(&content);
             match content {
+                _ if has_own && unrelated::is_foreign(&content) => {
+                    set.groups.push(Group::alone(index, Manifest::default()));
+                }
                 Content::Plugin(plugin) => set.groups.push(Group::alone(index, Manifest::of_plugin(plugin))),
                 Content::Documents(mut documents) if is_joined => {
                     documents.mark(index, &set.files[index].name);

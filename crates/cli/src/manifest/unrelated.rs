@@ -49,6 +49,15 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
     })
 }
 
+/// Whether a file is empty, or is JSON with none of the filter's settings. Alone, it counts as a wrong configuration.
+pub fn is_foreign(content: &Content) -> bool {
+    let Content::Plugin(plugin) = content else { return false };
+    let text = super::without_mark(&plugin.json);
+    let members = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text);
+    text.trim_ascii().is_empty()
+        || members.is_ok_and(|members| !super::OWN.iter().any(|name| members.contains_key(*name)))
+}
+
 /// Other tools have settings called `rules` or `store` too. One mistake must not make a configuration unrelated.
 fn is_meant_for_filter(plugin: &Plugin) -> bool {
     let text = super::without_mark(&plugin.json);

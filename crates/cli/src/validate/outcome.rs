@@ -72,16 +72,19 @@ impl Outcome {
         self.files.iter().map(|file| file.count(severity)).sum()
     }
 
-    /// An instance in an xDS file counts for the file that refers to it.
+    /// An instance in an xDS file counts for the file that refers to it, and a filter also for its own.
     fn take_instances(&mut self, set: &Set, index: usize, group: &Group, filters: Vec<Found>) {
         let home = |path: &str| Some(group.holder(path, 0)).filter(|file| set.is_home(index, *file));
-        for mut found in filters {
+        for found in filters {
             let Some(file) = home(&found.path) else { continue };
             let origin = group.origin(&found.path, 0);
-            if origin.file == file {
-                found.path = origin.path.to_owned();
+            let own = &mut self.files[origin.file].filters;
+            if origin.file == file || own.iter().all(|known| known.path != origin.path) {
+                own.push(Found { path: origin.path.to_owned(), ..found.clone() });
             }
-            self.files[file].filters.push(found);
+            if origin.file != file {
+                self.files[file].filters.push(found);
+            }
         }
         for file in group.manifest.link_filters.iter().filter_map(|filter| home(&filter.path)) {
             self.files[file].link_filters += 1;

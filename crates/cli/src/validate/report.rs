@@ -66,7 +66,7 @@ pub struct Report {
     known: HashSet<(&'static str, String, String)>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Found {
     pub name: String,
     pub path: String,

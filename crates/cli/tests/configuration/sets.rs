@@ -109,6 +109,14 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
 }
 
 #[test]
+fn a_named_file_of_another_tool_is_an_error_only_alone() {
+    let scratch = folder(&[("filter.yaml", &filter()), ("package.json", r#"{ "name": "shop" }"#)]);
+    let ended = validate(&scratch, "--json filter.yaml package.json").expect(0, "");
+    assert_eq!(all(&ended, "findings"), ["package.json:null warning/no-filter"]);
+    validate(&scratch, "package.json").expect(1, "error[config]");
+}
+
+#[test]
 fn alternatives_are_each_checked_with_the_other_files() {
     let other = edit(&filter(), "FAIL_RELOAD", "FAIL_OPEN");
     let scratch = folder(&[("a.yaml", &filter()), ("b.yaml", &other), ("c.yaml", &routes("pay"))]);
