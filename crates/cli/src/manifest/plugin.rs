@@ -106,7 +106,9 @@ impl Plugin {
                 .saturating_add(comma.map_or(line, |index| index + 1))
                 .min(self.last_line);
         }
-        if let Some(line) = syntax::line_of_invalid_utf8(&self.json) {
+        if message.contains("UTF-")
+            && let Some(line) = syntax::line_of_invalid_utf8(&self.json)
+        {
             return line;
         }
         self.tree.as_ref().map_or(self.lines_before.saturating_add(1), |tree| {

@@ -3,6 +3,8 @@
 use idempotency::config::Config;
 
 use super::istio::Selection;
+use super::overlap::{Overlap, RuleSet};
+use super::route_table::{self, entry_of};
 use super::{Report, active};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
 
@@ -17,26 +19,41 @@ const WINDOW: &str = "initial_stream_window_size";
 
 /// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
 /// stream's window over HTTP/2.
-pub fn check_chain(chain: &Chain, largest: u64, report: &mut Report) {
+pub fn check_chain(
+    manifest: &Manifest,
+    chain: &Chain,
+    (filter, config): (&Filter, &Config),
+    report: &mut Report,
+) {
     const ROUTES: &str = "request_body_buffer_limit";
+    let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
+    let table = manifest.routes_of(chain);
+    // Whether covered requests get the limit of the listener.
+    let mut overlap = match chain.manager.get("rds").filter(|_| table.is_none()) {
+        Some(_) => Overlap::Maybe(format!("the routes are elsewhere, and may set {ROUTES}")),
+        None => Overlap::Yes,
+    };
+    if let Some(table) = table.as_ref().filter(|table| table.node.any(&|node| node.get(ROUTES).is_some())) {
+        let rules = RuleSet::new(config);
+        overlap = Overlap::No;
+        route_table::walk(&table.node, config, |route| {
+            match route.levels.iter().find_map(|level| level.get(ROUTES)) {
+                _ if !route.runs(entry_of(manifest, filter)) => {}
+                None => overlap = overlap.clone().max(route.overlap(&rules)),
+                Some(limit) => {
+                    let Some(room) = limit.integer().filter(|room| *room < largest) else { return };
+                    let (overlap, rule) = route.find(&rules, |rule| rule.max_request_body_bytes > room);
+                    let largest = rule.map_or(largest, |rule| rule.max_request_body_bytes);
+                    too_small(ROUTES, (room, largest), (&chain.path, limit.line), &overlap, report);
+                }
+            }
+        });
+    }
     let mut check = |room: u64, name: &str, at: (&str, usize)| {
         if room < largest {
-            too_small(name, room, largest, at, report);
+            too_small(name, (room, largest), at, &overlap, report);
         }
     };
-    let hosts = chain.manager.list_at(&["route_config", "virtual_hosts"]);
-    let mut has_own_limits = !hosts.is_empty();
-    for (host, route) in
-        hosts.iter().flat_map(|host| host.list("routes").iter().map(move |route| (host, route)))
-    {
-        match route.get(ROUTES).or_else(|| host.get(ROUTES)) {
-            Some(limit) => check(limit.integer().unwrap_or(u64::MAX), ROUTES, (&chain.path, limit.line)),
-            None => has_own_limits = false,
-        }
-    }
-    if has_own_limits {
-        return;
-    }
     if let Some(listener) = &chain.listener {
         let room = listener.node.get(BUFFER).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
         check(room, BUFFER, (&listener.path, listener.node.line_at(&[BUFFER])));
@@ -54,7 +71,7 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
     for (name, value, path) in &limits {
         let room = quantity(value).unwrap_or(u64::MAX);
         if room < largest {
-            too_small(name, room, largest, (path, value.line), report);
+            too_small(name, (room, largest), (path, value.line), &Overlap::Yes, report);
         }
     }
     let defaults = [
@@ -143,8 +160,15 @@ fn quantity(node: &Node) -> Option<u64> {
 }
 
 /// Envoy answers before the filter has seen the whole request.
-fn too_small(name: &str, room: u64, largest: u64, at: (&str, usize), report: &mut Report) {
-    report.error(
+fn too_small(
+    name: &str,
+    (room, largest): (u64, u64),
+    at: (&str, usize),
+    overlap: &Overlap,
+    report: &mut Report,
+) {
+    overlap.report(
+        report,
         "buffer-limit",
         at,
         format!(

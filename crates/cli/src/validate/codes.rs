@@ -63,6 +63,7 @@ pub const CODES: &[&str] = &[
     "route-stale",
     "rule-method",
     "rule-path",
+    "rule-unchecked",
     "rule-unreachable",
     "rule-unrouted",
     "same-prefix",

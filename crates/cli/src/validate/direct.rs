@@ -1,8 +1,10 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
 
-use idempotency::config::{Config, Rule};
+use idempotency::config::{Config, Mode};
 
-use super::{Report, active, http_options, reroute, routes};
+use super::overlap::{Overlap, RuleSet};
+use super::route_table::{self, entry_of};
+use super::{Report, http_options, reroute};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
@@ -40,10 +42,9 @@ const HOST_CHOICES: [&str; 5] =
     ["original_dst", "dynamic_forward_proxy", "override_host", "ring_hash", "maglev"];
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let is_direct = |rule: &&Rule| rule.is_direct;
-    let rules: Vec<_> = active(config).filter(is_direct).collect();
-    let Some(first) = rules.first() else { return };
-    let index = config.rules.iter().position(|rule| rule.name == first.name).unwrap_or_default();
+    let Some(index) = config.rules.iter().position(|rule| rule.is_direct && rule.mode != Mode::Off) else {
+        return;
+    };
     let at = (filter.path.as_str(), filter.plugin.setting_line(index, "execution"));
     if filter.is_native {
         report.warn(
@@ -61,7 +62,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "remove it, or use another execution",
         );
     }
-    let mut check = Check { manifest, rules, report };
+    let (rules, entry) = (&RuleSet::of(config, |rule| rule.is_direct), entry_of(manifest, filter));
+    let mut check = Check { manifest, config, rules, entry, overlap: Overlap::Yes, report };
     let chain = filter.chain.and_then(|(chain, place)| Some((manifest.chains.get(chain)?, place)));
     if let Some((chain, place)) = chain {
         check.later_filters(chain, place);
@@ -90,8 +92,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 struct Check<'a> {
     manifest: &'a Manifest,
+    config: &'a Config,
     /// The direct rules.
-    rules: Vec<&'a Rule>,
+    rules: &'a RuleSet<'a>,
+    /// The filter in its chain.
+    entry: Option<&'a Node>,
+    /// Whether direct executions meet the part that is being checked.
+    overlap: Overlap,
     report: &'a mut Report,
 }
 
@@ -132,33 +139,36 @@ impl Check<'_> {
         }
     }
 
-    /// Checks a route configuration or a virtual host. Returns whether a direct execution can take one of its routes.
-    fn table(&mut self, table: &Node, path: &str) -> bool {
-        let mut is_used = false;
-        for (index, host) in table.list("virtual_hosts").iter().enumerate() {
-            is_used |= self.table(host, &format!("{path}.virtual_hosts[{index}]"));
-        }
-        for (index, route) in table.list("routes").iter().enumerate() {
-            is_used |= self.route(route, &format!("{path}.routes[{index}]"));
-        }
-        if let Some(matcher) = table.get("matcher") {
-            self.report.warn(
-                "direct-unchecked",
-                (path, matcher.line),
-                "the routes of a matcher are not checked for what detached_direct skips",
-                "check them against docs/detached.md#direct-execution",
-            );
-            is_used = true;
-        }
-        if is_used {
+    /// Checks a route configuration, a virtual host or a route.
+    fn table(&mut self, table: &Node, path: &str) {
+        route_table::walk(table, self.config, |route| {
+            let [node, host, table] = route.levels;
+            let Some(action) = node.get("route").filter(|_| route.runs(self.entry)) else { return };
+            self.overlap = route.overlap(self.rules);
+            if self.overlap == Overlap::No {
+                return;
+            }
+            self.route(node, action, &format!("{path}{}", route.path));
+            let hosts_path = route.path.rsplit_once('.').map_or("", |(host, _)| host);
+            self.skipped(host, &HEADER_CHANGES, &format!("{path}{hosts_path}"));
             self.skipped(table, &HEADER_CHANGES, path);
+        });
+        self.overlap = Overlap::Yes;
+        let hosts = table.list("virtual_hosts").iter().enumerate();
+        let hosts = hosts.map(|(index, host)| (format!("{path}.virtual_hosts[{index}]"), host));
+        for (path, host) in hosts.chain([(path.to_owned(), table)]) {
+            if let Some(matcher) = host.get("matcher") {
+                self.report.warn(
+                    "direct-unchecked",
+                    (&path, matcher.line),
+                    "the routes of a matcher are not fully checked for what detached_direct skips",
+                    "check them against docs/detached.md#direct-execution",
+                );
+            }
         }
-        is_used
     }
 
-    /// Returns whether a direct execution can take this route.
-    fn route(&mut self, route: &Node, path: &str) -> bool {
-        let Some(action) = route.get("route").filter(|_| self.covers(route)) else { return false };
+    fn route(&mut self, route: &Node, action: &Node, path: &str) {
         self.skipped(route, &HEADER_CHANGES, path);
         self.destination(action, "cluster", path);
         if let Some(weighted) = action.get("weighted_clusters") {
@@ -169,11 +179,6 @@ impl Check<'_> {
                 self.destination(cluster, "name", &path);
             }
         }
-        true
-    }
-
-    fn covers(&self, route: &Node) -> bool {
-        self.rules.iter().any(|rule| routes::applies(rule, route))
     }
 
     /// Checks a route's action or a weighted cluster, whose `setting` names the cluster.
@@ -191,7 +196,8 @@ impl Check<'_> {
             return;
         };
         if let Some((choice, line)) = host_choice(&cluster.node) {
-            self.report.error(
+            self.overlap.report(
+                self.report,
                 "direct-target",
                 (&cluster.path, line),
                 format!("{name} takes its host from the request ({choice}): a direct execution fails, or goes where the client says"),
@@ -200,7 +206,8 @@ impl Check<'_> {
         }
         self.skipped(&cluster.node, &["lb_subset_config"], &cluster.path);
         if let Some(line) = proxy_protocol(&cluster.node) {
-            self.report.error(
+            self.overlap.report(
+                self.report,
                 "direct-caller",
                 (&cluster.path, line),
                 format!("{name} sends the PROXY protocol, and a direct execution has no client's connection: the service is not told the caller's address"),
@@ -208,7 +215,8 @@ impl Check<'_> {
             );
         }
         if !removes_internal(&cluster.node) {
-            self.report.error(
+            self.overlap.report(
+                self.report,
                 "direct-caller",
                 (&cluster.path, cluster.node.line),
                 format!("Envoy adds x-envoy-internal: true to a direct execution, so the service of {name} takes every client for an internal one"),
@@ -219,7 +227,8 @@ impl Check<'_> {
 
     fn chosen_cluster(&mut self, node: &Node, path: &str) {
         for (name, line) in given(node, &CLUSTER_CHOICES) {
-            self.report.error(
+            self.overlap.report(
+                self.report,
                 "direct-target",
                 (path, line),
                 format!("with {name}, a client can choose the cluster of a direct execution"),
@@ -233,7 +242,13 @@ impl Check<'_> {
     }
 
     fn skip(&mut self, what: &str, at: (&str, usize)) {
-        self.report.error("direct-skips", at, format!("a direct execution skips {what}"), USE_LISTENER);
+        self.overlap.report(
+            self.report,
+            "direct-skips",
+            at,
+            format!("a direct execution skips {what}"),
+            USE_LISTENER,
+        );
     }
 
     /// Checks the routes that are not tied to a chain: those of a mesh, and patches.
@@ -247,11 +262,13 @@ impl Check<'_> {
                 _ if manifest.chains.iter().any(|chain| path.starts_with(&chain.path)) => {}
                 _ => match node.at(&["patch", "value"]) {
                     Some(patch) => {
-                        self.skipped(patch, &HEADER_CHANGES, path);
                         self.table(patch, path);
-                        self.route(patch, path);
+                        if patch.get("match").is_none() {
+                            self.skipped(patch, &HEADER_CHANGES, path);
+                            patch.get("route").into_iter().for_each(|action| self.route(patch, action, path));
+                        }
                     }
-                    None => _ = self.table(node, path),
+                    None => self.table(node, path),
                 },
             }
         }

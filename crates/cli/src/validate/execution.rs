@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use idempotency::config::{Config, Execution, InFlight, Rule};
 
+use super::overlap::RuleSet;
 use super::{
     Report, active, did_you_mean, endpoint_addresses, http_options, internal_target, link, protocol_line,
-    routes,
+    route_table,
 };
 use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
@@ -57,8 +58,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     check_chain(manifest, chain, report);
     if let Some(table) = manifest.routes_of(chain) {
-        let detached = through_listener(config).filter_map(|rule| Some((rule, timeout_of(rule)?)));
-        detached.for_each(|(rule, timeout)| check_route_timeouts(&table, rule, timeout, report));
+        check_route_timeouts(&table, config, report);
     }
     check_idle(chain, longest, "Envoy then cancels the execution", report);
     if let Some(main) = main {
@@ -118,24 +118,33 @@ pub const fn timeout_of(rule: &Rule) -> Option<Duration> {
 }
 
 /// The route must time out first, or the outcome of the execution is unknown.
-fn check_route_timeouts(table: &Placed, rule: &Rule, execution: Duration, report: &mut Report) {
-    for route in table.node.list("virtual_hosts").iter().flat_map(|host| host.list("routes")) {
-        let Some(action) = route.get("route").filter(|_| routes::may_cover(rule, route)) else { continue };
+fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
+    let seconds = |rule: &Rule| timeout_of(rule).unwrap_or_default().as_secs_f64();
+    let shortest = through_listener(config).map(seconds).fold(f64::INFINITY, f64::min);
+    let rules = RuleSet::of(config, |rule| timeout_of(rule).is_some() && !rule.is_direct);
+    route_table::walk(&table.node, config, |route| {
+        let Some(action) = route.node().get("route") else { return };
         let timeout = action.get("timeout").and_then(Node::seconds).unwrap_or(ROUTE_SECONDS);
-        if timeout == 0.0 || timeout >= execution.as_secs_f64() {
-            report.error(
-                "execute-timeout",
-                (&table.path, action.line_at(&["timeout"])),
-                format!(
-                    "the route's timeout of {timeout} s is not below the execute_timeout of {} s of rule {}: the filter gives \
-                     up while the service may still work, and can't tell how it ended",
-                    execution.as_secs_f64(),
-                    rule.name
-                ),
-                "lower the route's timeout, or raise execute_timeout above it",
-            );
+        let outlasts = |execution: f64| timeout == 0.0 || timeout >= execution;
+        if !outlasts(shortest) {
+            return;
         }
-    }
+        let (overlap, rule) = route.find(&rules, |rule| outlasts(seconds(rule)));
+        let limit = rule.map_or_else(
+            || format!("{shortest} s"),
+            |rule| format!("{} s of rule {}", seconds(rule), rule.name),
+        );
+        overlap.report(
+            report,
+            "execute-timeout",
+            (&table.path, action.line_at(&["timeout"])),
+            format!(
+                "the route's timeout of {timeout} s is not below the execute_timeout of {limit}: the filter gives \
+                 up while the service may still work, and can't tell how it ended"
+            ),
+            "lower the route's timeout, or raise execute_timeout above it",
+        );
+    });
 }
 
 fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {

@@ -3,13 +3,14 @@
 //! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and uncounted. This check runs the automata of
 //! the rule and of the matcher in lockstep over all paths.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use idempotency::config::{Config, Rule};
 use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
-use super::rules::{MOST_STATES, Paths};
+use super::paths::{MOST_STATES, Paths, TooComplex};
+use super::route_match::string_pattern as pattern;
 use super::{Report, active};
 use crate::manifest::{Filter, Node};
 
@@ -17,24 +18,30 @@ const ADVICE: &str =
     "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
 /// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII bytes, empty segments or dot segments.
 const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
+/// Each condition on the path takes an automaton.
+const MOST_CONDITIONS: usize = 1_000;
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(conditions) else { return };
     let at = (filter.path.as_str(), matcher.line);
+    let mut search = Search::new(matcher);
     for rule in active(config) {
         let name = &rule.name;
-        let message = match skipped_request(matcher, rule) {
-            None => continue,
-            Some((Skipped::Covered(path), method)) => {
+        let message = match search.skipped_request(rule) {
+            Ok(None) => continue,
+            Ok(Some((Skipped::Covered(path), method))) => {
                 format!(
                     "the matcher skips the filter for {method} {path}, which rule {name} covers: it runs unprotected"
                 )
             }
-            Some((Skipped::OtherSpelling(path), method)) => format!(
+            Ok(Some((Skipped::OtherSpelling(path), method))) => format!(
                 "the matcher skips the filter for paths such as {method} {path}, which a service may read as one that rule {name} covers"
             ),
-            Some((Skipped::Unknown, _)) => {
-                format!("the matcher is too complex to check: it may skip requests that rule {name} covers")
+            Err(TooComplex) => {
+                let message = format!(
+                    "the matcher is too complex to check: it may skip requests that rule {name} or a later one covers"
+                );
+                return report.warn("matcher-skips", at, message, ADVICE);
             }
         };
         report.error("matcher-skips", at, message, ADVICE);
@@ -49,63 +56,103 @@ pub fn conditions(extension: &Node) -> Option<&Node> {
 /// The line of an instance's matcher, and a rule whose requests it may skip.
 pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, &'c str)> {
     let matcher = conditions(instance.matcher.as_ref()?)?;
-    let rule = active(config).find(|rule| skipped_request(matcher, rule).is_some())?;
+    let mut search = Search::new(matcher);
+    let rule = active(config).find(|rule| !matches!(search.skipped_request(rule), Ok(None)))?;
     Some((matcher.line, &rule.name))
-}
-
-/// A request of the rule that may be skipped, and its method.
-fn skipped_request(matcher: &Node, rule: &Rule) -> Option<(Skipped, String)> {
-    // The filter refuses case variants of a method, which a service may treat as equal.
-    let mut methods =
-        rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
-    methods.find_map(|method| Some((skipped(matcher, rule, &method)?, method)))
 }
 
 /// A request that may skip the filter although a rule covers it.
 enum Skipped {
     Covered(String),
     OtherSpelling(String),
-    /// The search reached its limit.
-    Unknown,
 }
 
-fn skipped(matcher: &Node, rule: &Rule, method: &str) -> Option<Skipped> {
-    let mut conditions = Vec::new();
-    collect(matcher, &mut conditions);
-    let patterns = [Paths::pattern(&rule.matcher.path), OTHER_SPELLINGS.to_owned()];
-    let patterns = patterns.iter().chain(conditions.iter().map(|(_, pattern)| pattern));
-    let compiled: Option<Vec<Paths>> = patterns.map(|pattern| Paths::of_pattern(pattern)).collect();
-    let Some(compiled) = compiled else { return Some(Skipped::Unknown) };
-    let Some(begin) = compiled.iter().map(Paths::begin).collect::<Option<Vec<StateID>>>() else {
-        return Some(Skipped::Unknown);
-    };
-    let mut seen = BTreeSet::from([(begin.clone(), false)]);
-    let mut open = VecDeque::from([(begin, false, "/".to_owned())]);
-    while let Some((states, in_query, path)) = open.pop_front() {
-        let ends: Vec<bool> =
-            compiled.iter().zip(&states).map(|(paths, state)| paths.is_match(*state)).collect();
-        if let [is_covered, is_other_spelling, ends @ ..] = ends.as_slice()
-            && (*is_covered || *is_other_spelling)
-            && (Request { method, conditions: &conditions, ends }).tries(matcher).may_skip
+struct Search<'m> {
+    matcher: &'m Node,
+    conditions: Vec<(&'m Node, String)>,
+    /// Those of the conditions; `None` if one is too large or of an unknown kind.
+    automata: Option<Vec<Paths>>,
+    /// The results by pattern and method.
+    known: HashMap<(String, String), Option<String>>,
+    /// The states of all searches. Those with many conditions count several times.
+    steps: usize,
+}
+
+impl<'m> Search<'m> {
+    fn new(matcher: &'m Node) -> Self {
+        let mut conditions = Vec::new();
+        collect(matcher, &mut conditions);
+        let is_read =
+            conditions.len() <= MOST_CONDITIONS && !matcher.any(&|node| node.get("custom_match").is_some());
+        let automata = conditions.iter().map(|(_, pattern)| Paths::of_pattern(pattern));
+        let automata = if is_read { automata.collect() } else { None };
+        Self { matcher, conditions, automata, known: HashMap::new(), steps: 0 }
+    }
+
+    /// A request of the rule that may be skipped, and its method.
+    fn skipped_request(&mut self, rule: &Rule) -> Result<Option<(Skipped, String)>, TooComplex> {
+        // The filter refuses case variants of a method, which a service may treat as equal.
+        for method in
+            rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()])
         {
-            return Some(if *is_covered { Skipped::Covered(path) } else { Skipped::OtherSpelling(path) });
-        }
-        if seen.len() > MOST_STATES {
-            return Some(Skipped::Unknown);
-        }
-        for byte in (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff).filter(|byte| *byte != b'#') {
-            // Rules don't see the query, and Envoy's matchers do.
-            let in_query = in_query || byte == b'?';
-            let step = |(at, (paths, state)): (usize, (&Paths, &StateID))| {
-                if in_query && at < 2 { *state } else { paths.next(*state, byte) }
-            };
-            let next = (compiled.iter().zip(&states).enumerate().map(step).collect::<Vec<_>>(), in_query);
-            if seen.insert(next.clone()) {
-                open.push_back((next.0, in_query, format!("{path}{}", char::from(byte))));
+            if self.skipped(".*", &method)?.is_none() {
+                continue;
+            }
+            if let Some(path) = self.skipped(&Paths::pattern(&rule.matcher.path), &method)? {
+                return Ok(Some((Skipped::Covered(path), method)));
+            }
+            if let Some(path) = self.skipped(OTHER_SPELLINGS, &method)? {
+                return Ok(Some((Skipped::OtherSpelling(path), method)));
             }
         }
+        Ok(None)
     }
-    None
+
+    /// A path of the pattern that may be skipped.
+    fn skipped(&mut self, pattern: &str, method: &str) -> Result<Option<String>, TooComplex> {
+        let key = (pattern.to_owned(), method.to_owned());
+        if let Some(known) = self.known.get(&key) {
+            return Ok(known.clone());
+        }
+        let found = self.search(&Paths::of_pattern(pattern).ok_or(TooComplex)?, method)?;
+        self.known.insert(key, found.clone());
+        Ok(found)
+    }
+
+    fn search(&mut self, wanted: &Paths, method: &str) -> Result<Option<String>, TooComplex> {
+        let automata = self.automata.as_ref().ok_or(TooComplex)?;
+        let states: Option<Vec<StateID>> = automata.iter().map(Paths::begin).collect();
+        let begin = (wanted.begin().ok_or(TooComplex)?, states.ok_or(TooComplex)?, false);
+        let mut seen = BTreeSet::from([begin.clone()]);
+        let mut open = VecDeque::from([(begin, "/".to_owned())]);
+        while let Some(((own, states, in_query), path)) = open.pop_front() {
+            let ends: Vec<bool> =
+                automata.iter().zip(&states).map(|(paths, state)| paths.is_match(*state)).collect();
+            let request = Request { method, conditions: &self.conditions, ends: &ends };
+            if wanted.is_match(own) && request.tries(self.matcher).may_skip {
+                return Ok(Some(path));
+            }
+            self.steps += 1 + automata.len() / 4;
+            if self.steps > MOST_STATES {
+                return Err(TooComplex);
+            }
+            for byte in (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff).filter(|byte| *byte != b'#') {
+                // Rules don't see the query, and Envoy's matchers do.
+                let in_query = in_query || byte == b'?';
+                let own = if in_query { own } else { wanted.next(own, byte) };
+                if wanted.is_dead(own) || (in_query && !wanted.is_match(own)) {
+                    continue;
+                }
+                let states = automata.iter().zip(&states).map(|(paths, state)| paths.next(*state, byte));
+                let next = (own, states.collect::<Vec<_>>(), in_query);
+                if !seen.contains(&next) {
+                    seen.insert(next.clone());
+                    open.push_back((next, format!("{path}{}", char::from(byte))));
+                }
+            }
+        }
+        Ok(None)
+    }
 }
 
 /// Collects each path condition with its node, as a whole-path pattern.
@@ -127,17 +174,6 @@ fn collect<'n>(node: &'n Node, found: &mut Vec<(&'n Node, String)>) {
 fn header(input: &Node) -> Option<&str> {
     let (kind, typed) = input.get("typed_config")?.typed()?;
     typed.text_of("header_name").filter(|_| kind == "HttpRequestHeaderMatchInput")
-}
-
-/// A `StringMatcher` as a regular expression.
-fn pattern(condition: &Node) -> Option<String> {
-    let text = |name| condition.text_of(name).map(escape);
-    let pattern = text("exact")
-        .or_else(|| Some(text("prefix")? + ".*"))
-        .or_else(|| Some(format!(".*{}", text("suffix")?)))
-        .or_else(|| Some(format!(".*{}.*", text("contains")?)))
-        .or_else(|| condition.at(&["safe_regex", "regex"])?.text().map(str::to_owned))?;
-    Some(if condition.flag("ignore_case") { format!("(?i:{pattern})") } else { pattern })
 }
 
 /// The possible results of a matcher.
@@ -184,7 +220,6 @@ impl Request<'_> {
                     }
                 }
             }
-            may_skip |= tree.get("custom_match").is_some();
         }
         match matcher.get("on_no_match") {
             Some(otherwise) => {

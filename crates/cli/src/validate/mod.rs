@@ -16,16 +16,23 @@ mod module_path;
 pub mod native;
 mod order;
 mod outcome;
+mod outline;
+mod overlap;
 mod password;
+mod path_set;
+mod paths;
 mod presence;
 mod print;
 mod reader;
 mod report;
 mod reroute;
+mod route_match;
+mod route_table;
 mod routes;
 pub mod rules;
 mod service;
 pub mod surroundings;
+mod trie;
 
 use std::path::PathBuf;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 
+use super::overlap::Overlap;
 use super::{Report, active};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
@@ -104,8 +105,22 @@ fn check_scope_sources(
     }
     let index = config.rules.iter().position(|rule| metadata_keys(rule).next().is_some()).unwrap_or_default();
     let at = (filter.path.as_str(), filter.plugin.setting_line(index, "scope"));
+    let mut earlier = chain.manager.list("http_filters").iter().take(before.len());
+    let is_hidden = |entry: &Node| {
+        let has = |kind: &str| entry.any(&|node| node.has_type(kind));
+        entry.get("config_discovery").is_some() || (has(".ExtensionWithMatcher") && has(".JwtAuthentication"))
+    };
+    let overlap = if earlier.any(is_hidden) {
+        Overlap::Maybe(
+            "an earlier filter that is discovered later, or is behind a matcher, may verify the token"
+                .to_owned(),
+        )
+    } else {
+        Overlap::Yes
+    };
     if !before.iter().any(|(kind, _)| kind == "JwtAuthentication") {
-        report.error(
+        overlap.report(
+            report,
             "scope-jwt",
             at,
             "a scope needs a verified claim, but no jwt_authn filter is in front of this one: every covered request is refused with 400",
@@ -117,12 +132,13 @@ fn check_scope_sources(
         .manager
         .list("http_filters")
         .iter()
-        .filter_map(|filter| filter.get("typed_config")?.get("providers"))
+        .filter_map(|filter| filter.get("typed_config")?.typed()?.1.get("providers"))
         .flat_map(Node::members)
         .filter_map(|(_, provider)| provider.text_of("payload_in_metadata"))
         .collect();
     for key in wanted.difference(&given) {
-        report.error(
+        overlap.report(
+            report,
             "scope-jwt",
             at,
             format!("no provider of jwt_authn has payload_in_metadata: {key}, which the scope's metadata_key names"),

@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{Config, HostPattern, Matcher, PathMatcher};
-use regex_automata::dfa::{Automaton as _, StartKind, dense};
-use regex_automata::util::{start, syntax};
-use regex_automata::{Anchored, util::primitives::StateID};
-use regex_syntax::escape;
 
-use super::{Report, routes};
+use super::Report;
+use super::path_set::PathSet;
+pub use super::paths::Paths;
+use super::paths::TooComplex;
+use super::route_table::Destinations;
+use super::trie::{Hosts, Trie};
 use crate::manifest::{Filter, Manifest};
 
-/// The memory limit of an automaton in bytes. Larger expressions are not checked.
-const LARGEST: usize = 4 * 1024 * 1024;
-/// The state limit when comparing two automata.
-pub const MOST_STATES: usize = 50_000;
-
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let paths: Vec<Option<Paths>> = config.rules.iter().map(|rule| Paths::new(&rule.matcher.path)).collect();
-    for (index, rule) in config.rules.iter().enumerate() {
+    let paths: Vec<PathSet> = config.rules.iter().map(|rule| PathSet::of_rule(&rule.matcher.path)).collect();
+    let chain = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
+    let table = chain.and_then(|chain| manifest.routes_of(chain));
+    let destinations = table.as_ref().and_then(|table| Destinations::of(&table.node, config));
+    let (mut reachable, mut has_given_up) = (Trie::default(), false);
+    for (index, (rule, own)) in config.rules.iter().zip(&paths).enumerate() {
         let place = |member: &str| format!("rules[{index}]{member}");
         let mut warn = |code, member: &str, message: String, advice: &str| {
             let (path, line) = (place(member), filter.plugin.line_at(&place(member)));
@@ -47,8 +47,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
             continue;
         }
-        let own = paths.get(index).and_then(Option::as_ref);
-        if own.is_some_and(|own| !own.has_path_without(None)) {
+        if own.is_empty() {
             warn(
                 "rule-path",
                 ".match.path",
@@ -57,13 +56,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
             continue;
         }
-        let earlier = config.rules.iter().zip(&paths).take(index).find(|(earlier, earlier_paths)| {
-            covers_methods_and_hosts(&earlier.matcher, &rule.matcher)
-                && own
-                    .zip(earlier_paths.as_ref())
-                    .is_some_and(|(own, earlier)| !own.has_path_without(Some(earlier)))
+        let hosts = Hosts::of_rule(&rule.matcher.hosts);
+        let mut first: Option<usize> = None;
+        let search = reachable.find(&hosts.sample(), &own.sample_outlines(), |at| {
+            let covers = config.rules.get(at).zip(paths.get(at)).is_some_and(|(earlier, paths)| {
+                covers_methods_and_hosts(&earlier.matcher, &rule.matcher) && paths.includes(own)
+            });
+            if covers && first.is_none_or(|first| at < first) {
+                first = Some(at);
+            }
+            false
         });
-        if let Some((earlier, _)) = earlier {
+        if let Some(earlier) = first.and_then(|at| config.rules.get(at)) {
             warn(
                 "rule-unreachable",
                 ".name",
@@ -73,7 +77,22 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
                 ),
                 "put the narrower rule first",
             );
-        } else if routes::leads_nowhere(manifest, filter, rule) {
+            continue;
+        }
+        reachable.insert(&hosts, &own.outlines, index);
+        let is_routed = destinations.as_ref().map_or(Ok(true), |routes| routes.take(rule, &hosts, own));
+        if matches!(search.and(is_routed), Err(TooComplex)) && !std::mem::replace(&mut has_given_up, true) {
+            warn(
+                "rule-unchecked",
+                ".match",
+                format!(
+                    "too many rules or routes are alike to tell whether requests reach rule {} and those after it",
+                    rule.name
+                ),
+                "begin each regex with the text that sets it apart",
+            );
+        }
+        if matches!(is_routed, Ok(false)) {
             warn(
                 "rule-unrouted",
                 ".match",
@@ -116,107 +135,4 @@ pub fn covers_methods_and_hosts(wide: &Matcher, narrow: &Matcher) -> bool {
     };
     narrow.methods.iter().all(|method| methods.contains(method))
         && (wide.hosts.is_empty() || (!narrow.hosts.is_empty() && narrow.hosts.iter().all(covers)))
-}
-
-/// The paths that a matcher covers, as an automaton.
-pub struct Paths(dense::DFA<Vec<u32>>);
-
-impl Paths {
-    /// `None` for an expression that is too large.
-    pub fn new(matcher: &PathMatcher) -> Option<Self> {
-        Self::of_pattern(&Self::pattern(matcher))
-    }
-
-    /// A regular expression for the plain paths that a rule covers.
-    pub fn pattern(matcher: &PathMatcher) -> String {
-        match matcher {
-            PathMatcher::Any => ".*".to_owned(),
-            PathMatcher::Exact(path) => format!("(?i:{})/?", escape(path.strip_suffix('/').unwrap_or(path))),
-            PathMatcher::Prefix(path) => match path.strip_suffix('/') {
-                Some(path) => format!("(?i:{})(/.*)?", escape(path)),
-                None => format!("(?i:{}).*", escape(path)),
-            },
-            PathMatcher::Regex(regex) => regex.as_str().to_owned(),
-        }
-    }
-
-    /// Compiles a regular expression that must match the whole path.
-    pub fn of_pattern(pattern: &str) -> Option<Self> {
-        let config = dense::Config::new()
-            .start_kind(StartKind::Anchored)
-            .dfa_size_limit(Some(LARGEST))
-            .determinize_size_limit(Some(LARGEST));
-        // Classes such as \d match only ASCII, as in regex-lite.
-        let syntax = syntax::Config::new().unicode(false).utf8(false);
-        dense::Builder::new()
-            .configure(config)
-            .syntax(syntax)
-            .build(&format!("^(?:{pattern})$"))
-            .ok()
-            .map(Self)
-    }
-
-    fn start(&self) -> Option<StateID> {
-        self.0.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()
-    }
-
-    /// Returns the state after the leading "/".
-    pub fn begin(&self) -> Option<StateID> {
-        Some(self.next(self.start()?, b'/'))
-    }
-
-    pub fn next(&self, state: StateID, byte: u8) -> StateID {
-        self.0.next_state(state, byte)
-    }
-
-    pub fn is_match(&self, state: StateID) -> bool {
-        self.0.is_match_state(self.0.next_eoi_state(state))
-    }
-
-    /// Whether no path with this prefix is covered.
-    pub fn is_dead(&self, state: StateID) -> bool {
-        self.0.is_dead_state(state)
-    }
-
-    /// Whether the automaton accepts `text`, which need not be a path.
-    pub fn takes(&self, text: &[u8]) -> bool {
-        let end = self.start().map(|start| text.iter().fold(start, |state, byte| self.next(state, *byte)));
-        end.is_some_and(|end| self.is_match(end))
-    }
-
-    /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
-    pub fn has_path_without(&self, other: Option<&Self>) -> bool {
-        self.has_path(other, false)
-    }
-
-    /// Whether some path matches both. Returns `true` if the search hits its limit.
-    pub fn shares_path_with(&self, other: &Self) -> bool {
-        self.has_path(Some(other), true)
-    }
-
-    fn has_path(&self, other: Option<&Self>, is_shared: bool) -> bool {
-        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
-        let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);
-        while let Some((own, theirs)) = open.pop() {
-            let is_theirs = other.zip(theirs).is_some_and(|(other, state)| other.is_match(state));
-            if self.is_match(own) && is_theirs == is_shared {
-                return true;
-            }
-            if self.is_dead(own) {
-                continue;
-            }
-            if seen.len() > MOST_STATES {
-                return true;
-            }
-            // The query is cut off, and a path has no spaces.
-            for byte in (b'!'..=b'~').filter(|byte| !b"?#".contains(byte)) {
-                let next =
-                    (self.next(own, byte), other.zip(theirs).map(|(other, state)| other.next(state, byte)));
-                if seen.insert(next) {
-                    open.push(next);
-                }
-            }
-        }
-        false
-    }
 }

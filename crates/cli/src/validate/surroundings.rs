@@ -23,8 +23,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         buffers::check_mesh(manifest, filter, config, report);
         return;
     };
-    let largest = active(config).map(|rule| rule.max_request_body_bytes).max().unwrap_or(0);
-    buffers::check_chain(chain, largest, report);
+    buffers::check_chain(manifest, chain, (filter, config), report);
     check_upgrades(chain, filter, report);
     let matches_path = active(config).any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if !chain.is_manager() || !matches_path {

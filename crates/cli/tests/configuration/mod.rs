@@ -9,6 +9,7 @@ mod matcher;
 mod meshes;
 mod mistakes;
 mod native;
+mod overlap;
 mod reader;
 mod schema;
 mod sets;

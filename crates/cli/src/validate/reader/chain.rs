@@ -5,10 +5,9 @@ use idempotency::config::Config;
 use super::between::{Between, Effect};
 use super::standing::Standing;
 use crate::manifest::{Filter, Manifest, Node};
-use crate::validate::{active, matcher, routes};
-
-/// A route, its virtual host and its table: the first with a setting for a filter decides.
-type Levels<'m> = [&'m Node; 3];
+use crate::validate::matcher;
+use crate::validate::overlap::{Overlap, RuleSet};
+use crate::validate::route_table::{self, Levels, is_enabled, setting_for};
 
 /// Returns `None` if the reader is not in the chain.
 pub fn standing(
@@ -65,18 +64,12 @@ pub fn doubt(manifest: &Manifest, (index, place): (usize, usize)) -> Option<Stri
     Some(format!("Envoy discovers the filter {name} later, which may be the reader"))
 }
 
-fn covered_routes<'m>(table: &'m Node, config: &Config) -> Vec<Levels<'m>> {
-    let hosts = table.list("virtual_hosts").iter();
-    let all = hosts.flat_map(|host| host.list("routes").iter().map(move |route| [route, host, table]));
-    all.filter(|[route, ..]| active(config).any(|rule| routes::applies(rule, route))).collect()
-}
-
-fn setting_for<'m>(entry: &Node, levels: &Levels<'m>) -> Option<&'m Node> {
-    let name = entry.text_of("name")?;
-    levels.iter().find_map(|level| level.at(&["typed_per_filter_config", name]))
-}
-
-/// Any setting of a route enables a filter that is disabled by default.
-fn is_enabled(entry: &Node, levels: &Levels<'_>) -> bool {
-    !setting_for(entry, levels).unwrap_or(entry).flag("disabled")
+fn covered_routes<'m>(table: &'m Node, config: &'m Config) -> Vec<Levels<'m>> {
+    let (rules, mut covered) = (RuleSet::new(config), Vec::new());
+    route_table::walk(table, config, |route| {
+        if route.overlap(&rules) != Overlap::No {
+            covered.push(route.levels);
+        }
+    });
+    covered
 }

@@ -1,0 +1,164 @@
+//! Compares sets of paths as automata.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use idempotency::config::PathMatcher;
+use percent_encoding::percent_encode_byte;
+use regex_automata::dfa::{Automaton as _, StartKind, dense};
+use regex_automata::util::{start, syntax};
+use regex_automata::{Anchored, util::primitives::StateID};
+use regex_syntax::escape;
+
+/// The memory limit of an automaton in bytes. Larger expressions are not checked.
+const LARGEST: usize = 4 * 1024 * 1024;
+/// The state limit when comparing two automata.
+pub const MOST_STATES: usize = 50_000;
+
+/// A search has reached its limit, and has no result.
+#[derive(Debug, Clone, Copy)]
+pub struct TooComplex;
+
+/// The query is cut off, and a path has no spaces.
+pub fn path_bytes() -> impl Iterator<Item = u8> {
+    (b'a'..=b'~').chain(b'0'..b'a').chain(b'!'..b'0').filter(|byte| !b"?#".contains(byte))
+}
+
+/// The paths that a matcher covers, as an automaton.
+pub struct Paths(dense::DFA<Vec<u32>>);
+
+impl Paths {
+    /// `None` for an expression that is too large.
+    pub fn new(matcher: &PathMatcher) -> Option<Self> {
+        Self::of_pattern(&Self::pattern(matcher))
+    }
+
+    /// A regular expression for the plain paths that a rule covers.
+    pub fn pattern(matcher: &PathMatcher) -> String {
+        match matcher {
+            PathMatcher::Any => ".*".to_owned(),
+            PathMatcher::Exact(path) => format!("(?i:{})/?", escape(path.strip_suffix('/').unwrap_or(path))),
+            PathMatcher::Prefix(path) => match path.strip_suffix('/') {
+                Some(path) => format!("(?i:{})(/.*)?", escape(path)),
+                None => format!("(?i:{}).*", escape(path)),
+            },
+            PathMatcher::Regex(regex) => regex.as_str().to_owned(),
+        }
+    }
+
+    /// Compiles a regular expression that must match the whole path.
+    pub fn of_pattern(pattern: &str) -> Option<Self> {
+        let config = dense::Config::new()
+            .start_kind(StartKind::Anchored)
+            .dfa_size_limit(Some(LARGEST))
+            .determinize_size_limit(Some(LARGEST));
+        // Classes such as \d match only ASCII, as in regex-lite.
+        let syntax = syntax::Config::new().unicode(false).utf8(false);
+        dense::Builder::new()
+            .configure(config)
+            .syntax(syntax)
+            .build(&format!("^(?:{pattern})$"))
+            .ok()
+            .map(Self)
+    }
+
+    fn start(&self) -> Option<StateID> {
+        self.0.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()
+    }
+
+    /// Returns the state after the leading "/".
+    pub fn begin(&self) -> Option<StateID> {
+        Some(self.next(self.start()?, b'/'))
+    }
+
+    pub fn next(&self, state: StateID, byte: u8) -> StateID {
+        self.0.next_state(state, byte)
+    }
+
+    pub fn is_match(&self, state: StateID) -> bool {
+        self.0.is_match_state(self.0.next_eoi_state(state))
+    }
+
+    /// Whether no path with this prefix is covered.
+    pub fn is_dead(&self, state: StateID) -> bool {
+        self.0.is_dead_state(state)
+    }
+
+    /// Whether the automaton accepts `text`, which need not be a path.
+    pub fn takes(&self, text: &[u8]) -> bool {
+        let end = self.start().map(|start| text.iter().fold(start, |state, byte| self.next(state, *byte)));
+        end.is_some_and(|end| self.is_match(end))
+    }
+
+    /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
+    pub fn has_path_without(&self, other: Option<&Self>) -> bool {
+        self.has_path(other, false)
+    }
+
+    /// Whether some path matches both. Returns `true` if the search hits its limit.
+    pub fn shares_path_with(&self, other: &Self) -> bool {
+        self.has_path(Some(other), true)
+    }
+
+    /// A shortest path of `self` that is also one of `other`. With `is_decoded`, `other` gets it without escapes, parameters
+    /// and empty segments.
+    pub fn shared_path(&self, other: &Self, is_decoded: bool) -> Result<Option<String>, TooComplex> {
+        // The flags say that `other` has just read a slash, and that a parameter has begun.
+        let begin = (self.begin().ok_or(TooComplex)?, other.begin().ok_or(TooComplex)?, true, false);
+        let (mut seen, mut open) = (BTreeSet::from([begin]), VecDeque::from([(begin, "/".to_owned())]));
+        while let Some(((own, theirs, after_slash, in_parameter), path)) = open.pop_front() {
+            if self.is_match(own) && other.is_match(theirs) {
+                return Ok(Some(path));
+            }
+            if seen.len() > MOST_STATES {
+                return Err(TooComplex);
+            }
+            let mut step = |sent: &[u8], read: Option<u8>, in_parameter: bool| {
+                let own = sent.iter().fold(own, |state, byte| self.next(state, *byte));
+                let theirs = read.map_or(theirs, |byte| other.next(theirs, byte));
+                let next = (own, theirs, read.map_or(after_slash, |byte| byte == b'/'), in_parameter);
+                if !self.is_dead(own) && !other.is_dead(theirs) && seen.insert(next) {
+                    open.push_back((next, format!("{path}{}", String::from_utf8_lossy(sent))));
+                }
+            };
+            for byte in path_bytes() {
+                match byte {
+                    _ if !is_decoded => step(&[byte], Some(byte), false),
+                    b'/' => step(b"/", (!after_slash).then_some(byte), false),
+                    _ if in_parameter || byte == b';' => step(&[byte], None, true),
+                    _ => {
+                        step(&[byte], Some(byte), false);
+                        let escape = percent_encode_byte(byte).as_bytes();
+                        step(escape, Some(byte), false);
+                        step(&escape.to_ascii_lowercase(), Some(byte), false);
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn has_path(&self, other: Option<&Self>, is_shared: bool) -> bool {
+        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
+        let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);
+        while let Some((own, theirs)) = open.pop() {
+            let is_theirs = other.zip(theirs).is_some_and(|(other, state)| other.is_match(state));
+            if self.is_match(own) && is_theirs == is_shared {
+                return true;
+            }
+            if self.is_dead(own) {
+                continue;
+            }
+            if seen.len() > MOST_STATES {
+                return true;
+            }
+            for byte in path_bytes() {
+                let next =
+                    (self.next(own, byte), other.zip(theirs).map(|(other, state)| other.next(state, byte)));
+                if seen.insert(next) {
+                    open.push(next);
+                }
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,170 @@
+//! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise no finding.
+
+use serde_json::{Value, json};
+use testkit::deep_merge;
+use testkit::merge::value_of;
+
+use super::cases::Cases;
+use super::read;
+
+const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+const NO: &[&str] = &[];
+const YES: &[&str] = &["error/route-retries 5xx"];
+
+/// The shipped file with these rules and virtual hosts.
+fn file(rules: &[Value], hosts: &[Value]) -> String {
+    let mut file = value_of(&read("envoy/embedded.yaml"));
+    let manager = file.pointer_mut(MANAGER).unwrap();
+    let plugin =
+        json!({"store": {"shared_data": {}}, "defaults": {"scope": [{"header": "a"}]}, "rules": rules});
+    manager["http_filters"][0]["typed_config"]["config"]["configuration"]["value"] =
+        plugin.to_string().into();
+    manager["route_config"]["virtual_hosts"] = hosts.into();
+    file.to_string()
+}
+
+fn rule(covers: Value) -> Value {
+    json!({"name": "p", "match": covers})
+}
+
+fn host(domain: &str, routes: &[Value]) -> Value {
+    json!({"name": domain, "domains": [domain], "routes": routes})
+}
+
+fn plain(condition: Value) -> Value {
+    json!({"match": condition, "route": {"cluster": "payments"}})
+}
+
+fn with(mut route: Value, more: Value) -> Value {
+    deep_merge(&mut route, &more);
+    route
+}
+
+fn retrying(condition: Value) -> Value {
+    with(plain(condition), json!({"route": {"retry_policy": {"retry_on": "5xx"}}}))
+}
+
+fn prefix(text: &str) -> Value {
+    json!({"prefix": text})
+}
+
+fn regex(text: &str) -> Value {
+    json!({"safe_regex": {"regex": text}})
+}
+
+fn method(condition: Value) -> Value {
+    json!({"prefix": "/", "headers": [with(json!({"name": ":method"}), condition)]})
+}
+
+#[test]
+fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
+    let (rest, pay, versioned) =
+        (prefix("/rest/"), json!({"exact": "/pay"}), json!({"regex": "/v[0-9]+/pay/[^/]+"}));
+    let template = |text: &str| json!({"path_match_policy": {"typed_config": {"@type": "x.UriTemplateMatchConfig", "path_template": text}}});
+    let mut cases = Cases::default();
+    for (path, condition, findings) in [
+        (&rest, regex("/auth/(verify|callback)"), NO),
+        (&rest, regex("/users/[^/]+"), NO),
+        (&rest, regex("/(auth|rest)/x"), YES),
+        (&rest, regex("/auth/x|/rest/[0-9]{3}"), YES),
+        (&rest, regex(r".*\.png"), YES),
+        (&rest, regex(r"/\pL+/x"), &["warning/route-retries too complex"]),
+        (&rest, prefix("/REST/"), YES),
+        (&rest, prefix("/%72est/"), YES),
+        (&rest, prefix("//rest"), YES),
+        (&rest, prefix("/rest;v=1/"), YES),
+        (&rest, prefix("/%73est/"), NO),
+        (&rest, prefix("/restore"), NO),
+        (&rest, json!({"path": "/rest"}), YES),
+        (&rest, json!({"path_separated_prefix": "/re"}), NO),
+        (&rest, json!({"path_separated_prefix": "/rest"}), YES),
+        (&rest, json!({"connect_matcher": {}}), NO),
+        (&rest, template("/users/{id}/**"), NO),
+        (&rest, template("/{api}/{file=**}"), YES),
+        (&rest, json!({"path_match_policy": {}}), &["warning/route-retries its path is not checked"]),
+        (&rest, method(json!({"string_match": {"exact": "GET"}})), NO),
+        (&rest, method(json!({"string_match": {"safe_regex": {"regex": "GET|PUT"}}})), NO),
+        (&rest, method(json!({"exact_match": "POST"})), YES),
+        (&rest, method(json!({"exact_match": "GET", "invert_match": true})), YES),
+        (&rest, method(json!({"range_match": {}})), &["warning/route-retries :method"]),
+        (&rest, json!({"prefix": "/", "headers": [{"name": "x-canary"}]}), YES),
+        (&pay, prefix("/pay/"), YES),
+        (&pay, prefix("/pay/x"), NO),
+        (&pay, regex(r".*\.png"), &["warning/route-retries /pay;.png"]),
+        (&pay, regex("/[^/]+/pay"), &["warning/route-retries other spellings"]),
+        (&versioned, prefix("/v2/pay"), YES),
+        (&versioned, prefix("/vx/pay"), NO),
+        (&versioned, prefix("/static/"), NO),
+        (&versioned, regex("/v[2-3]/[a-z]+/7"), YES),
+    ] {
+        let routes = [retrying(condition), plain(prefix("/"))];
+        cases.add(file(&[rule(json!({"path": path}))], &[host("*", &routes)]), findings);
+    }
+    cases.check();
+}
+
+#[test]
+fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
+    let rest = || rule(json!({"path": prefix("/rest/")}));
+    let all = || retrying(prefix("/"));
+    let metadata = |it: Value| json!({"metadata": {"filter_metadata": {"idempotency": it}}});
+    let disabled = json!({"typed_per_filter_config": {"idempotency": {"disabled": true}}});
+    let hedging = json!({"route": {"hedge_policy": {"hedge_on_per_try_timeout": true}, "request_mirror_policies": [{}]}});
+    let small = || json!({"request_body_buffer_limit": 10});
+    let mut cases = Cases::default();
+    for (routes, findings) in [
+        (vec![plain(prefix("/")), retrying(prefix("/rest/"))], NO),
+        (vec![plain(regex("/rest/.*")), retrying(prefix("/rest/a"))], NO),
+        (vec![plain(json!({"prefix": "/", "headers": [{"name": "x-canary"}]})), all()], YES),
+        (vec![plain(method(json!({"exact_match": "POST"}))), all()], YES),
+        (vec![plain(json!({"path": "/rest/"})), all()], YES),
+        (vec![plain(prefix("/rest/")), all()], &["warning/route-retries other spellings"]),
+        (vec![with(all(), metadata(json!({"off": true})))], NO),
+        (vec![with(all(), disabled)], NO),
+        (vec![with(retrying(prefix("/x")), metadata(json!({"rule": "p"})))], YES),
+        (vec![with(plain(regex("/a|/b")), hedging.clone()), plain(prefix("/"))], NO),
+        (vec![with(plain(prefix("/")), hedging)], &["error/hedging", "warning/mirroring"]),
+        (vec![with(plain(prefix("/x")), small()), plain(prefix("/"))], NO),
+        (vec![with(plain(prefix("/")), small())], &["error/buffer-limit"]),
+        (vec![plain(regex("/a|/b"))], &["warning/rule-unrouted"]),
+    ] {
+        cases.add(file(&[rest()], &[host("*", &routes)]), findings);
+    }
+    let off = json!({"name": "search", "mode": "off", "match": {"path": prefix("/rest/search")}});
+    for (path, findings) in [("/rest/search/", NO), ("/rest/Search/", YES)] {
+        cases.add(
+            file(&[off.clone(), rest()], &[host("*", &[retrying(prefix(path)), plain(prefix("/"))])]),
+            findings,
+        );
+    }
+    for (domain, findings) in [
+        ("www.example.com", NO),
+        ("*.example.org", NO),
+        ("API.example.com:8443", YES),
+        ("*", &["warning/route-retries with a port"]),
+    ] {
+        let hosts = [host("api.example.com", &[plain(prefix("/"))]), host(domain, &[all()])];
+        cases.add(file(&[rule(json!({"hosts": ["api.example.com"]}))], &hosts), findings);
+    }
+    let chosen = json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
+    cases.add(file(&[rest()], &[chosen]), &["warning/route-retries matcher"]);
+    cases.check();
+}
+
+#[test]
+fn one_mistake_is_found_among_many_rules_and_routes() {
+    let rules = (0..300).map(
+        |at| json!({"name": format!("r{at}"), "match": {"path": {"regex": format!("/v[0-9]+/r{at}/[^/]+")}}}),
+    );
+    let mut rules: Vec<Value> = rules.collect();
+    rules.push(json!({"name": "late", "match": {"path": {"exact": "/v1/r7/x"}}}));
+    let routes = (0..300)
+        .flat_map(|at| [retrying(regex(&format!("/v1/s{at}/.*"))), plain(prefix(&format!("/v1/r{at}/")))]);
+    let routes: Vec<Value> = routes.chain([retrying(prefix("/v2/r299"))]).collect();
+    let mut cases = Cases::default();
+    cases.add(
+        file(&rules, &[host("*", &routes)]),
+        &["error/route-retries", "warning/rule-unreachable r7 comes first"],
+    );
+    cases.check();
+}
