@@ -6,9 +6,9 @@ use std::process::ExitCode;
 /// The exit code section of `--help`, also in docs/command.md.
 pub const HELP: &str = "Exit codes:\n  \
     0  success, possibly with warnings\n  \
-    1  success, with findings: a wrong configuration, a refused request or a missing record\n  \
+    1  success, with findings: a wrong configuration, a refused request, a failed check or a missing record\n  \
     2  wrong usage: an unknown argument or an unreadable file\n  \
-    3  the store can't be reached or didn't respond\n  \
+    3  the store or the server can't be reached or didn't respond\n  \
     4  refused, because the change would be unsafe; nothing was changed\n  \
     5  not confirmed; nothing was changed\n  \
     6  the record has changed since it was shown; nothing was changed";

@@ -5,6 +5,8 @@
 
 mod address;
 mod completions;
+mod confirm;
+mod curl;
 mod envoy_parts;
 mod exit;
 mod explain;
@@ -13,6 +15,7 @@ mod man;
 mod manifest;
 mod module;
 mod output;
+mod progress;
 mod records;
 mod redis_args;
 mod run;
@@ -20,6 +23,7 @@ mod schema;
 mod serve_store;
 mod snippet;
 mod validate;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -51,6 +55,7 @@ enum Command {
     Module(module::Args),
     Schema(schema::Args),
     Explain(explain::Args),
+    Verify(verify::Args),
     Inspect(records::inspect::Args),
     List(records::list::Args),
     Forget(records::forget::Args),
@@ -71,6 +76,7 @@ fn main() -> ExitCode {
         Command::Module(args) => module::run(args, &output),
         Command::Schema(args) => schema::run(args, &output),
         Command::Explain(args) => explain::run(args, &output),
+        Command::Verify(args) => verify::run(args, &output),
         Command::Inspect(args) => records::inspect::run(args, &output),
         Command::List(args) => records::list::run(args, &output),
         Command::Forget(args) => records::forget::run(args, &output),

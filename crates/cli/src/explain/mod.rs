@@ -3,7 +3,7 @@
 //! The request goes through the filter's own worker: once up to its claim, and once for each answer that the store may
 //! give. This module duplicates none of the filter's logic.
 
-mod given;
+mod har;
 mod proxy;
 mod report;
 
@@ -25,9 +25,9 @@ use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 
-use self::given::Given;
 use self::proxy::{Done, Proxy};
 use self::report::{Answer, Claimed, Covered, Refusal, Report, RuleVerdict, Verdict};
+use crate::curl::{Curl, Given};
 use crate::exit::{Exit, Failure};
 use crate::manifest::{self, File};
 use crate::output::Output;
@@ -137,8 +137,10 @@ impl Attributes for Attested {
 impl Request {
     fn new(args: &Args) -> Result<Self, Failure> {
         let mut given = match (&args.curl, &args.har) {
-            (Some(line), _) => Given::from_curl(line)?,
-            (None, Some(file)) => Given::from_har(file)?,
+            (Some(line), _) => {
+                Curl::parse(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?.request
+            }
+            (None, Some(file)) => har::read(file)?,
             (None, None) => Given {
                 method: args.method.clone(),
                 authority: args.authority.clone(),

@@ -12,14 +12,14 @@ use redis::Value;
 use serde_json::json;
 
 use super::batch::Keys;
-use super::confirm::confirm;
 use super::list::table;
-use super::progress::Progress;
 use super::record::{self, Found, State};
 use super::session::{Node, Session, describe};
 use super::{seal, show};
+use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::progress::Progress;
 
 const FENCE: &str = include_str!("scripts/fence.lua");
 const FORGET: &str = include_str!("scripts/forget.lua");

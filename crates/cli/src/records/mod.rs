@@ -5,8 +5,6 @@
 
 mod batch;
 mod change;
-mod confirm;
-pub mod progress;
 mod record;
 mod scan;
 mod seal;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use super::progress::Progress;
 use super::record::{self, Found};
 use super::session::Session;
 use crate::exit::Failure;
+use crate::progress::Progress;
 
 /// The number of keys per SCAN call. Each call blocks Redis for tens of microseconds.
 const STEP: usize = 500;

@@ -17,6 +17,7 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
         "envoy-snippet",
         "schema",
         "explain",
+        "verify",
         "inspect",
         "list",
         "forget",

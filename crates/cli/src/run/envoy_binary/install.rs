@@ -12,7 +12,7 @@ use super::index::Index;
 use super::say;
 use super::version::Version;
 use super::wheel::{BINARY, PACKAGE, PINNED, PUBLISHER, Wheel};
-use crate::records::progress::Progress;
+use crate::progress::Progress;
 
 const MEGABYTE: u64 = 1_000_000;
 

@@ -1,0 +1,45 @@
+//! A request, from whichever source.
+
+/// A request as its client sends it.
+#[derive(Debug, Default)]
+pub struct Given {
+    pub method: String,
+    /// Empty without a URL. It decides which port is the default one.
+    pub scheme: String,
+    pub authority: String,
+    /// Includes the query.
+    pub path: String,
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
+}
+
+impl Given {
+    pub fn header(&mut self, line: &str) -> Option<()> {
+        let (name, value) = line.split_once(':').filter(|(name, _)| !name.is_empty())?;
+        self.headers.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
+        Some(())
+    }
+
+    pub fn url(&mut self, url: &str) -> Option<()> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+        self.scheme = scheme.to_ascii_lowercase();
+        let rest = rest.split('#').next()?;
+        let end = rest.find(['/', '?']).unwrap_or(rest.len());
+        let (authority, path) = rest.split_at_checked(end)?;
+        authority.clone_into(&mut self.authority);
+        self.path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+        (!authority.is_empty()).then_some(())
+    }
+
+    /// Adds a header, unless there is one of that name.
+    pub fn default_header(&mut self, name: &str, value: &str) {
+        if !self.headers.iter().any(|(known, _)| known == name) {
+            self.headers.push((name.to_owned(), value.to_owned()));
+        }
+    }
+
+    pub fn append_query(&mut self, query: &str) {
+        self.path.push(if self.path.contains('?') { '&' } else { '?' });
+        self.path.push_str(query);
+    }
+}

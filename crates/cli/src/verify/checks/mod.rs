@@ -1,0 +1,120 @@
+//! Runs the checks of a plan in order, and stops when it is unsafe or useless to go on.
+
+mod causes;
+mod faults;
+mod refusals;
+mod replay;
+mod session;
+mod sharing;
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use self::replay::Opening;
+use self::session::{Baseline, Session};
+use super::counter::Counter;
+use super::evidence::{Distinct, Evidence};
+use super::outcome::{Check, Checked, Findings, Outcome, Verdict};
+use super::plan::{Plan, Task};
+use crate::exit::Failure;
+use crate::progress::Progress;
+
+const ONLY_MARKER: &str = "Only the replay marker was used. It is the server's own word: it can't show that the service ran \
+    behind a marked response, after a hang-up, or by a proxy's own retry. --distinct or --count shows more.";
+
+/// The means to recognise an execution that the user gave.
+pub struct Means {
+    pub distinct: Option<Distinct>,
+    pub counter: Option<Counter>,
+    pub markers: Vec<String>,
+}
+
+pub async fn run(plan: &Plan, means: Means, timeout: Duration) -> Result<Findings, Failure> {
+    let evidence = Evidence { distinct: means.distinct, marker: None };
+    let mut session =
+        Session { evidence, counter: means.counter, timeout, notes: Vec::new(), requests_sent: 0 };
+    if let Some(counter) = &mut session.counter {
+        counter
+            .begin()
+            .await
+            .map_err(|why| Failure::store(format!("--count: {why}. Nothing was sent to the service")))?;
+        if let Err(why) = counter.expect_rest().await {
+            session.distrust_counter(&why);
+        }
+    }
+    let (Opening { retry, new_key, baseline }, took) =
+        timed(Check::Retry, replay::open(&mut session, plan, &means.markers)).await;
+    let is_unreachable = retry.exchanges.first().is_some_and(|first| first.response.is_err());
+    let mut checks = vec![Checked { check: Check::Retry, outcome: retry, took }];
+    let outcome = new_key.unwrap_or_else(|| not_sent(&checks));
+    checks.push(Checked { check: Check::NewKey, outcome, took: Duration::ZERO });
+    for (check, task) in &plan.later {
+        let (outcome, took) = match (&baseline, task) {
+            (Some(baseline), _) if !has_double(&checks) => {
+                timed(*check, perform(&mut session, baseline, *check, task)).await
+            }
+            (_, Task::Nothing(outcome)) => (outcome.clone(), Duration::ZERO),
+            _ => (not_sent(&checks), Duration::ZERO),
+        };
+        checks.push(Checked { check: *check, outcome, took });
+    }
+    let Session { evidence, counter, mut notes, requests_sent, .. } = session;
+    let means = [
+        ("distinct", evidence.distinct.is_some()),
+        ("count", counter.is_some()),
+        ("marker", evidence.marker.is_some()),
+    ];
+    let evidence: Vec<_> = means.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect();
+    if evidence == ["marker"] {
+        notes.push(ONLY_MARKER.to_owned());
+    }
+    Ok(Findings { checks, evidence, notes, requests_sent, is_unreachable })
+}
+
+fn has_double(checks: &[Checked]) -> bool {
+    checks.iter().any(|checked| checked.outcome.is_double_execution)
+}
+
+fn not_sent(earlier: &[Checked]) -> Outcome {
+    if has_double(earlier) {
+        Outcome::skipped("stopped at the first double execution")
+    } else if earlier.iter().any(|checked| checked.outcome.verdict == Verdict::Fail) {
+        Outcome::skipped("stopped, since a retry is not replayed")
+    } else {
+        Outcome::not_testable("needs a retry that is seen to be replayed")
+    }
+}
+
+async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task: &Task) -> Outcome {
+    match task {
+        Task::Mismatch { changed, control } => {
+            let cause = if check == Check::OtherBody { causes::BODY_IGNORED } else { causes::QUERY_IGNORED };
+            refusals::mismatch(session, baseline, changed, control, cause).await
+        }
+        Task::MissingKey(step) => refusals::missing_key(session, baseline, step).await,
+        Task::MalformedKey(step) => refusals::malformed_key(session, step).await,
+        Task::OtherCaller(step) => sharing::other_caller(session, baseline, step).await,
+        Task::SecondProxy(steps) => sharing::second_proxy(session, baseline, steps).await,
+        Task::HangUp { abandoned, retry } => faults::hang_up(session, baseline, abandoned, retry).await,
+        Task::Race(step) => faults::race(session, baseline, step).await,
+        Task::ServerError(step) => faults::server_error(session, step).await,
+        Task::Nothing(outcome) => outcome.clone(),
+    }
+}
+
+/// Awaits a check, and shows progress meanwhile.
+async fn timed<T>(check: Check, work: impl Future<Output = T>) -> (T, Duration) {
+    let (began, mut progress, mut work) = (Instant::now(), Progress::default(), std::pin::pin!(work));
+    loop {
+        tokio::select! {
+            result = &mut work => {
+                progress.end();
+                return (result, began.elapsed());
+            }
+            () = sleep(Duration::from_millis(100)) => {
+                progress.tell(|| format!("checking {}: {} s", check.name(), began.elapsed().as_secs()));
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! `retry` and `new-key`: a retry is replayed, and a new key runs. They also find out which evidence works.
+
+use super::causes;
+use super::session::{Baseline, Session};
+use crate::verify::evidence::{Distinct, Marker, Source};
+use crate::verify::exchange::{Exchange, Response};
+use crate::verify::outcome::Outcome;
+use crate::verify::plan::Plan;
+
+/// Headers that are part of a result. Any other may be set anew for each response by a proxy in front.
+const OF_THE_RESULT: [&str; 7] = [
+    "content-type",
+    "content-language",
+    "content-disposition",
+    "content-location",
+    "location",
+    "etag",
+    "last-modified",
+];
+/// Beginnings of the names of headers that belong to one transfer.
+const OF_THE_TRANSFER: [&str; 9] = [
+    "date",
+    "connection",
+    "keep-alive",
+    "transfer-encoding",
+    "content-length",
+    "set-cookie",
+    "x-envoy-",
+    "x-request-id",
+    "trace",
+];
+
+/// What the two checks found.
+pub struct Opening {
+    pub retry: Outcome,
+    /// `None` if it was not sent.
+    pub new_key: Option<Outcome>,
+    /// `None` if it is unsafe or useless to go on.
+    pub baseline: Option<Baseline>,
+}
+
+impl From<Outcome> for Opening {
+    fn from(retry: Outcome) -> Self {
+        Self { retry, new_key: None, baseline: None }
+    }
+}
+
+pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Opening {
+    let (first, counted) = session.send_new(&plan.first).await;
+    if let Some(runs @ 2..) = counted {
+        return Outcome::double(format!("one request ran {runs} times"), causes::PROXY_RETRIES, &[&first])
+            .into();
+    }
+    let Some(result) = first.result().cloned() else {
+        let is_redirect = first.is(|response| response.status.is_redirection());
+        let advice = if is_redirect {
+            "No redirect is followed: give the final URL."
+        } else {
+            "The checks need a request that succeeds."
+        };
+        return Outcome::inconclusive(&first).noting(advice).into();
+    };
+    let retry = session.retry(&plan.retry).await;
+    let counted = session.count(&retry, 0).await;
+    let proof = [&first, &retry];
+    let Some(replay) = retry.result() else { return without_result(&first, &retry, counted).into() };
+    session.evidence.marker = Marker::find(markers, &result, replay);
+    let source = session.evidence.source(&result, replay, counted);
+    if let Source::OtherExecution(sign) = &source {
+        return Outcome::double(
+            format!("the retry ran again: {sign}"),
+            cause_of_rerun(session, replay),
+            &proof,
+        )
+        .into();
+    }
+    if source == Source::Unknown {
+        if replay.body == result.body {
+            return Outcome::without_evidence(&retry).showing(&proof).into();
+        }
+        let detail = "the retry ran again, as it seems: it got another body, and no replay marker";
+        return Outcome::double(detail, cause_of_rerun(session, replay), &proof).into();
+    }
+
+    let (other, other_counted) = session.send_new(&plan.new_key).await;
+    let new_key = judge_new_key(session, &first, &result, &other, other_counted);
+    // `--distinct` may just have proved useless.
+    if session.evidence.source(&result, replay, counted) != Source::SameExecution {
+        return Opening {
+            new_key: Some(new_key),
+            ..Outcome::without_evidence(&retry).showing(&proof).into()
+        };
+    }
+    let execution =
+        if other.result().is_some() { first.latency().min(other.latency()) } else { first.latency() };
+    let outcome = compare(&result, replay, &proof, markers);
+    let baseline = Baseline { work: execution.saturating_sub(retry.latency()), first, result };
+    Opening { retry: outcome, new_key: Some(new_key), baseline: Some(baseline) }
+}
+
+fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> Outcome {
+    let (answer, proof) = (retry.answer(), [first, retry]);
+    if counted > Some(0) {
+        Outcome::double(
+            format!("the retry ran again and got {answer}: --count rose"),
+            causes::NOT_COVERED,
+            &proof,
+        )
+    } else if retry.is(Response::is_refusal) {
+        let is_ours = retry.is(|response| response.refusal().is_some());
+        let cause = if is_ours { causes::NOT_KEPT } else { causes::NOT_COVERED };
+        Outcome::fail(format!("the retry got {answer}, not the first response"), cause, &proof)
+    } else {
+        Outcome::inconclusive(retry).showing(&proof)
+    }
+}
+
+fn cause_of_rerun(session: &Session, retry: &Response) -> &'static str {
+    if retry.header("idempotency-protection") == Some("none") {
+        causes::UNPROTECTED
+    } else if session.evidence.marker.is_some() {
+        causes::MARKED_YET_RAN
+    } else {
+        causes::NOT_COVERED
+    }
+}
+
+/// Also drops the evidence that fails to tell these two executions apart.
+fn judge_new_key(
+    session: &mut Session,
+    first: &Exchange,
+    result: &Response,
+    other: &Exchange,
+    counted: Option<u64>,
+) -> Outcome {
+    let differs = |distinct: &Distinct| other.result().and_then(|new| distinct.differs(result, new));
+    if let Some(distinct) = session.evidence.distinct.take_if(|distinct| differs(distinct) != Some(true)) {
+        session.notes.push(format!(
+            "--distinct was given up: {} was not seen to differ between two executions.",
+            distinct.name()
+        ));
+    }
+    if let Some(runs @ 2..) = counted {
+        return Outcome::double(format!("one request ran {runs} times"), causes::PROXY_RETRIES, &[other]);
+    }
+    let Some(new) = other.result() else { return Outcome::inconclusive(other) };
+    match session.evidence.source(result, new, counted) {
+        Source::OtherExecution(sign) => {
+            session.evidence.marker.take_if(|marker| marker.is_on(new));
+            Outcome::pass(format!("a new key runs: {sign}"))
+        }
+        Source::SameExecution => {
+            session.evidence.marker = None;
+            Outcome::fail("a new key got a replay", causes::KEY_IGNORED, &[first, other])
+        }
+        Source::Unknown => Outcome::without_evidence(other),
+    }
+}
+
+/// Compares a result with its replay.
+pub fn compare(result: &Response, replay: &Response, proof: &[&Exchange], markers: &[String]) -> Outcome {
+    let differs = |name: &&str| result.headers.get_all(*name) != replay.headers.get_all(*name);
+    let mut parts: Vec<_> = OF_THE_RESULT.into_iter().filter(differs).collect();
+    parts.extend((result.status != replay.status).then_some("status"));
+    parts.extend((result.body != replay.body).then_some("body"));
+    if !parts.is_empty() {
+        let detail = format!("the retry did not run, but its response differs in: {}", parts.join(", "));
+        return Outcome::fail(detail, causes::ALTERED, proof);
+    }
+    let is_expected = |name: &str| {
+        OF_THE_TRANSFER.iter().any(|start| name.starts_with(start))
+            || markers.iter().any(|marker| marker == name)
+    };
+    let names = result.headers.keys().map(|name| name.as_str());
+    let others: Vec<_> = names.filter(differs).filter(|name| !is_expected(name)).collect();
+    let outcome = Outcome::pass("the retry got the same status, content headers and bytes, and did not run");
+    if others.is_empty() {
+        outcome
+    } else {
+        outcome.noting(format!("These headers differ in the replay: {}.", others.join(", ")))
+    }
+}

@@ -1,0 +1,69 @@
+//! `other-caller` and `second-proxy`: a record is shared by all proxies, and by no other caller.
+
+use super::causes;
+use super::replay::compare;
+use super::session::{Baseline, Session};
+use crate::verify::evidence::Source;
+use crate::verify::exchange::{Response, Step};
+use crate::verify::outcome::{Outcome, Verdict};
+
+fn is_mismatch(response: &Response) -> bool {
+    response.refusal() == Some("mismatch")
+}
+
+pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
+    let (exchange, counted) = session.send_known(step).await;
+    let proof = [&baseline.first, &exchange];
+    if exchange.is(is_mismatch) {
+        return Outcome::fail(
+            "the other caller is refused because of the first one's key",
+            causes::SHARED_SCOPE,
+            &proof,
+        );
+    }
+    let Some(result) = exchange.result() else { return Outcome::inconclusive(&exchange) };
+    match session.evidence.source(&baseline.result, result, counted) {
+        Source::OtherExecution(sign) => {
+            Outcome::pass(format!("the same key runs apart for the other caller: {sign}"))
+        }
+        Source::SameExecution => {
+            Outcome::fail("the other caller got the first one's response", causes::SHARED_SCOPE, &proof)
+        }
+        Source::Unknown => Outcome::without_evidence(&exchange),
+    }
+}
+
+pub async fn second_proxy(session: &mut Session, baseline: &Baseline, steps: &[Step]) -> Outcome {
+    let mut outcome = Outcome::pass("each proxy of --also replays the first response");
+    for step in steps {
+        let found = one_proxy(session, baseline, step).await;
+        match found.verdict {
+            Verdict::Fail => return found,
+            Verdict::NotTestable => outcome = found,
+            Verdict::Pass | Verdict::Skipped => {}
+        }
+    }
+    outcome
+}
+
+async fn one_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
+    let (exchange, counted) = session.send_known(step).await;
+    let proof = [&baseline.first, &exchange];
+    let ran = |sign: &str| {
+        Outcome::double(format!("the retry ran again at the other proxy: {sign}"), causes::OWN_STORES, &proof)
+    };
+    match exchange.result() {
+        Some(replay) => match session.evidence.source(&baseline.result, replay, counted) {
+            Source::SameExecution => compare(&baseline.result, replay, &proof, &[]),
+            Source::OtherExecution(sign) => ran(&sign),
+            Source::Unknown => Outcome::without_evidence(&exchange),
+        },
+        None if counted > Some(0) => ran("--count rose"),
+        None if exchange.is(is_mismatch) => Outcome::fail(
+            "the other proxy takes the retry for another request",
+            causes::OTHER_FINGERPRINT,
+            &proof,
+        ),
+        None => Outcome::inconclusive(&exchange),
+    }
+}

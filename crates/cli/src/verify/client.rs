@@ -1,0 +1,87 @@
+//! HTTP clients that send a request once, on a connection of its own, and only where they are told to.
+
+use std::error::Error;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use reqwest::{Certificate, Client, Identity, Proxy, Url, redirect, retry};
+
+use crate::curl::{Protocol, Transfer};
+
+/// A client for the host of `url`.
+pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Client, String> {
+    // An error means that it is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut builder = Client::builder()
+        .redirect(redirect::Policy::none())
+        .retry(retry::never())
+        .no_proxy()
+        .pool_max_idle_per_host(0)
+        .timeout(timeout)
+        .user_agent(concat!("idempotency-verify/", env!("CARGO_PKG_VERSION")))
+        .tls_danger_accept_invalid_certs(transfer.is_insecure);
+    builder = match transfer.protocol {
+        Protocol::Negotiated => builder,
+        Protocol::Http1 => builder.http1_only(),
+        Protocol::Http2 => builder.http2_prior_knowledge(),
+    };
+    if let Some(proxy) = &transfer.proxy {
+        builder = builder.proxy(Proxy::all(proxy).map_err(|_| "-x: expected the URL of an HTTP proxy")?);
+    }
+    if let Some(file) = &transfer.ca_file {
+        let roots =
+            Certificate::from_pem_bundle(&read("--cacert", file)?).ok().filter(|roots| !roots.is_empty());
+        builder = builder.tls_certs_only(roots.ok_or("--cacert: expected certificates in PEM format")?);
+    } else if url.scheme() == "http" && transfer.proxy.is_none() {
+        // Otherwise a system without root certificates would be an error.
+        builder = builder.tls_certs_only([]);
+    }
+    if let Some(file) = &transfer.certificate_file {
+        let key = transfer.key_file.as_ref().map(|file| read("--key", file)).transpose()?;
+        let pem = [read("--cert", file)?, key.unwrap_or_default()].join(&b'\n');
+        let wrong = "--cert and --key: expected a certificate and a key without a password, in PEM format";
+        builder = builder.identity(Identity::from_pem(&pem).map_err(|_| wrong)?);
+    }
+    let own_host = url.host_str().unwrap_or_default();
+    for entry in &transfer.resolve {
+        let (host, port, addresses) = resolution(entry).ok_or("--resolve: expected HOST:PORT:ADDRESS")?;
+        if (host == "*" || host.eq_ignore_ascii_case(own_host)) && url.port_or_known_default() == Some(port) {
+            builder = builder.resolve_to_addrs(own_host, &addresses);
+        }
+    }
+    builder.build().map_err(describe)
+}
+
+/// The error leaves out the name, since curl lets a password follow it.
+fn read(option: &str, file: &str) -> Result<Vec<u8>, String> {
+    std::fs::read(file).map_err(|error| format!("{option}: {error}"))
+}
+
+fn resolution(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
+    let (host, rest) = entry.trim_start_matches('+').split_once(':')?;
+    let (port, addresses) = rest.split_once(':')?;
+    let port = port.parse().ok()?;
+    let address =
+        |text: &str| Some(SocketAddr::new(text.trim_matches(['[', ']']).parse::<IpAddr>().ok()?, port));
+    Some((host, port, addresses.split(',').map(address).collect::<Option<_>>()?))
+}
+
+/// The innermost cause, without the URL.
+pub fn describe(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "no response within --timeout".to_owned();
+    }
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn Error), |cause| (*cause).source());
+    causes.last().map(ToString::to_string).unwrap_or_default()
+}
+
+/// Parses the value of `--also` or `--count`.
+pub fn plain_url(text: &str) -> Result<Url, String> {
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or("expected a URL that begins with http:// or https://")?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err("expected a URL without a user or a password".to_owned());
+    }
+    Ok(url)
+}

@@ -1,0 +1,93 @@
+//! `--count`: the service's own number of executions.
+
+use std::time::Duration;
+
+use reqwest::{Client, Url};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::args::Args;
+use super::client::{client, describe, plain_url};
+use super::exchange::receive;
+use crate::curl::{Protocol, Transfer};
+
+/// How many waits a number gets to arrive, and then to come to rest.
+const ROUNDS: u32 = 4;
+const NOISY: &str = "it changes while no request is sent";
+
+pub struct Counter {
+    client: Client,
+    url: Url,
+    pointer: String,
+    wait: Duration,
+    last: u64,
+}
+
+impl Counter {
+    /// It takes from `transfer` whom to trust and how to get there, but not the client certificate.
+    pub fn new(url: &str, args: &Args, transfer: &Transfer) -> Result<Self, String> {
+        let (url, pointer) = (plain_url(url)?, args.count_pointer.clone().unwrap_or_default());
+        let transfer =
+            Transfer { certificate_file: None, protocol: Protocol::Negotiated, ..transfer.clone() };
+        Ok(Self {
+            client: client(&transfer, &url, args.timeout)?,
+            url,
+            pointer,
+            wait: args.count_wait,
+            last: 0,
+        })
+    }
+
+    async fn read(&self) -> Result<u64, String> {
+        let response = receive(self.client.get(self.url.clone()).send().await.map_err(describe)?).await?;
+        if !response.status.is_success() {
+            return Err(format!("it responds with {}", response.status));
+        }
+        let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let number = json.pointer(&self.pointer).and_then(|value| {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            text.trim_end_matches(".0").parse().ok()
+        });
+        number.ok_or_else(|| "expected a whole number, or JSON with one at --count-pointer".to_owned())
+    }
+
+    pub async fn begin(&mut self) -> Result<(), String> {
+        self.last = self.read().await?;
+        Ok(())
+    }
+
+    /// Fails if something else moves the number.
+    pub async fn expect_rest(&mut self) -> Result<(), String> {
+        if self.advance().await? == 0 { Ok(()) } else { Err(NOISY.to_owned()) }
+    }
+
+    async fn advance(&mut self) -> Result<u64, String> {
+        sleep(self.wait).await;
+        let now = self.read().await?;
+        now.checked_sub(std::mem::replace(&mut self.last, now)).ok_or_else(|| "it went down".to_owned())
+    }
+
+    /// The executions since the last call. It waits longer for the `expected` ones, and keeps to that pace from then on.
+    pub async fn rise(&mut self, expected: u64) -> Result<u64, String> {
+        let (mut rise, mut rounds) = (self.advance().await?, 1);
+        while rise < expected {
+            if rounds == ROUNDS {
+                return Err("it did not count an execution in time (see --count-wait)".to_owned());
+            }
+            rise = rise.saturating_add(self.advance().await?);
+            rounds += 1;
+        }
+        if rounds > 1 {
+            self.wait *= rounds + 1;
+        } else if rise == expected {
+            return Ok(rise);
+        }
+        for _ in 0..ROUNDS {
+            match self.advance().await? {
+                0 => return Ok(rise),
+                more => rise = rise.saturating_add(more),
+            }
+        }
+        Err(NOISY.to_owned())
+    }
+}

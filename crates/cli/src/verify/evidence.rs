@@ -1,0 +1,116 @@
+//! Tells a replay from another execution.
+
+use reqwest::header::HeaderName;
+use serde_json::Value;
+
+use super::exchange::Response;
+
+const USUAL_MARKERS: [&str; 7] = [
+    "idempotent-replayed",
+    "idempotency-replayed",
+    "idempotent-replay",
+    "x-idempotent-replayed",
+    "x-idempotency-replayed",
+    "x-idempotent-replay",
+    "x-idempotency-replay",
+];
+
+/// `--distinct`: the part of a response that differs for each execution.
+#[derive(Debug, Clone)]
+pub enum Distinct {
+    Pointer(String),
+    Header(HeaderName),
+}
+
+impl Distinct {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        if text.starts_with('/') {
+            return Ok(Self::Pointer(text.to_owned()));
+        }
+        text.parse()
+            .map(Self::Header)
+            .map_err(|_| "expected a JSON pointer such as /id, or a header's name".to_owned())
+    }
+
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Pointer(pointer) => pointer,
+            Self::Header(name) => name.as_str(),
+        }
+    }
+
+    pub fn of(&self, response: &Response) -> Option<String> {
+        match self {
+            Self::Pointer(pointer) => {
+                let json: Value = serde_json::from_slice(&response.body).ok()?;
+                json.pointer(pointer).filter(|value| !value.is_null()).map(Value::to_string)
+            }
+            Self::Header(name) => response.header(name.as_str()).map(str::to_owned),
+        }
+    }
+
+    /// `None` if either response lacks it.
+    pub fn differs(&self, one: &Response, other: &Response) -> Option<bool> {
+        Some(self.of(one)? != self.of(other)?)
+    }
+}
+
+/// A header that the replay had, and the first response did not have with that value.
+#[derive(Debug, Clone)]
+pub struct Marker {
+    pub name: String,
+    on_execution: Option<String>,
+}
+
+impl Marker {
+    pub fn names(given: Option<&HeaderName>) -> Vec<String> {
+        given.map_or_else(|| USUAL_MARKERS.map(str::to_owned).to_vec(), |name| vec![name.to_string()])
+    }
+
+    pub fn find(names: &[String], first: &Response, retry: &Response) -> Option<Self> {
+        let marker =
+            |name: &String| Self { name: name.clone(), on_execution: first.header(name).map(str::to_owned) };
+        names.iter().map(marker).find(|marker| marker.is_on(retry))
+    }
+
+    pub fn is_on(&self, response: &Response) -> bool {
+        let says_replay =
+            |value: &str| !value.eq_ignore_ascii_case("false") && self.on_execution.as_deref() != Some(value);
+        response.header(&self.name).is_some_and(says_replay)
+    }
+}
+
+/// Where a later result comes from, compared with an earlier one.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Source {
+    SameExecution,
+    /// With what shows it.
+    OtherExecution(String),
+    Unknown,
+}
+
+/// The signs in responses that have proved to work on this server.
+#[derive(Debug, Default)]
+pub struct Evidence {
+    pub distinct: Option<Distinct>,
+    pub marker: Option<Marker>,
+}
+
+impl Evidence {
+    pub fn is_marked(&self, response: &Response) -> Option<bool> {
+        self.marker.as_ref().map(|marker| marker.is_on(response))
+    }
+
+    /// `counted` is the number of executions that `--count` saw beyond the earlier one.
+    pub fn source(&self, earlier: &Response, later: &Response, counted: Option<u64>) -> Source {
+        let differs = self.distinct.as_ref().and_then(|distinct| distinct.differs(earlier, later));
+        let other = |sign: &str| Source::OtherExecution(sign.to_owned());
+        match (counted, differs, self.is_marked(later)) {
+            (Some(more @ 1..), _, _) => other(&format!("--count rose by {more}")),
+            (_, Some(true), _) => other("--distinct differs"),
+            (Some(0), _, _) | (_, Some(false), _) | (_, _, Some(true)) => Source::SameExecution,
+            (None, None, Some(false)) => other("the response has no replay marker"),
+            (None, None, None) => Source::Unknown,
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Finds and adds fields in a query, a form or JSON. All other bytes stay as they are, so no number is ever rewritten.
+
+use std::ops::Range;
+
+use percent_encoding::percent_decode;
+
+/// The field that makes a request differ. No service knows it, so a request that runs with it does what the original does.
+pub const PROBE: &str = "verify_probe";
+
+/// A name with a string or a number.
+pub struct Field {
+    pub name: String,
+    /// The place of the value, without its quotes.
+    pub value: Range<usize>,
+}
+
+/// The fields of a query or a form.
+pub fn of_form(form: &[u8]) -> Vec<Field> {
+    let (mut fields, mut start) = (Vec::new(), 0);
+    for pair in form.split(|byte| *byte == b'&') {
+        let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default();
+        if name.len() < pair.len() {
+            let value = start + name.len() + 1..start + pair.len();
+            fields.push(Field { name: percent_decode(name).decode_utf8_lossy().into_owned(), value });
+        }
+        start += pair.len() + 1;
+    }
+    fields
+}
+
+/// The members of valid JSON, at any depth.
+fn of_json(json: &[u8]) -> Vec<Field> {
+    let (mut fields, mut at, mut previous, mut name) = (Vec::new(), 0, 0..0, None);
+    while let Some(&byte) = json.get(at) {
+        let start = at;
+        at += 1;
+        let value = match byte {
+            b'"' => {
+                while let Some(&inner) = json.get(at).filter(|inner| **inner != b'"') {
+                    at += if inner == b'\\' { 2 } else { 1 };
+                }
+                at += 1;
+                start + 1..at - 1
+            }
+            b'-' | b'0'..=b'9' => {
+                at += json.iter().skip(at).take_while(|next| b"0123456789.eE+-".contains(next)).count();
+                start..at
+            }
+            b':' => {
+                name = Some(text_at(json, &previous));
+                continue;
+            }
+            _ => {
+                name = name.filter(|_| byte.is_ascii_whitespace());
+                continue;
+            }
+        };
+        previous = value.clone();
+        fields.extend(name.take().map(|name| Field { name, value }));
+    }
+    fields
+}
+
+pub fn text_at(bytes: &[u8], place: &Range<usize>) -> String {
+    String::from_utf8_lossy(bytes.get(place.clone()).unwrap_or_default()).into_owned()
+}
+
+/// How a body is written.
+#[derive(Debug, Clone, Copy)]
+pub enum Syntax {
+    Json,
+    Form,
+    Opaque,
+}
+
+impl Syntax {
+    /// The content decides first, because `curl -d` calls JSON a form.
+    pub fn of(body: &[u8], content_type: &[u8]) -> Self {
+        if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok() {
+            Self::Json
+        } else if content_type.starts_with(b"application/x-www-form-urlencoded")
+            && body.contains(&b'=')
+            && !body.starts_with(b"<")
+        {
+            Self::Form
+        } else {
+            Self::Opaque
+        }
+    }
+
+    pub fn fields(self, body: &[u8]) -> Vec<Field> {
+        match self {
+            Self::Json => of_json(body),
+            Self::Form => of_form(body),
+            Self::Opaque => Vec::new(),
+        }
+    }
+
+    /// The body with [`PROBE`], if it has a place for a field. An item more in a list could be a payment more.
+    pub fn with_probe(self, body: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Json => {
+                let open = body.trim_ascii_end().strip_suffix(b"}")?;
+                let comma = if open.trim_ascii() == b"{" { "" } else { "," };
+                Some([open, format!("{comma}\"{PROBE}\":\"1\"}}").as_bytes()].concat())
+            }
+            Self::Form => Some([body, format!("&{PROBE}=1").as_bytes()].concat()),
+            Self::Opaque => None,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Fresh keys in the format of the user's own.
+
+/// Longer than any limit that a server is known to have.
+const MALFORMED_LENGTH: usize = 1100;
+const UUID: &str = "xxxxxxxx-xxxx-4xxx-axxx-xxxxxxxxxxxx";
+
+/// A key's form: fixed text around a random part.
+#[derive(Debug)]
+pub struct Format {
+    before: String,
+    /// `x` stands for a hexadecimal digit, and `n` for a decimal one.
+    pattern: String,
+    after: String,
+}
+
+impl Format {
+    /// The format of `own`; a UUID if that is empty. The random part is long enough never to meet a real key.
+    pub fn of(own: &str) -> Self {
+        let bare = own.trim_matches('"');
+        let quote = if bare.len() < own.len() { "\"" } else { "" };
+        let is_uuid = |text: &str| {
+            let fits = |(letter, form): (u8, u8)| {
+                if form == b'-' { letter == form } else { letter.is_ascii_hexdigit() }
+            };
+            text.bytes().zip(UUID.bytes()).all(fits)
+        };
+        let uuid = (0..bare.len()).filter_map(|at| bare.get(at..at + UUID.len())).find(|text| is_uuid(text));
+        let (before, pattern, after) = if let Some((before, after)) =
+            uuid.and_then(|uuid| bare.split_once(uuid))
+        {
+            (before, UUID.to_owned(), after)
+        } else if bare.is_empty() {
+            ("", UUID.to_owned(), "")
+        } else if bare.bytes().all(|byte| byte.is_ascii_digit()) {
+            ("", "n".repeat(bare.len().max(18)), "")
+        } else {
+            let word = bare.split_inclusive(['-', '_', ':']).next().unwrap_or_default();
+            let is_prefix = word.len() < bare.len() && !word.contains(|letter: char| letter.is_ascii_digit());
+            let prefix = if is_prefix { word } else { "" };
+            (prefix, "x".repeat((bare.len() - prefix.len()).max(20)), "")
+        };
+        Self { before: format!("{quote}{before}"), pattern, after: format!("{after}{quote}") }
+    }
+
+    pub fn fresh(&self) -> Result<String, String> {
+        self.fill(&self.pattern)
+    }
+
+    /// A fresh key that is too long.
+    pub fn malformed(&self) -> Result<String, String> {
+        self.fill(&format!("{:1<MALFORMED_LENGTH$}", self.pattern))
+    }
+
+    fn fill(&self, pattern: &str) -> Result<String, String> {
+        let mut random = vec![0; pattern.len()];
+        let source = rustls::crypto::ring::default_provider().secure_random;
+        source.fill(&mut random).map_err(|_| "the system gives no random numbers")?;
+        let digits = pattern.chars().zip(random).map(|(form, byte)| match form {
+            'x' => format!("{:x}", byte % 16),
+            // Without zeros, since a JSON number can't begin with one.
+            'n' => (1 + byte % 9).to_string(),
+            fixed => fixed.to_string(),
+        });
+        Ok(format!("{}{}{}", self.before, digits.collect::<String>(), self.after))
+    }
+}

@@ -1,0 +1,188 @@
+//! Every request that a run may send. The checks send only these, so the stated bound and `--dry-run` hold.
+
+use reqwest::header::HeaderMap;
+
+use super::args::Args;
+use super::exchange::Step;
+use super::outcome::{Check, Outcome};
+use super::request::{Request, Template, header_map};
+use crate::curl::{self, Given};
+
+pub struct Plan {
+    pub first: Step,
+    pub retry: Step,
+    pub new_key: Step,
+    /// The checks after `retry` and `new-key`.
+    pub later: Vec<(Check, Task)>,
+}
+
+/// What a check sends.
+pub enum Task {
+    /// A changed request with the first one's key, and the same with a new key.
+    Mismatch {
+        changed: Step,
+        control: Step,
+    },
+    MissingKey(Step),
+    MalformedKey(Step),
+    OtherCaller(Step),
+    SecondProxy(Vec<Step>),
+    HangUp {
+        abandoned: Step,
+        retry: Step,
+    },
+    Race(Step),
+    ServerError(Step),
+    Nothing(Outcome),
+}
+
+impl Task {
+    pub fn steps(&self) -> Vec<&Step> {
+        match self {
+            Self::Mismatch { changed: one, control: other }
+            | Self::HangUp { abandoned: one, retry: other } => vec![one, other],
+            Self::MissingKey(step)
+            | Self::MalformedKey(step)
+            | Self::OtherCaller(step)
+            | Self::Race(step)
+            | Self::ServerError(step) => vec![step],
+            Self::SecondProxy(steps) => steps.iter().collect(),
+            Self::Nothing(_) => Vec::new(),
+        }
+    }
+}
+
+fn once(label: &'static str, request: Request) -> Step {
+    Step { label, times: 1, request }
+}
+
+fn skipped(why: &str) -> Task {
+    Task::Nothing(Outcome::skipped(why))
+}
+
+impl Plan {
+    pub fn new(template: &Template, args: &Args) -> Result<Self, String> {
+        if args.skip.contains(&Check::Retry) || args.skip.contains(&Check::NewKey) {
+            return Err("--skip: the other checks need retry and new-key".to_owned());
+        }
+        let fresh = || template.with_fresh_key();
+        let (first, abandoned) = (fresh()?, fresh()?);
+        let mismatch = |label, changed, control| Task::Mismatch {
+            changed: once(label, changed),
+            control: once("changed request with a new key", control),
+        };
+        let other_body = match first.with_other_body().zip(fresh()?.with_other_body()) {
+            Some((changed, control)) => mismatch("request with a field added to its body", changed, control),
+            None => Task::Nothing(Outcome::not_testable(
+                "only a JSON object or a form can be changed without harm",
+            )),
+        };
+        let other_query = mismatch(
+            "request with a parameter added to its query",
+            first.with_other_query(),
+            fresh()?.with_other_query(),
+        );
+        let missing_key = match template.without_key() {
+            Some(request) => Task::MissingKey(once("request without a key", request)),
+            None => {
+                Task::Nothing(Outcome::not_testable("the key is in a field, and only a header is left out"))
+            }
+        };
+        let malformed = template.with_key(template.key_format.malformed()?)?;
+        let hang_up = Task::HangUp {
+            abandoned: once("request whose client hangs up", abandoned.clone()),
+            retry: once("retry after the hang-up", abandoned),
+        };
+        let mut later = vec![
+            (Check::OtherBody, other_body),
+            (Check::OtherQuery, other_query),
+            (Check::MissingKey, missing_key),
+            (
+                Check::MalformedKey,
+                Task::MalformedKey(Step { times: 2, ..once("request with an overlong key", malformed) }),
+            ),
+            (Check::OtherCaller, other_caller(&first, args).map_err(|why| format!("--other-caller: {why}"))?),
+            (
+                Check::SecondProxy,
+                second_proxy(template, &first, args).map_err(|why| format!("--also: {why}"))?,
+            ),
+            (Check::HangUp, hang_up),
+            (
+                Check::Race,
+                Task::Race(Step { times: args.concurrency.into(), ..once("request of the race", fresh()?) }),
+            ),
+            (Check::ServerError, server_error(args).map_err(|why| format!("--failing: {why}"))?),
+        ];
+        for (_, task) in later.iter_mut().filter(|(check, _)| args.skip.contains(check)) {
+            *task = skipped("left out by --skip");
+        }
+        let new_key = once("request with a new key", fresh()?);
+        Ok(Self { retry: once("retry", first.clone()), first: once("first request", first), new_key, later })
+    }
+
+    /// Each check with its requests, or with the reason why it has none.
+    pub fn checks(&self) -> Vec<(Check, Vec<&Step>, Option<&str>)> {
+        let mut checks = vec![
+            (Check::Retry, vec![&self.first, &self.retry], None),
+            (Check::NewKey, vec![&self.new_key], None),
+        ];
+        for (check, task) in &self.later {
+            let reason = if let Task::Nothing(outcome) = task { Some(outcome.detail.as_str()) } else { None };
+            checks.push((*check, task.steps(), reason));
+        }
+        checks
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.checks().into_iter().flat_map(|(_, steps, _)| steps)
+    }
+
+    /// Assumes that every request runs.
+    pub fn most_executions(&self) -> usize {
+        self.steps().map(|step| step.times).sum()
+    }
+}
+
+fn other_caller(first: &Request, args: &Args) -> Result<Task, String> {
+    if args.other_caller.is_empty() {
+        return Ok(skipped("needs --other-caller"));
+    }
+    let mut given = Given::default();
+    for value in &args.other_caller {
+        for line in
+            String::from_utf8_lossy(&curl::content(value)?).lines().filter(|line| !line.trim().is_empty())
+        {
+            given.header(line).ok_or("expected 'name: value'")?;
+        }
+    }
+    let headers: HeaderMap = header_map(&given.headers)?;
+    if headers.iter().any(|(name, _)| {
+        first
+            .headers
+            .get(name)
+            .and_then(|own| own.to_str().ok())
+            .is_some_and(|own| Some(own) == first.key.as_deref())
+    }) {
+        return Err("the other caller must use the same key".to_owned());
+    }
+    let request = first.with_headers(headers);
+    if request.headers == first.headers {
+        return Err("this is the caller of --curl; expected another one".to_owned());
+    }
+    Ok(Task::OtherCaller(once("other caller's request", request)))
+}
+
+fn second_proxy(template: &Template, first: &Request, args: &Args) -> Result<Task, String> {
+    if args.also.is_empty() {
+        return Ok(skipped("needs --also"));
+    }
+    let step = |address: &String| {
+        Ok(once("retry at another proxy", template.through(first, address, args.timeout)?))
+    };
+    args.also.iter().map(step).collect::<Result<_, _>>().map(Task::SecondProxy)
+}
+
+fn server_error(args: &Args) -> Result<Task, String> {
+    let Some(command) = &args.failing else { return Ok(skipped("needs --failing and --count")) };
+    Ok(Task::ServerError(once("failing request", Template::new(command, args)?.with_fresh_key()?)))
+}

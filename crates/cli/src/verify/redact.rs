@@ -1,0 +1,191 @@
+//! Requests and responses as they may be shown.
+//!
+//! No name tells for sure whether a value is a credential, so only values that are known to be harmless are shown.
+
+use std::cmp::Reverse;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use percent_encoding::percent_decode_str;
+use reqwest::header::HeaderValue;
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+
+use super::evidence::Distinct;
+use super::exchange::{Exchange, Response};
+use super::fields::{self, PROBE};
+use super::request::Request;
+
+const HIDDEN: &str = "***";
+const HARMLESS: [&str; 12] = [
+    "accept",
+    "accept-encoding",
+    "content-type",
+    "content-language",
+    "host",
+    "user-agent",
+    "server",
+    "retry-after",
+    "etag",
+    "last-modified",
+    "x-idempotency-refusal",
+    "idempotency-protection",
+];
+const SENSITIVE: [&str; 9] =
+    ["secret", "token", "pass", "key", "auth", "cookie", "session", "signature", "card"];
+/// Shorter texts occur everywhere by chance.
+const SHORTEST_SECRET: usize = 4;
+const LONGEST_SHOWN: usize = 240;
+
+#[derive(Serialize)]
+pub struct ShownRequest {
+    pub method: String,
+    pub url: String,
+    pub headers: Vec<(String, String)>,
+    pub body: String,
+}
+
+#[derive(Serialize)]
+pub struct ShownResponse {
+    pub version: String,
+    pub status: u16,
+    pub headers: Vec<(String, String)>,
+    pub body: String,
+    pub distinct: Option<String>,
+}
+
+#[derive(Serialize)]
+pub struct ShownExchange {
+    pub label: &'static str,
+    pub request: ShownRequest,
+    pub response: Option<ShownResponse>,
+    pub error: Option<String>,
+}
+
+pub struct Redactor {
+    /// What a server must not get into the output by repeating it. The longest come first.
+    secrets: Vec<String>,
+    markers: Vec<String>,
+    distinct: Option<Distinct>,
+}
+
+impl Redactor {
+    pub fn new<'a>(
+        requests: impl Iterator<Item = &'a Request>,
+        markers: &[String],
+        distinct: Option<&Distinct>,
+    ) -> Self {
+        let mut secrets: Vec<_> = requests.flat_map(secrets_of).collect();
+        secrets.retain(|secret| secret.len() >= SHORTEST_SECRET);
+        secrets.sort_by(|one, other| (Reverse(one.len()), one).cmp(&(Reverse(other.len()), other)));
+        secrets.dedup();
+        Self { secrets, markers: markers.to_vec(), distinct: distinct.cloned() }
+    }
+
+    /// Text from a server: without secrets, without control characters, and short.
+    fn clean(&self, text: &str) -> String {
+        let text = self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN));
+        shorten(&text.replace(char::is_control, " "), LONGEST_SHOWN)
+    }
+
+    pub fn exchange(&self, exchange: &Exchange) -> ShownExchange {
+        ShownExchange {
+            label: exchange.step.label,
+            request: request(&exchange.step.request),
+            response: exchange.response.as_ref().ok().map(|response| self.response(response)),
+            error: exchange.response.as_ref().err().map(|error| self.clean(error)),
+        }
+    }
+
+    fn response(&self, response: &Response) -> ShownResponse {
+        let headers = response.headers.iter().filter_map(|(name, value)| {
+            let (name, value) = (name.as_str(), text(value));
+            let shown = if name.ends_with("location") {
+                value.split(['?', '#']).next().filter(|place| !place.contains('@')).unwrap_or(HIDDEN)
+            } else if HARMLESS.contains(&name) || self.markers.iter().any(|marker| marker == name) {
+                &value
+            } else {
+                return None;
+            };
+            Some((name.to_owned(), self.clean(shown)))
+        });
+        // A result may hold new credentials, such as a client secret.
+        let is_error = response.status.as_u16() >= 400 && !response.body.is_empty();
+        let body = if is_error {
+            self.clean(&String::from_utf8_lossy(&response.body))
+        } else {
+            digest(&response.body)
+        };
+        let distinct = self.distinct.as_ref().and_then(|distinct| {
+            let value = distinct.of(response)?;
+            let is_hidden = is_sensitive(distinct.name()) || value.starts_with(['{', '[']);
+            Some(format!(
+                "{} = {}",
+                distinct.name(),
+                if is_hidden { digest(value.as_bytes()) } else { self.clean(&value) }
+            ))
+        });
+        let (version, status) = (format!("{:?}", response.version), response.status.as_u16());
+        ShownResponse { version, status, headers: headers.collect(), body, distinct }
+    }
+}
+
+/// The keys are shown: they were made for this run, and find its executions in the service.
+pub fn request(request: &Request) -> ShownRequest {
+    let shown = |value: &str, is_harmless: bool| {
+        if is_harmless || request.key.as_deref() == Some(value) {
+            shorten(value, 80)
+        } else {
+            HIDDEN.to_owned()
+        }
+    };
+    let mut url = format!("{}{}", request.url.origin().ascii_serialization(), request.url.path());
+    for (at, pair) in request.url.query().into_iter().flat_map(|query| query.split('&')).enumerate() {
+        url.push(if at == 0 { '?' } else { '&' });
+        url += &pair
+            .split_once('=')
+            .map_or(HIDDEN.to_owned(), |(name, value)| format!("{name}={}", shown(value, name == PROBE)));
+    }
+    let headers = request
+        .headers
+        .iter()
+        .map(|(name, value)| (name.to_string(), shown(&text(value), HARMLESS.contains(&name.as_str()))));
+    // No digest: one of a short body would give away a password in it.
+    let body = format!("{} bytes", request.body.len());
+    ShownRequest { method: request.method.to_string(), url, headers: headers.collect(), body }
+}
+
+fn secrets_of(request: &Request) -> Vec<String> {
+    let headers = request.headers.iter().filter(|(name, _)| !HARMLESS.contains(&name.as_str()));
+    let mut values: Vec<_> = headers.map(|(_, value)| text(value)).collect();
+    let query = request.url.query().unwrap_or_default().split('&');
+    values.extend(query.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value).to_owned()));
+    let in_body =
+        request.syntax().fields(&request.body).into_iter().filter(|field| is_sensitive(&field.name));
+    values.extend(in_body.map(|field| fields::text_at(&request.body, &field.value)));
+    values.retain(|value| Some(value) != request.key.as_ref());
+    let basic = values.iter().filter_map(|value| BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok());
+    values.extend(basic.map(|user| String::from_utf8_lossy(&user).into_owned()).collect::<Vec<_>>());
+    let parts =
+        values.iter().flat_map(|value| value.split([' ', ';', ',', '=', ':', '"']).chain([value.as_str()]));
+    let spellings = |part: &str| {
+        [part.to_owned(), percent_decode_str(part).decode_utf8_lossy().into_owned(), part.replace('/', "\\/")]
+    };
+    parts.flat_map(spellings).collect()
+}
+
+fn is_sensitive(name: &str) -> bool {
+    SENSITIVE.iter().any(|word| name.to_ascii_lowercase().contains(word))
+}
+
+fn text(value: &HeaderValue) -> String {
+    String::from_utf8_lossy(value.as_bytes()).into_owned()
+}
+
+fn digest(bytes: &[u8]) -> String {
+    format!("{} bytes, SHA-256 {}", bytes.len(), shorten(&hex::encode(Sha256::digest(bytes)), 12))
+}
+
+fn shorten(text: &str, letters: usize) -> String {
+    let end = text.char_indices().nth(letters).and_then(|(at, _)| text.get(..at));
+    end.map_or_else(|| text.to_owned(), |start| format!("{start}…"))
+}

@@ -1,0 +1,208 @@
+//! The user's request, and the variations of it that the checks send.
+
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hyper::body::Bytes;
+use percent_encoding::percent_decode_str;
+use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
+use reqwest::{Client, Method, Url};
+
+use super::args::Args;
+use super::client::{client, plain_url};
+use super::fields::{self, Field, PROBE, Syntax};
+use super::key::Format;
+use crate::curl::{self, Curl, Protocol, Transfer};
+
+/// Headers that belong to one connection or one body; the client sets its own.
+const OF_THE_TRANSFER: [&str; 5] = ["content-length", "transfer-encoding", "connection", "expect", "te"];
+
+/// A request that is ready to be sent.
+#[derive(Clone)]
+pub struct Request {
+    pub client: Client,
+    pub method: Method,
+    pub url: Url,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+    /// The key that was made for it.
+    pub key: Option<String>,
+}
+
+impl Request {
+    pub fn syntax(&self) -> Syntax {
+        let content_type = self.headers.get(header::CONTENT_TYPE);
+        Syntax::of(&self.body, content_type.map(HeaderValue::as_bytes).unwrap_or_default())
+    }
+
+    pub fn query(&self) -> &[u8] {
+        self.url.query().unwrap_or_default().as_bytes()
+    }
+
+    pub fn with_other_body(&self) -> Option<Self> {
+        Some(Self { body: self.syntax().with_probe(&self.body)?.into(), ..self.clone() })
+    }
+
+    pub fn with_other_query(&self) -> Self {
+        let mut request = self.clone();
+        request.url.query_pairs_mut().append_pair(PROBE, "1");
+        request
+    }
+
+    /// The request with `headers` in place of its own of those names.
+    pub fn with_headers(&self, headers: HeaderMap) -> Self {
+        let mut request = self.clone();
+        request.headers.extend(headers);
+        request
+    }
+}
+
+/// The user's request. It is private because it still has the user's key, which may belong to a real operation.
+pub struct Template {
+    request: Request,
+    pub transfer: Transfer,
+    pub key_format: Format,
+    key_headers: Vec<HeaderName>,
+    key_in_query: Vec<Field>,
+    key_in_body: Vec<Field>,
+}
+
+impl Template {
+    /// `command` is a curl command line, or `@FILE`.
+    pub fn new(command: &str, args: &Args) -> Result<Self, String> {
+        let (request, transfer) = parse(command, args.timeout)?;
+        let is_key = |name: &str| name.to_ascii_lowercase().contains("idempoten");
+        let keys_among = |mut fields: Vec<Field>| {
+            fields.retain(|field| is_key(&field.name) || args.key_field.as_ref() == Some(&field.name));
+            fields
+        };
+        let key_in_query = keys_among(fields::of_form(request.query()));
+        let key_in_body = keys_among(request.syntax().fields(&request.body));
+        let has_field = !key_in_query.is_empty() || !key_in_body.is_empty();
+        if args.key_field.is_some() && !has_field {
+            return Err(
+                "the request has no query parameter, form field or JSON member that --key-field names"
+                    .to_owned(),
+            );
+        }
+        let named =
+            request.headers.keys().filter(|name| is_key(name.as_str()) && name.as_str().ends_with("key"));
+        let mut key_headers: Vec<_> = args.key_header.iter().chain(named).cloned().collect();
+        if key_headers.is_empty() && !has_field {
+            key_headers.push(HeaderName::from_static("idempotency-key"));
+        }
+        let in_header = key_headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
+        let own = (key_in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
+            .or_else(|| key_in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
+            .or(in_header.map(str::to_owned));
+        let key_format = Format::of(&own.unwrap_or_default());
+        Ok(Self { request, transfer, key_format, key_headers, key_in_query, key_in_body })
+    }
+
+    pub fn with_fresh_key(&self) -> Result<Request, String> {
+        self.with_key(self.key_format.fresh()?)
+    }
+
+    pub fn with_key(&self, key: String) -> Result<Request, String> {
+        let mut request = self.request.clone();
+        for name in &self.key_headers {
+            request
+                .headers
+                .insert(name, HeaderValue::from_str(&key).map_err(|_| "the key is no header value")?);
+        }
+        let replaced = |bytes: &[u8], fields: &[Field]| {
+            let mut bytes = bytes.to_vec();
+            for field in fields.iter().rev() {
+                bytes.splice(field.value.clone(), key.bytes());
+            }
+            bytes
+        };
+        request.body = replaced(&request.body, &self.key_in_body).into();
+        if !self.key_in_query.is_empty() {
+            let query = replaced(request.query(), &self.key_in_query);
+            request.url.set_query(Some(&String::from_utf8_lossy(&query)));
+        }
+        Ok(Request { key: Some(key), ..request })
+    }
+
+    /// `None` if the key is in a field.
+    pub fn without_key(&self) -> Option<Request> {
+        let mut request = self.request.clone();
+        for name in &self.key_headers {
+            request.headers.remove(name);
+        }
+        (self.key_in_query.is_empty() && self.key_in_body.is_empty()).then_some(request)
+    }
+
+    /// `request` for the proxy at `address`. It keeps its host, which routes and fingerprints depend on.
+    pub fn through(&self, request: &Request, address: &str, timeout: Duration) -> Result<Request, String> {
+        let mut url = plain_url(address)?;
+        if url.query().is_some() || !["/", request.url.path()].contains(&url.path()) {
+            return Err("expected only a scheme, a host and a port; the path is that of --curl".to_owned());
+        }
+        if url.origin() == request.url.origin() {
+            return Err("this is the address of --curl; expected that of another proxy".to_owned());
+        }
+        url.set_path(request.url.path());
+        url.set_query(request.url.query());
+        let mut headers = request.headers.clone();
+        let host = HeaderValue::from_str(request.url.authority()).map_err(|error| error.to_string())?;
+        headers.entry(header::HOST).or_insert(host);
+        let transfer = Transfer { protocol: Protocol::Http1, ..self.transfer.clone() };
+        Ok(Request { client: client(&transfer, &url, timeout)?, url, headers, ..request.clone() })
+    }
+}
+
+fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
+    let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
+    let Curl { request: mut given, mut transfer, not_understood } = Curl::parse(&line)?;
+    if let Some(part) = not_understood.first() {
+        return Err(format!("not understood, and it may change the request: {part}"));
+    }
+    let url = Url::parse(&format!("{}://{}{}", given.scheme, given.authority, given.path));
+    let mut url = url.map_err(|error| format!("the URL is wrong: {error}"))?;
+    if !url.username().is_empty() || url.password().is_some() {
+        let user = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let user = BASE64_STANDARD.encode(percent_decode_str(&user).collect::<Vec<_>>());
+        given.default_header("authorization", &format!("Basic {user}"));
+        // They fail only for a URL without a host.
+        let _ = (url.set_username(""), url.set_password(None));
+    }
+    let url = plain_url(url.as_str())?;
+    let method = Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;
+    if method.is_safe() {
+        return Err(format!(
+            "this is a {method}, which needs no key: give a body with -d, or a method with -X"
+        ));
+    }
+    let mut headers = header_map(&given.headers)?;
+    // Responses are compared decoded, and gzip is the coding that can be decoded here.
+    if transfer.is_compressed || headers.contains_key(header::ACCEPT_ENCODING) {
+        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    // Over HTTP/2, the client takes the authority from the URL alone.
+    if headers.contains_key(header::HOST) {
+        if transfer.protocol == Protocol::Http2 {
+            return Err(
+                "with --http2-prior-knowledge, put the host into the URL and use --resolve".to_owned()
+            );
+        }
+        transfer.protocol = Protocol::Http1;
+    }
+    let client = client(&transfer, &url, timeout)?;
+    Ok((Request { client, method, url, headers, body: given.body.into(), key: None }, transfer))
+}
+
+/// Like curl, it sends no header that is given without a value.
+pub fn header_map(lines: &[(String, String)]) -> Result<HeaderMap, String> {
+    let sent =
+        lines.iter().filter(|(name, value)| !value.is_empty() && !OF_THE_TRANSFER.contains(&name.as_str()));
+    sent.map(|(name, value)| {
+        let name =
+            HeaderName::try_from(name).map_err(|_| "a header's name has a character that is not allowed")?;
+        let value =
+            HeaderValue::try_from(value).map_err(|_| format!("the header {name} has a control character"))?;
+        Ok((name, value))
+    })
+    .collect()
+}
