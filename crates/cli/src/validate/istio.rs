@@ -1,19 +1,19 @@
-//! Reads which traffic a resource of Istio selects, and finds those that Istio never inserts.
+//! Reads which traffic a resource of Istio selects, and finds patches that Istio never applies.
 
 use std::collections::BTreeSet;
 
 use super::Report;
-use crate::manifest::{Filter, Host, Manifest, Node, Placed};
+use crate::manifest::{Manifest, Node, Placed};
 
 /// Resources in this namespace apply to all others.
 pub const ROOT_NAMESPACE: &str = "istio-system";
 
 /// The workloads and listeners of a `WasmPlugin`, `TrafficExtension` or `EnvoyFilter`.
 pub struct Selection<'m> {
-    namespace: &'m str,
-    labels: BTreeSet<(&'m str, &'m str)>,
+    pub namespace: &'m str,
+    pub labels: BTreeSet<(&'m str, &'m str)>,
     /// The kind and the name of each target.
-    targets: BTreeSet<(&'m str, &'m str)>,
+    pub targets: BTreeSet<(&'m str, &'m str)>,
     /// The mode and the port of each kind of listener; `None` stands for all.
     listeners: Vec<(Option<&'m str>, Option<u64>)>,
 }
@@ -97,57 +97,13 @@ impl<'m> Selection<'m> {
         self.namespace == other.namespace || is_everywhere || is_left_open
     }
 
-    fn has_only(&self, mode: &str) -> bool {
+    pub fn has_only(&self, mode: &str) -> bool {
         self.listeners.iter().all(|(own, _)| *own == Some(mode))
     }
-
-    fn proxy(&self, manifest: &Manifest) -> Proxy {
-        let of_label = |&(name, value): &(&str, &str)| match name {
-            "istio" => value.contains("gateway") || value.contains("ingress"),
-            "app" | "app.kubernetes.io/name" => {
-                value.starts_with("istio-") && (value.contains("gateway") || value.contains("ingress"))
-            }
-            // A waypoint has these too, and ignores selectors.
-            _ => matches!(name, "gateway.networking.k8s.io/gateway-name" | "istio.io/gateway-name"),
-        };
-        let is_its_gateway = |gateway: &Placed| {
-            let selector = pairs(gateway.node.at(&["spec", "selector"]));
-            !selector.is_empty() && selector.is_subset(&self.labels)
-        };
-        if self.labels.iter().any(of_label) || manifest.of_kind("Gateway").any(is_its_gateway) {
-            return Proxy::Gateway;
-        }
-        let of_target = |&(kind, name): &(&str, &str)| {
-            if kind != "Gateway" {
-                return Proxy::Waypoint;
-            }
-            let gateway = manifest.of_kind("Gateway").find(|gateway| gateway.identity().0 == name);
-            match gateway.and_then(|gateway| gateway.node.at(&["spec", "gatewayClassName"])?.text()) {
-                Some(class) if class.contains("waypoint") => Proxy::Waypoint,
-                Some(_) => Proxy::Gateway,
-                None => Proxy::GatewayOrWaypoint,
-            }
-        };
-        self.targets.iter().map(of_target).min().unwrap_or(Proxy::Sidecar)
-    }
-}
-
-/// The kind of proxy that a resource is for, as far as the file shows it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Proxy {
-    Gateway,
-    GatewayOrWaypoint,
-    Waypoint,
-    Sidecar,
 }
 
 pub fn check(manifest: &Manifest, report: &mut Report) {
-    for instance in manifest.filters.iter().chain(&manifest.readers).filter(|it| it.host == Host::Istio) {
-        if let Some(resource) = manifest.resource_of(instance) {
-            check_mode(manifest, instance, resource, report);
-        }
-    }
-    for resource in manifest.of_kind("EnvoyFilter").filter(|resource| has_module(manifest, resource)) {
+    for resource in envoy_filters(manifest) {
         let patches = resource.node.list_at(&["spec", "configPatches"]).iter();
         let contexts = patches.filter_map(|patch| patch.at(&["match", "context"]));
         for context in contexts.filter(|context| context.text() == Some("WAYPOINT")) {
@@ -161,71 +117,25 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
     }
 }
 
-/// Whether an `EnvoyFilter` configures a filter or a reader, or inserts one that Envoy discovers.
-fn has_module(manifest: &Manifest, resource: &Placed) -> bool {
-    let patches = resource.node.list_at(&["spec", "configPatches"]);
-    manifest.filters.iter().chain(&manifest.readers).any(|instance| {
+/// The `EnvoyFilter`s that configure a filter or a reader, or insert one that Envoy discovers.
+fn envoy_filters(manifest: &Manifest) -> impl Iterator<Item = &Placed> {
+    let instances = || manifest.filters.iter().chain(&manifest.readers);
+    let paths: BTreeSet<&str> =
+        instances().filter_map(|it| Some(manifest.resource_of(it)?.path.as_str())).collect();
+    let names: BTreeSet<&str> = instances().map(|it| it.name.as_str()).collect();
+    manifest.of_kind("EnvoyFilter").filter(move |resource| {
         let discovers = |entry: &Node| {
-            entry.get("config_discovery").is_some() && entry.text_of("name") == Some(&instance.name)
+            entry.get("config_discovery").is_some()
+                && entry.text_of("name").is_some_and(|it| names.contains(it))
         };
-        manifest.resource_of(instance).is_some_and(|own| own.path == resource.path)
-            || patches.iter().filter_map(|patch| patch.at(&["patch", "value"])).any(discovers)
+        let patches = resource.node.list_at(&["spec", "configPatches"]).iter();
+        paths.contains(resource.path.as_str())
+            || patches.filter_map(|it| it.at(&["patch", "value"])).any(discovers)
     })
 }
 
-/// Whether the filter is only in the sidecar of the service, behind the retries of its clients' proxies.
-pub fn is_in_servers_sidecar(manifest: &Manifest, filter: &Filter) -> bool {
-    let Some(resource) = manifest.resource_of(filter) else { return false };
-    let selection = Selection::of(resource);
-    let is_inbound =
-        |patch: &Node| patch.at(&["match", "context"]).and_then(Node::text) == Some("SIDECAR_INBOUND");
-    let patches = resource.node.list_at(&["spec", "configPatches"]).iter();
-    let mut insertions = patches.filter(|patch| patch.text_of("applyTo") == Some("HTTP_FILTER")).peekable();
-    let is_server =
-        selection.has_only("SERVER") || (insertions.peek().is_some() && insertions.all(is_inbound));
-    is_server && selection.proxy(manifest) == Proxy::Sidecar
-}
-
-/// Istio counts the listeners of a gateway as CLIENT, and those of a waypoint as SERVER.
-fn check_mode(manifest: &Manifest, instance: &Filter, resource: &Placed, report: &mut Report) {
-    const CODE: &str = "not-inserted";
-    const ADVICE: &str = "remove match: only a sidecar needs mode: SERVER";
-    if instance.settings.text_of("type") == Some("NETWORK") {
-        let at = (instance.path.as_str(), instance.settings.line_at(&["type"]));
-        report.error(
-            CODE,
-            at,
-            "with type: NETWORK, the module is in no chain of HTTP filters",
-            "set type: HTTP",
-        );
-    }
-    let selection = Selection::of(resource);
-    let first = resource.node.list_at(&["spec", "match"]).first();
-    let at = (instance.path.as_str(), first.map_or(0, |entry| entry.line_at(&["mode"])));
-    match selection.proxy(manifest) {
-        Proxy::Gateway if selection.has_only("SERVER") => report.error(
-            CODE,
-            at,
-            "Istio counts a gateway as CLIENT, so with mode: SERVER it never inserts the module, and requests run unprotected",
-            ADVICE,
-        ),
-        Proxy::Waypoint if selection.has_only("CLIENT") => report.error(
-            CODE,
-            at,
-            "Istio counts a waypoint as SERVER, so with mode: CLIENT it never inserts the module, and requests run unprotected",
-            ADVICE,
-        ),
-        Proxy::GatewayOrWaypoint if selection.has_only("SERVER") => report.warn(
-            CODE,
-            at,
-            "with mode: SERVER, Istio inserts the module only if the Gateway is a waypoint, and the Gateway is not in this file",
-            ADVICE,
-        ),
-        Proxy::Gateway | Proxy::GatewayOrWaypoint | Proxy::Waypoint | Proxy::Sidecar => {}
-    }
-}
-
-fn pairs(labels: Option<&Node>) -> BTreeSet<(&str, &str)> {
+/// The names and values of labels.
+pub fn pairs(labels: Option<&Node>) -> BTreeSet<(&str, &str)> {
     let labels = labels.map_or(&[][..], Node::members).iter();
     labels.map(|(name, value)| (name.as_str(), value.text().unwrap_or_default())).collect()
 }

@@ -6,22 +6,18 @@ use std::num::NonZeroU16;
 use idempotency::config::RedisConfig;
 
 use super::Report;
-use super::istio::ROOT_NAMESPACE;
 use crate::manifest::{Filter, Host, Manifest, Node, Placed, backend_prefix, filter_name, namespace};
 
 pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/store-service.md) or store.redis.gateway; only a patch can add the link";
 
 pub fn check(manifest: &Manifest, report: &mut Report) {
+    let mut names = BTreeSet::new();
+    for policy in manifest.of_kind("EnvoyExtensionPolicy") {
+        let count = policy.node.list_at(&["spec", "wasm"]).len();
+        names.extend((0..count).map(|index| filter_name(policy, index)));
+    }
     for patch in manifest.of_kind("EnvoyPatchPolicy") {
-        check_patches(manifest, patch, report);
-    }
-    for policy in manifest.of_kind("EnvoyExtensionPolicy").chain(manifest.of_kind("EnvoyPatchPolicy")) {
-        for target in policy.targets() {
-            check_target(manifest, policy, target, report);
-        }
-    }
-    for filter in manifest.of_kind("EnvoyFilter") {
-        check_envoy_filter(manifest, filter, report);
+        check_patches(&names, patch, report);
     }
 }
 
@@ -122,17 +118,16 @@ impl Backend<'_> {
 }
 
 fn backends(manifest: &Manifest) -> Vec<Backend<'_>> {
+    let gateways_of = |resource: &Placed| -> Vec<String> {
+        let targets = resource.targets().filter(|(kind, _)| *kind == "Gateway");
+        targets.map(|(_, name)| format!("{}/{name}", namespace(resource))).collect()
+    };
+    let others = manifest.of_kind("EnvoyPatchPolicy").chain(manifest.of_kind("ClientTrafficPolicy"));
+    let of_others: BTreeSet<String> = others.flat_map(gateways_of).collect();
+    let own = manifest.filters.iter().filter_map(|filter| manifest.resource_of(filter));
     let mut found = Vec::new();
-    for policy in manifest.of_kind("EnvoyExtensionPolicy") {
-        let mut gateways = BTreeSet::new();
-        for resource in manifest
-            .of_kind("EnvoyPatchPolicy")
-            .chain(manifest.of_kind("ClientTrafficPolicy"))
-            .chain([policy])
-        {
-            let targets = resource.targets().filter(|(kind, _)| *kind == "Gateway");
-            gateways.extend(targets.map(|(_, name)| format!("{}/{name}", namespace(resource))));
-        }
+    for policy in own.filter(|resource| resource.kind() == "EnvoyExtensionPolicy") {
+        let gateways: BTreeSet<String> = of_others.iter().cloned().chain(gateways_of(policy)).collect();
         for node in policy.node.list_at(&["spec", "backends"]) {
             let prefix = backend_prefix(policy, node.text_of("name").unwrap_or_default());
             found.push(Backend { node, prefix, gateways: gateways.clone() });
@@ -142,13 +137,9 @@ fn backends(manifest: &Manifest) -> Vec<Backend<'_>> {
 }
 
 /// Patches must use Envoy Gateway's generated filter and listener names.
-fn check_patches(manifest: &Manifest, patch: &Placed, report: &mut Report) {
+fn check_patches(names: &BTreeSet<String>, patch: &Placed, report: &mut Report) {
     const GENERATED: &str = "envoy.filters.http.wasm/envoyextensionpolicy/";
-    let mut names = Vec::new();
-    for policy in manifest.of_kind("EnvoyExtensionPolicy") {
-        let count = policy.node.list_at(&["spec", "wasm"]).len();
-        names.extend((0..count).map(|index| filter_name(policy, index)));
-    }
+    const MOST_NAMED: usize = 5;
     let (_, namespace) = patch.identity();
     let gateway = patch.node.at(&["spec", "targetRef", "name"]).and_then(Node::text).unwrap_or_default();
     for entry in patch.node.list_at(&["spec", "jsonPatches"]) {
@@ -157,12 +148,17 @@ fn check_patches(manifest: &Manifest, patch: &Placed, report: &mut Report) {
         let named = named.and_then(|rest| rest.split(['\'', '"']).next());
         if let (Some(node), Some(named)) = (json_path, named)
             && !names.is_empty()
-            && !names.iter().any(|name| name == named)
+            && !names.contains(named)
         {
+            let some: Vec<&str> = names.iter().take(MOST_NAMED).map(String::as_str).collect();
+            let more = if names.len() > MOST_NAMED { " and others" } else { "" };
             report.error(
                 "patch-target",
                 (&patch.path, node.line),
-                format!("the patch changes nothing: there is no filter {named}, only {}", names.join(", ")),
+                format!(
+                    "the patch changes nothing: there is no filter {named}, only {}{more}",
+                    some.join(", ")
+                ),
                 "the name has the namespace and the name of the EnvoyExtensionPolicy",
             );
         }
@@ -178,42 +174,6 @@ fn check_patches(manifest: &Manifest, patch: &Placed, report: &mut Report) {
                     "the patch changes nothing: {name} is not a listener of the Gateway {gateway} in {namespace}"
                 ),
                 "a listener is called NAMESPACE/GATEWAY/LISTENER",
-            );
-        }
-    }
-}
-
-/// A policy must be in its target's namespace.
-fn check_target(manifest: &Manifest, policy: &Placed, (kind, name): (&str, &str), report: &mut Report) {
-    let (_, own) = policy.identity();
-    let target =
-        manifest.resources.iter().find(|resource| resource.kind() == kind && resource.identity().0 == name);
-    let namespace = target.map(|target| target.identity().1).unwrap_or(own);
-    if !own.is_empty() && !namespace.is_empty() && own != namespace {
-        report.error(
-            "namespace",
-            (&policy.path, policy.node.line_at(&["metadata", "namespace"])),
-            format!(
-                "the {} is in {own}, and the {kind} {name} in {namespace}: it is attached to nothing",
-                policy.kind()
-            ),
-            format!("set namespace: {namespace}"),
-        );
-    }
-}
-
-/// An `EnvoyFilter` applies to its own namespace, or to all if it is in Istio's root namespace.
-fn check_envoy_filter(manifest: &Manifest, filter: &Placed, report: &mut Report) {
-    let (_, own) = filter.identity();
-    let services = manifest.of_kind("VirtualService");
-    let gateways = services.flat_map(|service| service.node.list_at(&["spec", "gateways"]));
-    for namespace in gateways.filter_map(|gateway| Some(gateway.text()?.split_once('/')?.0)) {
-        if !own.is_empty() && own != ROOT_NAMESPACE && own != namespace {
-            report.error(
-                "namespace",
-                (&filter.path, filter.node.line_at(&["metadata", "namespace"])),
-                format!("the EnvoyFilter is in {own}, and the gateway in {namespace}: it does not reach the gateway's pods"),
-                format!("set namespace: {namespace}"),
             );
         }
     }

@@ -4,7 +4,6 @@ mod allow;
 mod buffers;
 mod codes;
 mod direct;
-mod drain;
 pub mod execution;
 mod istio;
 mod link;
@@ -14,6 +13,7 @@ mod mesh;
 mod mesh_routes;
 mod module_path;
 pub mod native;
+mod neighbours;
 mod order;
 mod outcome;
 mod outline;
@@ -130,7 +130,6 @@ fn check(set: &Set, group: &Group) -> Report {
             execution::check(manifest, filter, &config, &mut report);
             direct::check(manifest, filter, &config, &mut report);
             native::check(manifest, filter, &config, &mut report);
-            drain::check(manifest, filter, &config, &mut report);
             presence::note_gaps(manifest, filter, &mut report);
             loaded.push((filter, config));
         } else {
@@ -144,6 +143,7 @@ fn check(set: &Set, group: &Group) -> Report {
     }
     mesh::check(manifest, &mut report);
     istio::check(manifest, &mut report);
+    neighbours::check(manifest, &loaded, &mut report);
     link::warn_of_old_link(manifest, &mut report);
     report
 }

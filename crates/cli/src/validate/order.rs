@@ -173,7 +173,7 @@ pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
 }
 
 /// Where the claims of a rule's scope are in the metadata.
-fn metadata_keys(rule: &Rule) -> impl Iterator<Item = &str> {
+pub fn metadata_keys(rule: &Rule) -> impl Iterator<Item = &str> {
     let parts = if let Scope::Parts(parts) = &rule.scope { parts.as_slice() } else { &[] };
     parts.iter().filter_map(|part| {
         let ScopePart::JwtClaim { metadata_key, .. } = part else { return None };

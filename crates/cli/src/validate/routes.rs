@@ -2,12 +2,10 @@
 
 use idempotency::config::{Config, Mode};
 
-use super::mesh_routes::{
-    SAFE_RETRIES, check_http_route, check_traffic_policy, check_virtual_service, mirrored,
-};
+use super::mesh_routes::{SAFE_RETRIES, mirrored};
 use super::overlap::{Overlap, RuleSet};
 use super::route_table::{self, Route, entry_of, is_off, metadata, named_rule};
-use super::{Report, http_options, istio};
+use super::{Report, http_options};
 use crate::manifest::{Filter, Manifest, Node};
 
 const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
@@ -22,13 +20,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some(table) = chain.and_then(|chain| manifest.routes_of(chain)) {
         check.table(&table.node, &table.path, report);
     } else {
-        let is_behind_routes = istio::is_in_servers_sidecar(manifest, filter);
         for table in &manifest.routes {
             match table.node.text_of("kind") {
-                Some("VirtualService" | "HTTPRoute") if is_behind_routes => {}
-                Some("VirtualService") => check_virtual_service(&table.node, &table.path, report),
-                Some("HTTPRoute") => check_http_route(&table.node, &table.path, report),
-                Some("BackendTrafficPolicy") => check_traffic_policy(&table.node, &table.path, report),
+                // `neighbours` checks these.
+                Some("VirtualService" | "HTTPRoute" | "BackendTrafficPolicy") => {}
                 Some(_) | None => {
                     let is_another_chains =
                         manifest.chains.iter().any(|chain| table.path.starts_with(&chain.path));

@@ -50,7 +50,12 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     let Some((name, number)) = of_istio.or_else(|| mesh::backend_service(manifest, cluster)) else { return };
     let is_its_rule =
         |rule: &Placed| rule.node.any(&|node| node.text_of("h2UpgradePolicy") == Some("UPGRADE"));
-    for service in manifest.of_kind("Service").filter(|service| service.identity().0 == name) {
+    let namespace = outbound.and_then(|(_, host)| host.split('.').nth(1));
+    let is_it = |service: &&Placed| {
+        let (own_name, own) = service.identity();
+        own_name == name && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
+    };
+    for service in manifest.of_kind("Service").filter(is_it) {
         let ports = service.node.list_at(&["spec", "ports"]);
         let Some(port) = ports.iter().find(|port| port.get("port").and_then(Node::integer) == Some(number))
         else {

@@ -6,6 +6,7 @@ mod documents;
 mod explain;
 mod files;
 mod matcher;
+mod mesh_routes;
 mod meshes;
 mod mistakes;
 mod native;
@@ -14,6 +15,7 @@ mod reader;
 mod schema;
 mod sets;
 mod snippet;
+mod unprotected;
 mod usage;
 mod validate;
 

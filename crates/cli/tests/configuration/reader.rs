@@ -250,7 +250,7 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
     cases.add(policy("p", &[READER, "{}", FILTER]) + &buffer(), &["warning/reader-between name: w1"]);
     cases.add(
         policy("p", &[READER]) + &policy("q", &[FILTER]) + &buffer(),
-        &["error/reader-selection another"],
+        &["error/reader-selection another", "warning/policy-conflict which is older"],
     );
     cases.add(edit(&right, "failOpen: false", "failOpen: true"), &["error/fail-open name: w0"]);
     cases.add(edit(&right, "2Mi", "64Ki"), &["error/buffer-limit 64Ki"]);

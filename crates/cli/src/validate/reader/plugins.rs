@@ -1,6 +1,7 @@
 //! Compares a reader and a filter in the plugin resources of Istio and Envoy Gateway.
 
 use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeSet;
 
 use super::between::Between;
 use super::standing::Standing;
@@ -23,16 +24,14 @@ pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standi
         Ordering::Greater => Standing::Behind(line, ADVICE),
         Ordering::Equal => Standing::Undefined(line, ADVICE),
         Ordering::Less => {
-            let is_reader = |other: &Placed| {
-                manifest
-                    .readers
-                    .iter()
-                    .filter_map(|it| manifest.resource_of(it))
-                    .any(|it| it.path == other.path)
-            };
+            let readers: BTreeSet<&str> = manifest
+                .readers
+                .iter()
+                .filter_map(|it| Some(manifest.resource_of(it)?.path.as_str()))
+                .collect();
             let others = manifest.of_kind("WasmPlugin").chain(manifest.of_kind("TrafficExtension"));
             let between = others
-                .filter(|other| other.path != filter.path && !is_reader(other))
+                .filter(|other| other.path != filter.path && !readers.contains(other.path.as_str()))
                 .filter(|other| {
                     (first..=last).contains(&position(other)) && !Selection::of(other).is_apart(&selection)
                 })

@@ -1,0 +1,254 @@
+//! Finds the routes of a mesh that take covered requests behind the filter, and has their retries and mirrors checked.
+
+use std::time::Duration;
+
+use idempotency::config::{Config, PathMatcher};
+
+use super::attachment::Target;
+use super::drain::duration;
+use super::hosts;
+use super::index::{ById, Index, id_of};
+use super::reach::{Reach, texts};
+use super::verdict::{at, judge, title};
+use crate::manifest::{Node, Placed};
+use crate::validate::mesh_routes::{self, Fault};
+use crate::validate::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use crate::validate::{Report, active};
+
+const SHADOWED: &str =
+    "another route takes the rules' paths, and this one only gets other spellings or longer names";
+
+struct Walk<'a, 'm> {
+    index: &'a Index<'m>,
+    reach: &'a Reach<'a, 'm>,
+    config: &'a Config,
+    rules: RuleSet<'a>,
+    /// How the paths of all rules begin.
+    beginning: &'a str,
+    /// `None` until a route takes covered requests.
+    longest: Option<Duration>,
+}
+
+/// Returns the longest timeout of those routes.
+pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, report: &mut Report) -> Duration {
+    if ["VirtualService", "HTTPRoute", "BackendTrafficPolicy"]
+        .iter()
+        .all(|it| index.of_kind(it).next().is_none())
+    {
+        return Duration::ZERO;
+    }
+    let (rules, beginning) = (RuleSet::new(config), beginning(config));
+    let mut walk = Walk { index, reach, config, rules, beginning, longest: None };
+    let roots: ById<'m, &Placed> = index.of_kind("VirtualService").flat_map(delegates).collect();
+    for service in index.of_kind("VirtualService") {
+        let roots: Vec<&Placed> = roots.get(id_of(service)).copied().collect();
+        for root in if roots.is_empty() { vec![service] } else { roots } {
+            walk.virtual_service(service, root, report);
+        }
+    }
+    index.of_kind("HTTPRoute").for_each(|route| walk.http_route(route, report));
+    walk.traffic_policies(report);
+    if walk.longest.is_none() {
+        report.unchecked("the retries of the filter's own routes");
+    }
+    walk.longest.unwrap_or_default()
+}
+
+impl<'m> Walk<'_, 'm> {
+    /// `root` has the hosts and gateways: the resource itself, or one that delegates to it. The first route that matches wins.
+    fn virtual_service(&mut self, service: &'m Placed, root: &'m Placed, report: &mut Report) {
+        let is_used = self.reach.of_virtual_service(self.index, root);
+        if is_used == Overlap::No {
+            return;
+        }
+        let (hosts, mut is_shadowed) = (self.hosts(root, "hosts"), false);
+        for (number, route) in service.node.list_at(&["spec", "http"]).iter().enumerate() {
+            let matches = matches(route.list("match"), &hosts, of_istio);
+            let overlap = overlap(&self.rules, &matches).min(is_used.clone());
+            if overlap != Overlap::No {
+                let path = format!("{}spec.http[{number}]", service.path);
+                report_faults(mesh_routes::of_virtual_service(route, &path), &overlap, is_shadowed, report);
+                if !is_shadowed && route.get("route").is_some() {
+                    self.note((root, "hosts"), &matches, route.get("timeout"), report);
+                }
+            }
+            is_shadowed |= self.longest_cover(route.list("match"), &matches).is_some();
+        }
+    }
+
+    /// The longest prefix wins.
+    fn http_route(&mut self, route: &'m Placed, report: &mut Report) {
+        let hosts = self.hosts(route, "hostnames");
+        let rules = route.node.list_at(&["spec", "rules"]).iter();
+        let rules: Vec<_> =
+            rules.map(|rule| (rule, matches(rule.list("matches"), &hosts, of_gateway_api))).collect();
+        let cover = rules.iter().filter_map(|(rule, it)| self.longest_cover(rule.list("matches"), it)).max();
+        for (number, (rule, matches)) in rules.iter().enumerate() {
+            let is_used = self.reach.of_http_rule(self.index, route, rule);
+            let overlap =
+                if is_used == Overlap::No { continue } else { overlap(&self.rules, matches).min(is_used) };
+            if overlap == Overlap::No {
+                continue;
+            }
+            let is_shadowed = matches.iter().all(|it| prefix(it).is_some_and(|own| Some(own.len()) < cover));
+            let path = format!("{}spec.rules[{number}]", route.path);
+            report_faults(mesh_routes::of_http_rule(rule, &path), &overlap, is_shadowed, report);
+            if !is_shadowed {
+                self.note((route, "hostnames"), matches, rule.at(&["timeouts", "request"]), report);
+            }
+        }
+    }
+
+    fn traffic_policies(&self, report: &mut Report) {
+        const KIND: &str = "BackendTrafficPolicy";
+        if matches!(self.reach, Reach::Istio(_)) {
+            return;
+        }
+        let mut check = |policy, overlap: Overlap| {
+            report_faults(mesh_routes::of_traffic_policy(policy), &overlap, false, report);
+        };
+        let lacks_target = |policy: &Placed| {
+            policy.targets().next().is_none() && policy.node.at(&["spec", "targetSelectors"]).is_none()
+        };
+        let of_any_route = |policy: &&Placed| matches!(self.reach, Reach::Unknown) || lacks_target(policy);
+        self.index.of_kind(KIND).filter(of_any_route).for_each(|policy| check(policy, Overlap::Yes));
+        if let Reach::EnvoyGateway(attachment) = self.reach {
+            for other in attachment.in_effect(self.index, KIND, "retry") {
+                let is_used = other.doubt.map_or(Overlap::Yes, |why| Overlap::Maybe(why.to_owned()));
+                check(other.policy, overlap_of_target(self.index, &self.rules, other.target).min(is_used));
+            }
+        }
+    }
+
+    fn hosts(&self, resource: &'m Placed, list: &str) -> Vec<&'m str> {
+        if self.reach.routes_by_host() { texts(resource, list) } else { Vec::new() }
+    }
+
+    /// The length of the longest prefix, without further conditions, that has the paths of all rules.
+    fn longest_cover(&self, conditions: &[Node], matches: &[RouteMatch<'_>]) -> Option<usize> {
+        let is_path =
+            |(name, _): &(String, Node)| ["uri", "path", "name", "ignoreUriCase"].contains(&name.as_str());
+        let plain = conditions.iter().zip(matches).filter(|(it, _)| it.members().iter().all(is_path));
+        plain.filter_map(|(_, it)| prefix(it)).filter(|it| self.beginning.starts_with(it)).map(str::len).max()
+    }
+
+    /// Notes the timeout of a route that takes covered requests, and looks for a host by which a client can leave the rules.
+    fn note(
+        &mut self,
+        (resource, list): (&Placed, &str),
+        matches: &[RouteMatch<'_>],
+        timeout: Option<&Node>,
+        report: &mut Report,
+    ) {
+        self.longest = self.longest.max(Some(timeout.and_then(duration).unwrap_or_default()));
+        let covered = matches.iter().find(|it| self.rules.overlap(it) == Overlap::Yes);
+        let Some(covered) = covered.filter(|_| !matches!(self.reach, Reach::Unknown)) else { return };
+        let is_left_out = |host: &&&str| {
+            let alone = RouteMatch { hosts: vec![**host], methods: covered.methods.clone(), ..*covered };
+            self.rules.overlap(&alone) == Overlap::No
+                || (host.starts_with('*') && !hosts::covers_wildcard(self.config, host))
+        };
+        if let Some(host) = covered.hosts.iter().find(is_left_out) {
+            report.warn(
+                hosts::CODE,
+                at(resource, &["spec", list]),
+                format!("{} also routes {host}, which the rules' hosts lack: if clients can call it, they run unprotected", title(resource)),
+                "add it to the hosts of the rules, or remove those",
+            );
+        }
+    }
+}
+
+/// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known `HTTPRoute` may take any.
+pub fn overlap_of_target<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target<'m>) -> Overlap {
+    let Some(route) = index.find(target.id).filter(|it| it.kind() == "HTTPRoute") else {
+        return Overlap::Yes;
+    };
+    let (hosts, all) = (texts(route, "hostnames"), route.node.list_at(&["spec", "rules"]));
+    let named = all.iter().filter(|rule| target.section.is_none() || target.section == rule.text_of("name"));
+    let overlaps = named.map(|rule| overlap(rules, &matches(rule.list("matches"), &hosts, of_gateway_api)));
+    overlaps.max().unwrap_or(if all.is_empty() { Overlap::Yes } else { Overlap::No })
+}
+
+fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, report: &mut Report) {
+    let doubt = match overlap {
+        Overlap::No => return,
+        _ if is_shadowed => Some(SHADOWED),
+        Overlap::Maybe(why) => Some(why.as_str()),
+        Overlap::Yes => None,
+    };
+    for Fault { is_error, code, path, line, message, advice } in faults {
+        if is_error {
+            judge(report, doubt, code, (&path, line), message, advice);
+        } else if !is_shadowed {
+            report.warn(code, (&path, line), message, advice);
+        }
+    }
+}
+
+fn delegates(root: &Placed) -> impl Iterator<Item = ((&str, &str, &str), &Placed)> {
+    root.node.list_at(&["spec", "http"]).iter().filter_map(move |route| {
+        let delegate = route.get("delegate")?;
+        let namespace = delegate.text_of("namespace").unwrap_or(root.identity().1);
+        Some((("VirtualService", delegate.text_of("name")?, namespace), root))
+    })
+}
+
+fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
+    matches.iter().map(|it| rules.overlap(it)).max().unwrap_or(Overlap::No)
+}
+
+/// A route without conditions takes every request of its hosts.
+fn matches<'m>(
+    conditions: &'m [Node],
+    hosts: &[&'m str],
+    read: fn(&'m Node) -> RouteMatch<'m>,
+) -> Vec<RouteMatch<'m>> {
+    let all = conditions.iter().map(read).chain(conditions.is_empty().then(RouteMatch::default));
+    all.map(|it| RouteMatch { hosts: hosts.to_vec(), ..it }).collect()
+}
+
+fn of_istio(condition: &Node) -> RouteMatch<'_> {
+    let uri = |kind| condition.at(&["uri", kind])?.text();
+    let path = (uri("exact").map(RoutePath::Exact))
+        .or_else(|| uri("prefix").map(RoutePath::Prefix))
+        .or_else(|| uri("regex").map(RoutePath::Regex));
+    RouteMatch {
+        path: path.unwrap_or_default(),
+        ignores_case: condition.flag("ignoreUriCase"),
+        methods: Vec::from_iter(condition.at(&["method", "exact"]).and_then(Node::text)),
+        hosts: Vec::new(),
+    }
+}
+
+fn of_gateway_api(condition: &Node) -> RouteMatch<'_> {
+    let part = |name| condition.at(&["path", name])?.text();
+    let value = part("value").unwrap_or("/");
+    let path = match part("type").unwrap_or("PathPrefix") {
+        "PathPrefix" => RoutePath::Segments(value),
+        "Exact" => RoutePath::Exact(value),
+        "RegularExpression" => RoutePath::Regex(value),
+        other => RoutePath::Unknown(other),
+    };
+    RouteMatch { path, methods: Vec::from_iter(condition.text_of("method")), ..RouteMatch::default() }
+}
+
+fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
+    match route.path {
+        RoutePath::Any => Some("/"),
+        RoutePath::Prefix(prefix) | RoutePath::Segments(prefix) => Some(prefix),
+        RoutePath::Exact(_) | RoutePath::Regex(_) | RoutePath::Unknown(_) => None,
+    }
+}
+
+fn beginning(config: &Config) -> &str {
+    let beginnings = active(config).map(|rule| match &rule.matcher.path {
+        PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.as_str(),
+        other @ (PathMatcher::Any | PathMatcher::Regex(_)) => other.beginning(),
+    });
+    let common = beginnings.reduce(|one, other| {
+        let length = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
+        one.get(..length).unwrap_or_default()
+    });
+    common.unwrap_or_default()
+}

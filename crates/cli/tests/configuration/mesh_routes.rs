@@ -1,0 +1,88 @@
+//! Of all routes of a cluster, only those that take covered requests behind the filter get a finding.
+
+use super::cases::{Cases, edit, resource};
+use super::unprotected::{
+    INGRESS, ON_GATEWAY, ON_ROUTE, SERVICE, deployment, envoy_gateway, istio, route, with_hosts,
+};
+
+const RETRIES: &[&str] = &["error/route-retries"];
+const MAYBE: &[&str] = &["warning/route-retries can't tell"];
+const UNSAFE: &str = "route: [], retries: { attempts: 2, retryOn: 5xx }";
+
+fn virtual_service(host: &str, gateways: &str, condition: &str) -> String {
+    let spec =
+        format!("hosts: [{host}]\ngateways: [{gateways}]\nhttp: [{{ match: [{condition}], {UNSAFE} }}]");
+    resource("VirtualService", "v", &spec)
+}
+
+#[test]
+fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
+    let (ingress, mut cases) = (with_hosts(&istio(INGRESS), "pay.example"), Cases::default());
+    let gateway = |name, pods: &str| resource("Gateway", name, &format!("selector: {{ {pods} }}"));
+    let gateways = gateway("public", "istio: ingressgateway")
+        + &gateway("out", "istio: egressgateway")
+        + &gateway("edge", "app: edge");
+    for (host, names, condition, findings) in [
+        ("pay.example", "public", "", RETRIES),
+        ("pay.example", "out, shop/public", "{ uri: { regex: \"/pay/[0-9]+\" } }", RETRIES),
+        ("pay.example", "public", "{ uri: { regex: \"/auth/(verify|callback)\" } }", &[]),
+        ("pay.example", "public", "{ uri: { prefix: /cart } }", &[]),
+        ("pay.example", "public", "{ method: { exact: GET } }", &[]),
+        ("www.example", "public", "", &[]),
+        ("pay.example", "out", "", &[]),
+        ("pay.example", "mesh", "", &[]),
+        ("pay.example", "edge", "", MAYBE),
+    ] {
+        cases.add(ingress.clone() + &gateways + &virtual_service(host, names, condition), findings);
+    }
+    let on_edge = ingress.clone() + &gateways + &virtual_service("pay.example", "edge", "");
+    cases.add(on_edge.clone() + &deployment("in", "istio: ingressgateway", 1), &[]);
+    cases.add(on_edge + &deployment("in", "istio: ingressgateway, app: edge", 1), RETRIES);
+
+    let first = "http: [{ match: [{ uri: { prefix: /pay } }], route: [], retries: { attempts: 0 } }, ";
+    let behind = ingress.clone() + &edit(&virtual_service("pay.example", "public", ""), "http: [", first);
+    cases.add(&behind, MAYBE);
+    cases.add(edit(&behind, UNSAFE, "route: []"), &[]);
+    cases.add(edit(&behind, "{ uri: { prefix: /pay } }", "{ uri: { prefix: /pay }, port: 80 }"), RETRIES);
+
+    for (host, findings) in [("pay.example", RETRIES), ("www.example", &[])] {
+        let root = format!("hosts: [{host}]\ngateways: [public]\nhttp: [{{ delegate: {{ name: d }} }}]");
+        let delegate = resource("VirtualService", "d", &format!("http: [{{ {UNSAFE} }}]"));
+        cases.add(ingress.clone() + &resource("VirtualService", "v", &root) + &delegate, findings);
+    }
+    for (host, findings) in [
+        ("pay", RETRIES),
+        ("pay.shop.svc.cluster.local", RETRIES),
+        ("pay.other.svc.cluster.local", &[]),
+        ("cart", &[]),
+    ] {
+        cases.add(istio(SERVICE) + &virtual_service(host, "", ""), findings);
+    }
+    cases.add(envoy_gateway() + &virtual_service("pay.example", "public", ""), &[]);
+    cases.check();
+}
+
+#[test]
+fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
+    const RETRY: &str = "retry: { attempts: 2 }";
+    let (own, mut cases) = (envoy_gateway(), Cases::default());
+    let (wide, in_istio) = (edit(&own, ON_ROUTE, ON_GATEWAY), istio(ON_GATEWAY));
+    cases.add(own.clone() + &route("old", "eg", "/pay", RETRY), &[]);
+    for (gateway, prefix, findings) in
+        [("eg", "/pay/old", RETRIES), ("eg", "/cart", &[]), ("inner", "/pay", &[])]
+    {
+        cases.add(wide.clone() + &route("old", gateway, prefix, RETRY), findings);
+        cases.add(in_istio.clone() + &route("old", gateway, prefix, RETRY), findings);
+    }
+    let traffic = |name, target: &str, count: u32| {
+        resource("BackendTrafficPolicy", name, &format!("{target}\nretry: {{ numRetries: {count} }}"))
+    };
+    let on_cart = traffic("c", "targetRefs: [{ kind: HTTPRoute, name: cart }]", 2);
+    cases.add(own.clone() + &traffic("r", ON_ROUTE, 2), RETRIES);
+    cases.add(own.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0), &[]);
+    cases.add(own + &on_cart, &[]);
+    cases.add(wide.clone() + &on_cart, MAYBE);
+    cases.add(wide + &on_cart + &route("cart", "eg", "/cart", ""), &[]);
+    cases.add(in_istio + &traffic("g", ON_GATEWAY, 2), &[]);
+    cases.check();
+}
