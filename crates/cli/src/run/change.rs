@@ -1,108 +1,43 @@
-//! Judges what a change of the configuration does to the records of earlier requests.
+//! Decides whether the running Envoy takes a changed configuration, and with which warnings.
 
-use idempotency::config::{Config, Mode, RedisConfig, Rule, SealKey, SharedDataConfig, StoreConfig};
+use idempotency::config::{Config, RedisConfig, StoreConfig};
 
-use super::coverage::Coverage;
+use crate::change::{self, Change, Kind, Surroundings, Version};
 use crate::envoy_parts::buffer_limit;
 use crate::validate::surroundings::variables;
 
 /// Why the running Envoy can't take `new` in place of `current`, if it can't. It started with `first`.
 pub fn refusal(first: &Config, current: &Config, new: &Config) -> Option<String> {
-    let why =
-        loss(current, new).or_else(|| Some(format!("{} needs a new Envoy", fixed_setting(first, new)?)))?;
+    let loss = changes(current, new).into_iter().find(|change| is_refused(change.kind));
+    let why = match loss {
+        Some(change) => change.message,
+        None => format!("{} needs a new Envoy", fixed_setting(first, new)?),
+    };
     Some(format!("{why}: undo the change, or restart the command to apply it"))
 }
 
 /// How retries of the requests that ran under `old` fare worse under `new`.
 pub fn consequences(old: &Config, new: &Config) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for Succession { rule, heirs, is_complete } in successions(old, new) {
-        let name = &rule.name;
-        if !is_complete || heirs.iter().any(|heir| heir.mode != Mode::Enforce) {
-            warnings.push(format!(
-                "rule {name}: it is no longer enforced for some or all of its requests, so their retries can run again"
-            ));
-        }
-        let is_comparable = |heir: &Rule| {
-            heir.fingerprint == rule.fingerprint || heir.older_recipes.contains(&rule.fingerprint)
-        };
-        if let Some(heir) = heirs.iter().find(|heir| heir.mode == Mode::Enforce && !is_comparable(heir)) {
-            warnings.push(format!(
-                "rule {name}: its requests get another fingerprint, so retries of earlier ones get 422: list the old one in \
-                 fingerprint.previous of rule {}",
-                heir.name
-            ));
-        }
-    }
-    if let (Some(old), Some(new)) = (&old.protect, &new.protect) {
-        let is_kept = |key: &SealKey| new.keys.iter().any(|kept| kept.id == key.id && kept.env == key.env);
-        warnings.extend(old.keys.iter().filter(|key| !is_kept(key)).map(|key| {
-            format!("protect: the key {} is gone, so the responses that it sealed can't be replayed", key.id)
-        }));
-    }
+    let warning = |Change { kind, message, advice, .. }| {
+        if kind == Kind::Fingerprint { format!("{message}: {advice}") } else { message }
+    };
+    let mut warnings: Vec<String> = changes(old, new).into_iter().map(warning).collect();
+    warnings.dedup();
     warnings
 }
 
-/// Where the requests of an enforced rule go after a change. A record doesn't depend on the name of its rule.
-struct Succession<'a> {
-    rule: &'a Rule,
-    /// The new rules that may get some of them.
-    heirs: Vec<&'a Rule>,
-    /// Whether each of them is certain to match a new rule.
-    is_complete: bool,
+fn changes(old: &Config, new: &Config) -> Vec<Change> {
+    let surroundings = &Surroundings::without_overrides();
+    change::compare(Version { config: old, surroundings }, Version { config: new, surroundings })
 }
 
-fn successions<'a>(old: &'a Config, new: &'a Config) -> Vec<Succession<'a>> {
-    let (old, new) = (Coverage::of_each_rule(old), Coverage::of_each_rule(new));
-    let enforced = old.iter().enumerate().filter(|(_, before)| before.rule.mode == Mode::Enforce);
-    enforced
-        .map(|(old_place, before)| {
-            let heirs = new.iter().enumerate().filter(|(new_place, after)| {
-                // The first match wins, so the requests that both match may belong to an earlier rule of either list.
-                let mut earlier = old.iter().take(old_place).chain(new.iter().take(*new_place));
-                before.overlaps(after) && !earlier.any(|one| one.contains(before) || one.contains(after))
-            });
-            Succession {
-                rule: before.rule,
-                heirs: heirs.map(|(_, after)| after.rule).collect(),
-                is_complete: new.iter().any(|after| after.contains(before)),
-            }
-        })
-        .collect()
-}
-
-/// How `new` would lose the records of `old`.
-fn loss(old: &Config, new: &Config) -> Option<String> {
-    let loses_records = match (&old.store, &new.store) {
-        (StoreConfig::SharedData(old), StoreConfig::SharedData(new)) => table_change(old, new),
-        (StoreConfig::Redis(old), StoreConfig::Redis(new)) => {
-            (old.key_prefix != new.key_prefix).then_some("store.redis.key_prefix")
+const fn is_refused(kind: Kind) -> bool {
+    match kind {
+        Kind::Store | Kind::Scope | Kind::Namespace | Kind::Key | Kind::HashKey | Kind::Unknown => true,
+        Kind::Fingerprint | Kind::SealKey | Kind::Coverage | Kind::Limit | Kind::Policy | Kind::Route => {
+            false
         }
-        _ => Some("store"),
-    };
-    if let Some(setting) = loses_records {
-        return Some(format!(
-            "another {setting} would lose the records, and retries of earlier requests would run again"
-        ));
     }
-    match (&old.protect, &new.protect) {
-        (Some(_), None) => return Some("without protect, the sealed records can't be read".to_owned()),
-        (Some(old), Some(new)) if old.hash_key_env != new.hash_key_env => {
-            return Some(
-                "with another protect.hash_key_env, retries of earlier requests would get 422".to_owned(),
-            );
-        }
-        _ => {}
-    }
-    successions(old, new).into_iter().find_map(|Succession { rule, heirs, .. }| {
-        let mut enforced = heirs.into_iter().filter(|heir| heir.mode == Mode::Enforce);
-        let (heir, setting) = enforced.find_map(|heir| Some((heir, key_change(rule, heir)?)))?;
-        let from = if heir.name == rule.name { String::new() } else { format!(" from rule {}", heir.name) };
-        Some(format!(
-            "requests of rule {} would get another {setting}{from}, so retries of earlier ones would run again",
-            rule.name
-        ))
-    })
 }
 
 /// What `new` needs that an Envoy which started with `first` doesn't have.
@@ -120,25 +55,6 @@ fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
     } else {
         None
     }
-}
-
-fn table_change(old: &SharedDataConfig, new: &SharedDataConfig) -> Option<&'static str> {
-    let changes = [
-        ("store.shared_data.namespace", old.namespace != new.namespace),
-        ("store.shared_data.max_records", old.max_records != new.max_records),
-        ("store.shared_data.max_bytes", old.max_bytes != new.max_bytes),
-    ];
-    changes.into_iter().find_map(|(setting, is_changed)| is_changed.then_some(setting))
-}
-
-/// The setting by which the same request has another store key.
-fn key_change(old: &Rule, new: &Rule) -> Option<&'static str> {
-    let changes = [
-        ("scope", old.scope != new.scope),
-        ("namespace", old.namespace != new.namespace),
-        ("key", old.header != new.header || old.key_from != new.key_from),
-    ];
-    changes.into_iter().find_map(|(setting, is_changed)| is_changed.then_some(setting))
 }
 
 #[cfg(test)]
@@ -180,7 +96,9 @@ mod tests {
         let rest = apart(&all);
         let taken = "rule pay would get another namespace from rule";
         let open = "rule pay: it is no longer enforced";
-        let cases: [(&[&Value], &[&Value], &str); 17] = [
+        let exempt = with(&card, "mode", json!("off"));
+        let cases: [(&[&Value], &[&Value], &str); 18] = [
+            (&[&exempt, &pay], &[&card, &pay], taken),
             (&[&pay], &[&apart(&pay)], "rule pay would get another namespace, so"),
             (&[&pay], &[&with(&pay, "scope", json!([{ "header": "x-a" }]))], "another scope"),
             (&[&pay], &[&with(&pay, "header", json!("x-key"))], "another key"),

@@ -3,7 +3,6 @@
 mod access_log;
 mod admin;
 mod change;
-mod coverage;
 mod envoy;
 pub mod envoy_binary;
 mod folder;

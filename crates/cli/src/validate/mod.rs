@@ -1,5 +1,6 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
+mod against;
 mod allow;
 mod buffers;
 mod codes;
@@ -66,6 +67,10 @@ pub struct Args {
     /// The files and folders to check; - is standard input.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
+    /// Also report the changes since this file or folder that make retries of earlier requests run again or fail; - is standard
+    /// input. May be repeated.
+    #[arg(long, value_name = "OLD")]
+    against: Vec<PathBuf>,
     /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
@@ -82,6 +87,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let old = against::read(&args.against, &args.files, args.separately)?;
     let set = Set::read(&args.files, args.separately)?;
     let has_filter = !args.separately && set.filters().next().is_some();
     let mut reports: Vec<Report> = set.groups.iter().map(|group| check(&set, group)).collect();
@@ -91,6 +97,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     if !args.separately {
         presence::check_duplicates(&set, &mut reports);
+    }
+    if let Some(old) = &old {
+        against::check(&set, old, &mut reports);
     }
     let outcome = Outcome::new(&set, reports, &args.allow);
     if output.json {

@@ -1,0 +1,182 @@
+//! Compares the rule that made a record with the rule that gets its retry.
+
+use std::collections::BTreeSet;
+
+use idempotency::config::{
+    FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned, Rule, Scope,
+    ScopePart,
+};
+use idempotency::request::key_sources::places;
+
+use super::{Change, Kind, life, pause};
+
+const UUID_LENGTH: usize = 36;
+
+/// `old` is enforced. `new` is `None` if no rule takes the retry.
+pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
+    let Some(new) = new.filter(|new| new.mode == Mode::Enforce) else {
+        return vec![Change::certain(
+            Kind::Coverage,
+            if new.is_some() { "mode" } else { "rules" },
+            format!(
+                "rule {}: it is no longer enforced for some or all of its requests, so their retries can run again",
+                old.name
+            ),
+            format!(
+                "keep an enforced rule for them. If they need no protection any more, {}",
+                pause(&life(old))
+            ),
+        )];
+    };
+    let mut changes = store_key(old, new);
+    // Without its record a retry is compared with nothing.
+    if changes.is_empty() {
+        changes.extend(fingerprint(old, new));
+    }
+    changes.extend(limits(old, new));
+    if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
+        changes.push(Change::possible(
+            Kind::Policy,
+            "on_abandoned",
+            format!(
+                "rule {}: if it has abandoned records, their retries run again, and no longer get 424",
+                old.name
+            ),
+            format!("set on_abandoned: retain in rule {}, or reconcile those records first", new.name),
+        ));
+    }
+    changes
+}
+
+/// The changes by which the same request has another store key, or none.
+fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
+    let message = |what: &str, result: &str| {
+        let from = if new.name == old.name { String::new() } else { format!(" from rule {}", new.name) };
+        format!(
+            "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
+            old.name
+        )
+    };
+    let keep = |setting: &str| {
+        format!(
+            "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
+             records otherwise: {}",
+            pause(&life(old))
+        )
+    };
+    let mut changes = Vec::new();
+    if old.scope != new.scope {
+        let is_reordered = parts(old).iter().collect::<BTreeSet<_>>() == parts(new).iter().collect();
+        let advice = if is_reordered {
+            "list the parts in their old order: it is part of the store key, and has no other effect"
+                .to_owned()
+        } else {
+            keep("scope")
+        };
+        changes.push(Change::certain(Kind::Scope, "scope", message("scope", "run again"), advice));
+    }
+    if old.namespace != new.namespace {
+        let message = message("namespace", "run again");
+        changes.push(Change::certain(Kind::Namespace, "namespace", message, keep("namespace")));
+    }
+    // Only the key's value is in the store key, not its source.
+    if !sources(old).is_subset(&sources(new)) {
+        let result = match new.missing_key {
+            MissingKey::Pass => "run again",
+            MissingKey::Reject => "get 400, or run again if they have another key there",
+        };
+        changes.push(Change::certain(
+            Kind::Key,
+            if new.key_from.is_empty() { "header" } else { "key.from" },
+            message("key", result),
+            format!(
+                "list the old sources ({}) beside the new ones in key.from, and remove them {} after their last use. A request \
+                 with different keys in two of them gets 400; if clients send such requests, {}",
+                places(old),
+                life(old),
+                pause(&life(old))
+            ),
+        ));
+    }
+    changes
+}
+
+fn fingerprint(old: &Rule, new: &Rule) -> Option<Change> {
+    let is_known =
+        |recipe: &FingerprintSpec| new.fingerprint == *recipe || new.older_recipes.contains(recipe);
+    if !is_known(&old.fingerprint) {
+        return Some(Change::certain(
+            Kind::Fingerprint,
+            "fingerprint",
+            format!(
+                "rule {}: its requests get another fingerprint, so retries of earlier ones get 422",
+                old.name
+            ),
+            format!(
+                "list the old one in fingerprint.previous of rule {} for {}. With several Envoys, first add the new one to \
+                 previous on all of them",
+                new.name,
+                life(old)
+            ),
+        ));
+    }
+    (!old.older_recipes.iter().all(is_known)).then(|| {
+        Change::possible(
+            Kind::Fingerprint,
+            "fingerprint",
+            format!(
+                "rule {}: an entry of fingerprint.previous is gone, so retries get 422 if their records were made with it",
+                old.name
+            ),
+            format!("keep it in rule {} until {} after it was last the fingerprint", new.name, life(old)),
+        )
+    })
+}
+
+/// The limits that refuse a retry before its record is looked up.
+fn limits(old: &Rule, new: &Rule) -> impl Iterator<Item = Change> {
+    let is_uuid = old.key.format == KeyFormat::Uuid;
+    let longest_key = if is_uuid { old.key.max_length.min(UUID_LENGTH) } else { old.key.max_length };
+    let has_header =
+        || sources(old).iter().flat_map(|it| &it.0).any(|part| matches!(part, KeyPart::Header(_)));
+    let is_limited = |part: &ScopePart| !matches!(part, ScopePart::Authorization | ScopePart::Constant(_));
+    let is_stricter = (old.key.syntax, new.key.syntax) == (KeySyntax::Lenient, KeySyntax::Strict);
+    let limits = [
+        ("key.syntax", is_stricter && has_header(), "a key without quotes get 400"),
+        ("key.format", !is_uuid && new.key.format == KeyFormat::Uuid, "a key that is no UUID get 400"),
+        ("key.max_length", new.key.max_length < longest_key, "a longer key get 400"),
+        (
+            "max_scope_length",
+            new.max_scope_length < old.max_scope_length && parts(new).iter().any(is_limited),
+            "a longer scope get 400",
+        ),
+        (
+            "max_request_body_bytes",
+            new.max_request_body_bytes < old.max_request_body_bytes,
+            "a longer body get 413",
+        ),
+    ];
+    limits.into_iter().filter(|(_, is_narrower, _)| *is_narrower).map(|(setting, _, result)| {
+        Change::possible(
+            Kind::Limit,
+            setting,
+            format!(
+                "rule {}: with the new {setting}, retries of earlier requests with {result}, and not their response",
+                old.name
+            ),
+            format!("change the clients first, and the setting {} later", life(old)),
+        )
+    })
+}
+
+fn parts(rule: &Rule) -> &[ScopePart] {
+    match &rule.scope {
+        Scope::Shared => &[],
+        Scope::Parts(parts) => parts,
+    }
+}
+
+fn sources(rule: &Rule) -> BTreeSet<KeySource> {
+    let header = rule.key_from.is_empty().then(|| KeySource(vec![KeyPart::Header(rule.header.clone())]));
+    rule.key_from.iter().cloned().chain(header).collect()
+}

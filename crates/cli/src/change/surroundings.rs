@@ -1,0 +1,229 @@
+//! What the files around a configuration say about its records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use idempotency::config::{Config, StoreConfig};
+use redis::IntoConnectionInfo as _;
+
+use super::{Change, Kind, Version};
+use crate::manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
+
+/// What a file doesn't show is empty.
+#[derive(Default)]
+pub struct Surroundings {
+    pub(super) plugin: Option<Plugin>,
+    /// The Redis behind the link or the store service.
+    pub(super) redis: Option<Server>,
+    /// The addresses of the store's cluster.
+    pub(super) endpoints: BTreeSet<String>,
+    /// The VM's environment, as far as the file has the values.
+    variables: BTreeMap<String, String>,
+    /// `None` if the files have no route table.
+    routes: Option<BTreeSet<Override>>,
+}
+
+/// The names by which Envoy finds the embedded table.
+pub(super) struct Plugin {
+    pub host: Host,
+    pub is_native: bool,
+    /// An Istio that also has `TrafficExtension` adds a suffix to the name of a `WasmPlugin`.
+    pub is_wasm_plugin: bool,
+    pub vm_id: String,
+    pub name: String,
+    pub root_id: String,
+}
+
+#[derive(Clone)]
+pub(super) struct Server {
+    /// Each as `HOST:PORT`.
+    pub addresses: BTreeSet<String>,
+    pub database: i64,
+    pub sentinel: Option<String>,
+}
+
+/// A route that chooses its rule, or switches the filter off.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Override {
+    /// Its `match`, as JSON.
+    requests: String,
+    rule: Option<String>,
+}
+
+impl Surroundings {
+    pub fn new(manifest: &Manifest, filter: &Filter, config: &Config) -> Self {
+        let mut surroundings = Self {
+            plugin: Plugin::of(manifest, filter),
+            variables: variables(&filter.settings),
+            routes: routes(manifest, filter),
+            ..Self::default()
+        };
+        if let StoreConfig::Redis(redis) = &config.store {
+            surroundings.endpoints = endpoints(manifest, &redis.cluster);
+            surroundings.redis = if redis.service.is_some() {
+                behind_service(manifest)
+            } else {
+                behind_link(manifest, &redis.cluster)
+            };
+        }
+        surroundings
+    }
+
+    /// For an Envoy that stays the same, and whose routes have no metadata.
+    pub fn without_overrides() -> Self {
+        Self { routes: Some(BTreeSet::new()), ..Self::default() }
+    }
+
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(|value| value.trim())
+    }
+
+    fn overrides(&self, config: &Config) -> Option<BTreeSet<&Override>> {
+        if config.route_metadata {
+            Some(self.routes.as_ref()?.iter().collect())
+        } else {
+            Some(BTreeSet::new())
+        }
+    }
+
+    /// The rules that routes name; `None` if that is not known.
+    pub(super) fn named_rules(&self, config: &Config) -> Option<BTreeSet<&str>> {
+        Some(self.overrides(config)?.into_iter().filter_map(|route| route.rule.as_deref()).collect())
+    }
+
+    /// Whether routes choose other rules than before.
+    pub(super) fn route_change(&self, config: &Config, new: Version<'_>) -> Option<Change> {
+        let what = match (self.overrides(config), new.surroundings.overrides(new.config)) {
+            (Some(before), Some(after)) => {
+                format!(
+                    "the route {} chooses its rule differently",
+                    before.symmetric_difference(&after).next()?.requests
+                )
+            }
+            _ if config.route_metadata == new.config.route_metadata => return None,
+            _ => "with another route_metadata, routes that have metadata choose their rule differently"
+                .to_owned(),
+        };
+        Some(Change::possible(
+            Kind::Route,
+            "route_metadata",
+            format!("{what}, so retries of earlier requests may run again"),
+            "make sure that their rule is still enforced, with the same scope, namespace, key and fingerprint",
+        ))
+    }
+}
+
+/// The name that Envoy has for the plugin, which a mesh resource and its dump have in common.
+pub fn plugin_name(manifest: &Manifest, filter: &Filter) -> Option<String> {
+    let Plugin { vm_id, name, .. } = Plugin::of(manifest, filter)?;
+    // Without the suffix of a `WasmPlugin`.
+    Some(format!("{vm_id} {}", name.split('~').next()?))
+}
+
+impl Plugin {
+    /// Meshes derive the names as Istio's `model/extensions.go` and Envoy Gateway's `translator/wasm.go` do.
+    fn of(manifest: &Manifest, filter: &Filter) -> Option<Self> {
+        let text = |name: &str| filter.settings.text_of(name).unwrap_or_default().to_owned();
+        let resource = || manifest.resources.iter().rfind(|resource| filter.path.starts_with(&resource.path));
+        let (vm_id, name, root_id) = match filter.host {
+            Host::None => return None,
+            _ if filter.is_native => (String::new(), text("filter_name"), String::new()),
+            Host::Envoy => {
+                let vm_id = filter.settings.at(&["vm_config", "vm_id"]).and_then(Node::text);
+                (vm_id.unwrap_or_default().to_owned(), text("name"), text("root_id"))
+            }
+            Host::Istio => {
+                (String::new(), format!("{}.{}", namespace(resource()?), filter.name), text("pluginName"))
+            }
+            Host::EnvoyGateway => {
+                let in_chain = filter_name(resource()?, filter.index_in_policy()?);
+                let (_, vm_id) = in_chain.split_once('/')?;
+                (
+                    vm_id.to_owned(),
+                    filter.settings.text_of("name").unwrap_or(vm_id).to_owned(),
+                    text("rootID"),
+                )
+            }
+        };
+        let is_wasm_plugin = filter.host == Host::Istio && resource()?.kind() == "WasmPlugin";
+        Some(Self { host: filter.host, is_native: filter.is_native, is_wasm_plugin, vm_id, name, root_id })
+    }
+}
+
+impl Server {
+    /// `None` without a valid URL.
+    pub fn of_urls<'a>(urls: impl Iterator<Item = &'a str>, sentinel: Option<&str>) -> Option<Self> {
+        let servers: Vec<_> = urls.filter_map(|url| url.into_connection_info().ok()).collect();
+        Some(Self {
+            database: servers.first()?.redis_settings().db(),
+            addresses: servers.iter().map(|server| server.addr().to_string().to_ascii_lowercase()).collect(),
+            sentinel: sentinel.map(str::to_owned),
+        })
+    }
+}
+
+/// Collects what `select` finds in a node and in all below it.
+fn find_all<'a, T>(node: &'a Node, select: &impl Fn(&'a Node) -> Option<T>, found: &mut Vec<T>) {
+    found.extend(select(node));
+    let members = node.members().iter().map(|(_, member)| member);
+    members.chain(node.items()).for_each(|child| find_all(child, select, found));
+}
+
+fn all<'a, T>(nodes: impl IntoIterator<Item = &'a Node>, select: impl Fn(&'a Node) -> Option<T>) -> Vec<T> {
+    let mut found = Vec::new();
+    nodes.into_iter().for_each(|node| find_all(node, &select, &mut found));
+    found
+}
+
+fn endpoints(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
+    let assignment = manifest.cluster(cluster).and_then(|cluster| cluster.node.get("load_assignment"));
+    let addresses = all(assignment, |node| {
+        Some(format!(
+            "{}:{}",
+            node.text_of("address")?.to_ascii_lowercase(),
+            node.get("port_value")?.integer()?
+        ))
+    });
+    addresses.into_iter().collect()
+}
+
+fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
+    let targets = all([&manifest.cluster(cluster)?.node], |node| node.text_of("server_listener_name"));
+    let listener = manifest.listener(targets.first()?)?;
+    let clusters = all([&listener.node], |node| node.get("catch_all_route")?.text_of("cluster"));
+    let addresses = endpoints(manifest, clusters.first()?);
+    (!addresses.is_empty()).then_some(Server { addresses, database: 0, sentinel: None })
+}
+
+/// The Redis of the containers that run `serve-store`.
+fn behind_service(manifest: &Manifest) -> Option<Server> {
+    let containers = all(manifest.resources.iter().map(|resource| &resource.node), |node| {
+        let mut words = node.list("command").iter().chain(node.list("args"));
+        words.any(|word| word.text() == Some("serve-store")).then_some(node)
+    });
+    let words = all(containers, Node::text);
+    let sentinel = words.iter().find_map(|word| word.strip_prefix("--sentinel="));
+    let urls =
+        words.iter().map(|word| word.trim_start_matches("--redis=")).filter(|word| word.starts_with("redis"));
+    Server::of_urls(urls, sentinel)
+}
+
+fn variables(settings: &Node) -> BTreeMap<String, String> {
+    let of_envoy =
+        settings.at(&["vm_config", "environment_variables", "key_values"]).map_or(&[][..], Node::members);
+    let of_envoy = of_envoy.iter().filter_map(|(name, value)| Some((name.as_str(), value.text()?)));
+    let of_istio = settings.list_at(&["vmConfig", "env"]).iter();
+    let of_istio = of_istio.filter_map(|entry| Some((entry.text_of("name")?, entry.text_of("value")?)));
+    of_envoy.chain(of_istio).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn routes(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
+    let (chain, _) = filter.chain?;
+    let table = manifest.routes_of(manifest.chains.get(chain)?)?;
+    let overrides = all([&table.node], |route| {
+        let metadata = route.at(&["metadata", "filter_metadata", "idempotency"])?;
+        let is_off = metadata.flag("off") || metadata.flag("false");
+        let rule = if is_off { None } else { Some(metadata.text_of("rule")?.to_owned()) };
+        Some(Override { requests: route.get("match")?.to_json().to_string(), rule })
+    });
+    Some(overrides.into_iter().collect())
+}

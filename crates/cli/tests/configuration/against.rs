@@ -1,0 +1,43 @@
+//! `validate NEW --against OLD`.
+
+mod files;
+mod rules;
+mod settings;
+mod truth;
+
+use serde_json::Value;
+
+use super::Scratch;
+use crate::records::command::run;
+
+/// The findings of the comparison in the output of `--json`, file by file.
+fn findings(file: &Value) -> impl Iterator<Item = &Value> {
+    file["findings"].as_array().unwrap().iter().filter(|finding| {
+        let code = finding["code"].as_str().unwrap();
+        code.starts_with("changed-") || code == "not-compared"
+    })
+}
+
+/// The distinct findings of a file, such as `error changed-scope, warning changed-limit`.
+fn summary(file: &Value) -> String {
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let mut all: Vec<_> = findings(file).map(|it| text(&it["severity"]) + " " + &text(&it["code"])).collect();
+    all.sort();
+    all.dedup();
+    all.join(", ")
+}
+
+/// Compares each old configuration with its new one, as two folders. Returns the report of each new one.
+fn compare_each(pairs: &[(Value, Value)]) -> Vec<Value> {
+    let (old, new) = (Scratch::new(), Scratch::new());
+    for (index, (before, after)) in pairs.iter().enumerate() {
+        old.put(&format!("{index:04}.json"), &before.to_string());
+        new.put(&format!("{index:04}.json"), &after.to_string());
+    }
+    let [old, new] = [&old, &new].map(|folder| folder.0.path().to_str().unwrap());
+    let mut files =
+        run(&["--json", "validate", new, "--against", old]).json()["files"].as_array().unwrap().clone();
+    files.sort_by_key(|file| file["file"].to_string());
+    assert_eq!(files.len(), pairs.len());
+    files
+}

@@ -1,0 +1,166 @@
+//! The files around the configurations, and the command's flags.
+
+use serde_json::{Value, json};
+
+use super::summary;
+use crate::configuration::{Scratch, read};
+use crate::records::command::{run, run_with};
+
+fn compare(old: &str, new: &str) -> Value {
+    let scratch = Scratch::new();
+    let (old, new) = (scratch.put("old.yaml", old), scratch.put("new.yaml", new));
+    run(&["--json", "validate", &new, "--against", &old]).json()["files"][0].clone()
+}
+
+#[track_caller]
+fn edited(text: &str, from: &str, to: &str) -> String {
+    assert!(text.contains(from), "{from}");
+    text.replace(from, to)
+}
+
+fn plugin() -> Value {
+    json!({ "store": { "shared_data": {} }, "rules": [{ "name": "pay", "scope": "shared" }] })
+}
+
+fn wasm_plugin(name: &str, config: &Value) -> String {
+    let spec =
+        json!({ "url": "oci://registry.example/idempotency", "pluginName": "root", "pluginConfig": config });
+    let metadata = json!({ "name": name, "namespace": "shop" });
+    format!(
+        "---\napiVersion: extensions.istio.io/v1alpha1\nkind: WasmPlugin\nmetadata: {metadata}\nspec: {spec}\n"
+    )
+}
+
+/// A `/config_dump` with a listener for each of these plugins.
+fn dump(plugins: &[Value]) -> String {
+    let listener = |(index, plugin): (usize, &Value)| {
+        let wasm = json!({ "@type": "type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm", "config": plugin });
+        let manager = json!({
+            "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+            "http_filters": [{ "name": "wasm", "typed_config": wasm }],
+        });
+        let chain = json!({ "filters": [{ "name": "http", "typed_config": manager }] });
+        json!({ "active_state": { "listener": { "name": format!("l{index}"), "filter_chains": [chain] } } })
+    };
+    let listeners: Vec<Value> = plugins.iter().enumerate().map(listener).collect();
+    let kind = "type.googleapis.com/envoy.admin.v3.ListenersConfigDump";
+    json!({ "configs": [{ "@type": kind, "dynamic_listeners": listeners }] }).to_string()
+}
+
+fn loaded(name: &str, config: &Value) -> Value {
+    let value =
+        json!({ "@type": "type.googleapis.com/google.protobuf.StringValue", "value": config.to_string() });
+    json!({ "name": name, "root_id": "root", "vm_config": {}, "configuration": value })
+}
+
+#[test]
+fn what_surrounds_a_configuration_counts() {
+    let (table, redis) = (read("envoy/embedded.yaml"), read("envoy/redis.yaml"));
+    let named = edited(&table, "\"shared_data\": {", "\"shared_data\": { \"namespace\": \"a\",");
+    let route = "- match: { prefix: \"/\" }\n";
+    let off = format!(
+        "{route}                metadata: {{ filter_metadata: {{ idempotency: {{ off: true }} }} }}\n"
+    );
+    for (old, from, to, expected) in [
+        (&table, "vm_id: idempotency", "vm_id: other", "error changed-store"),
+        (&table, "root_id: idempotency", "root_id: other", "error changed-store"),
+        (&table, "  name: idempotency", "  name: other", "error changed-store"),
+        (&table, "- name: idempotency", "- name: other", ""),
+        (&named, "root_id: idempotency", "root_id: other", ""),
+        (&named, "vm_id: idempotency", "vm_id: other", "error changed-store"),
+        (&table, route, &off, "warning changed-route"),
+        (&redis, "vm_id: idempotency", "vm_id: other", ""),
+        (&redis, "redis-link", "renamed", ""),
+        (&redis, "port_value: 6379", "port_value: 6380", "warning changed-store"),
+    ] {
+        let report = compare(old, &edited(old, from, to));
+        assert_eq!(summary(&report), expected, "{to}: {report:#}");
+    }
+}
+
+#[test]
+fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
+    let native = |records: u32| {
+        let mut config = plugin();
+        config["store"]["shared_data"]["max_records"] = json!(records);
+        let value = loaded("", &config)["configuration"].clone();
+        let settings = json!({
+            "@type": "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
+            "dynamic_module_config": { "name": "idempotency" }, "filter_name": "a", "filter_config": value,
+        });
+        json!({ "http_filters": [{ "name": "a", "typed_config": settings }] }).to_string()
+    };
+    assert_eq!(summary(&compare(&native(1000), &native(9000))), "");
+    assert_eq!(summary(&compare(&dump(&[loaded("a", &plugin())]), &native(131_072))), "error changed-store");
+
+    let sealed = |variable: &str, key: &str| {
+        let mut config = plugin();
+        config["protect"] =
+            json!({ "keys": [{ "id": "a", "env": "A" }], "seal_with": "a", "hash_key_env": variable });
+        let mut plugin = loaded("a", &config);
+        plugin["vm_config"]["environment_variables"] = json!({ "key_values": { variable: key } });
+        dump(&[plugin])
+    };
+    assert_eq!(summary(&compare(&sealed("H", "11"), &sealed("OTHER", "11"))), "");
+    assert_eq!(summary(&compare(&sealed("H", "11"), &sealed("H", "22"))), "error changed-protect");
+}
+
+#[test]
+fn the_redis_behind_the_store_service_counts() {
+    let mut config = plugin();
+    config["store"] = json!({ "redis": { "cluster": "store", "service": {} } });
+    let chart = |url: &str| {
+        let container =
+            json!({ "args": ["serve-store"], "env": [{ "name": "IDEMPOTENCY_REDIS_URL", "value": url }] });
+        let spec = json!({ "template": { "spec": { "containers": [container] } } });
+        let deployment = format!(
+            "---\napiVersion: apps/v1\nkind: Deployment\nmetadata: {{ name: store }}\nspec: {spec}\n"
+        );
+        wasm_plugin("a", &config) + &deployment
+    };
+    assert_eq!(summary(&compare(&chart("redis://a"), &chart("redis://a/2"))), "error changed-store");
+    assert_eq!(summary(&compare(&dump(&[loaded("shop.a", &config)]), &chart("redis://a"))), "");
+}
+
+#[test]
+fn filters_are_paired_across_kinds_of_files() {
+    let mut other = plugin();
+    other["rules"] = json!([{ "name": "orders", "scope": [{ "header": "x-a" }] }]);
+    let (pay, orders) = (wasm_plugin("a", &plugin()), wasm_plugin("b", &other));
+    let running = dump(&[loaded("shop.a", &plugin()), loaded("shop.b", &other), loaded("shop.a", &plugin())]);
+    let both = format!("{orders}{pay}");
+    for (old, new, expected) in [
+        (&running, &both, ""),
+        (&running, &edited(&both, "x-a", "x-b"), "error changed-scope"),
+        (&both, &pay, "warning not-compared"),
+        (&pay, &both, "warning not-compared"),
+        (&pay, &wasm_plugin("renamed", &plugin()), "error changed-store"),
+        (&plugin().to_string(), &pay, "warning changed-store"),
+        (&edited(&pay, "\"shared\"", "\"mistake\""), &pay, "warning not-compared"),
+    ] {
+        let report = compare(old, new);
+        assert_eq!(summary(&report), expected, "{old}\n{new}\n{report:#}");
+    }
+}
+
+#[test]
+fn a_finding_has_its_line_and_the_safe_way_and_can_be_allowed() {
+    let old = "store: { shared_data: {} }\nrules:\n- name: pay\n  failed_ttl: 48h\n  scope: [{ header: x-a }, { header: x-b }]\n";
+    let scratch = Scratch::new();
+    let file = scratch.put("old.yaml", old);
+    let validate = |new: &str, more: &[&str]| {
+        run_with(&[&["validate", "-", "--against", &file], more].concat(), new.as_bytes(), |_| {})
+    };
+    let reordered = edited(old, "x-a }, { header: x-b", "x-b }, { header: x-a");
+    validate(&reordered, &[])
+        .expect(
+            1,
+            "error[changed-scope] line 5, rules[0].scope: requests of rule pay would get another scope",
+        )
+        .expect(1, "list the parts in their old order");
+    validate(&format!("{old}  namespace: new\n"), &[]).expect(1, "at most 48h (failed_ttl)");
+    validate(&reordered, &["--allow", "changed-scope"]).expect(0, "");
+    run_with(&["validate", &file, "--against", "-"], reordered.as_bytes(), |_| {}).expect(1, "changed-scope");
+    run(&["validate", "-", "--against", "-"]).expect(2, "standard input");
+    run(&["validate", &file, "--against", "absent.yaml"]).expect(2, "absent.yaml");
+}

@@ -1,0 +1,118 @@
+//! Requests that move from one rule to another.
+
+use serde_json::{Value, json};
+
+use super::truth::{Sample, load};
+use super::{compare_each, findings, summary};
+
+fn config(rules: &[Value]) -> Value {
+    json!({ "store": { "shared_data": {} }, "defaults": { "scope": "shared" }, "rules": rules })
+}
+
+/// A fixed sequence, so that a failure repeats.
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, sides: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % sides
+    }
+
+    fn pick(&mut self, values: Value) -> Value {
+        values[self.below(values.as_array().unwrap().len())].clone()
+    }
+
+    fn rule(&mut self, name: &str) -> Value {
+        let path = self.pick(json!([
+            { "prefix": "/" }, { "prefix": "/a" }, { "prefix": "/a/" }, { "prefix": "/a/b" }, { "exact": "/a" },
+            { "exact": "/A/b/" }, { "regex": "/[ab]/b" }, { "regex": "/a/[0-9]+" },
+        ]));
+        let hosts = self.pick(json!([["*"], ["*"], ["*"], ["a.test"], ["*.test"], ["a.test:81", "b.test"]]));
+        let methods = self.pick(json!([["POST"], ["POST"], ["POST", "PUT"], ["PUT"]]));
+        json!({
+            "name": name,
+            "match": { "path": path, "hosts": hosts, "methods": methods },
+            "mode": self.pick(json!(["enforce", "enforce", "enforce", "off", "shadow"])),
+            "namespace": self.pick(json!(["", "", "apart"])),
+        })
+    }
+
+    fn change(&mut self, rules: &mut Vec<Value>) {
+        let (at, other) = (self.below(rules.len()), self.rule("new"));
+        match self.below(6) {
+            0 => rules.insert(at, other),
+            1 => _ = rules.remove(at),
+            2 => rules.swap(at, 0),
+            3 => rules[at]["mode"] = other["mode"].clone(),
+            4 => rules[at]["match"]["path"] = other["match"]["path"].clone(),
+            _ => rules[at]["match"]["hosts"] = other["match"]["hosts"].clone(),
+        }
+    }
+}
+
+#[test]
+fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
+    let paths = "/ /x /a /A /a/ /A/ /ax /Ax /a/x /A/x /a/b /A/b /a/B /a/b/ /A/b/ /A/B/ /a/bx /A/bx /a/Bx /b/b /B/b /a/1 /A/1 /a/1/";
+    let mut samples = Vec::new();
+    for host in ["other", "a.test", "a.test:81", "b.test", "c.test"] {
+        for method in ["POST", "PUT"] {
+            samples.extend(paths.split(' ').map(|path| Sample::new(method, host, path, "k")));
+        }
+    }
+    let mut dice = Dice(1);
+    let pairs: Vec<_> = (0..120)
+        .map(|_| {
+            let old = ["a", "b", "c"].map(|name| dice.rule(name));
+            let mut new = old.to_vec();
+            dice.change(&mut new);
+            (config(&old), config(&new))
+        })
+        .collect();
+    let mut harmful = 0;
+    for ((old, new), report) in pairs.iter().zip(compare_each(&pairs)) {
+        let (before, after) = (load(old), load(new));
+        let is_harmful = samples.iter().any(|sample| sample.is_harmed(&before, &after));
+        assert_eq!(summary(&report).contains("error"), is_harmful, "{old}\n{new}\n{report:#}");
+        harmful += usize::from(is_harmful);
+        for finding in findings(&report) {
+            let message = finding["message"].as_str().unwrap();
+            let Some((_, example)) = message.strip_suffix(')').and_then(|it| it.split_once("(such as "))
+            else {
+                assert!(message.starts_with("if a route names the rule"), "{message}");
+                continue;
+            };
+            let (method, target) = example.split_once(' ').unwrap();
+            let (host, path) = target.split_at(target.find('/').unwrap());
+            let sample = Sample::new(method, if host.is_empty() { "other" } else { host }, path, "k");
+            assert!(sample.is_harmed(&before, &after), "{old}\n{new}\n{message}");
+        }
+    }
+    assert!(
+        (20..100).contains(&harmful),
+        "{harmful} harmful changes are too few or too many to test both sides"
+    );
+}
+
+#[test]
+fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
+    let rules = |mode: &str| {
+        let first =
+            json!({ "name": "a", "match": { "path": { "exact": "/a" } }, "namespace": "a", "mode": mode });
+        config(&[first, json!({ "name": "rest" })])
+    };
+    let report = compare_each(&[(rules("off"), rules("enforce"))]).remove(0);
+    assert_eq!(summary(&report), "error changed-namespace");
+    assert!(
+        report
+            .to_string()
+            .contains("from rule a, so retries of earlier ones would run again (such as POST /A)")
+    );
+}
+
+#[test]
+fn an_expression_without_an_automaton_gives_a_warning() {
+    let odd = json!({ "name": "odd", "match": { "path": { "regex": "/[aé]+" } }, "namespace": "odd" });
+    let rest = json!({ "name": "rest" });
+    let (old, new) = (config(std::slice::from_ref(&rest)), config(&[odd, rest]));
+    assert_eq!(summary(&compare_each(&[(old, new)])[0]), "warning not-compared");
+}

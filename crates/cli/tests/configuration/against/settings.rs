@@ -1,0 +1,218 @@
+//! A change of each setting.
+
+use std::collections::BTreeMap;
+
+use idempotency::config::{Setting, settings};
+use serde_json::{Value, json};
+
+use super::truth::{Sample, load};
+use super::{compare_each, summary};
+
+/// Old settings, new settings, and the findings.
+type Case = (Value, Value, String);
+
+fn cases(table: Value, whole: impl Fn(&Value) -> Value) -> Vec<Case> {
+    let case = |row: &Value| (whole(&row[0]), whole(&row[1]), row[2].as_str().unwrap().to_owned());
+    table.as_array().unwrap().iter().map(case).collect()
+}
+
+fn merged(mut base: Value, settings: &Value) -> Value {
+    base.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+    base
+}
+
+fn with_rule(settings: &Value) -> Value {
+    let rule = merged(json!({ "name": "pay", "scope": [{ "header": "x-a" }] }), settings);
+    json!({ "store": { "shared_data": {} }, "rules": [rule] })
+}
+
+/// The changes that show in the store key or the fingerprint of a request, or in its refusal.
+fn request_cases() -> Vec<Case> {
+    let (a, b, key) =
+        (json!({ "header": "x-a" }), json!({ "header": "x-b" }), json!({ "header": "idempotency-key" }));
+    let [scope, source, print, limit] =
+        ["error changed-scope", "error changed-key", "error changed-fingerprint", "warning changed-limit"];
+    let recipe =
+        json!({ "authority": "host", "headers": ["x-a"], "body": { "as": "value", "exclude": ["/time"] } });
+    let selected = json!({ "body": { "as": "value", "include": ["/id", "/type"] } });
+    let claim = |key: &str| json!({ "scope": [{ "jwt_claim": "sub", "metadata_key": key }] });
+    let from = |sources: Value| json!({ "key": { "from": sources } });
+    let identity = json!([
+        [{ "scope": [a, b] }, { "scope": [b, a] }, scope],
+        [{}, { "scope": [a, { "constant": "c" }] }, scope],
+        [{}, { "scope": "shared" }, scope],
+        [{}, { "scope": [{ "header": "X-A" }] }, ""],
+        [{ "scope": [{ "authorization": true }] }, { "scope": [{ "peer_certificate": "subject" }] }, scope],
+        [claim("one"), claim("other"), scope],
+        [claim("one"), { "scope": [{ "property": ["connection", "requested_server_name"] }] }, scope],
+        [{}, { "namespace": "new" }, "error changed-namespace"],
+        [{}, { "name": "renamed" }, ""],
+        [{}, { "mode": "shadow" }, "error changed-coverage"],
+        [{ "mode": "shadow" }, { "namespace": "new" }, ""],
+        [{}, { "match": { "methods": ["PUT"], "hosts": ["a.test"], "path": { "exact": "/a" } } }, "error changed-coverage"],
+        [{ "match": { "path": { "regex": "/pays?" } } }, { "match": { "path": { "prefix": "/pay" } } }, ""],
+    ]);
+    let keys = json!([
+        [{}, { "header": "x-b" }, source],
+        [{}, from(json!([key])), ""],
+        [{}, from(json!([{ "header": "x-new" }, { "query": "q" }, { "form": "f" }, key])), ""],
+        [from(json!([key, { "query": "q" }])), from(json!([{ "query": "q" }, key])), ""],
+        [from(json!([{ "body": "/id" }])), from(json!([{ "property": ["filter_state", "key"] }])), source],
+        [from(json!([{ "all": [b, { "body": "/id" }] }])), from(json!([{ "all": [{ "body": "/id" }, b] }])), source],
+        [{}, from(json!([{ "all": [{ "query": "q" }, { "form": "f" }, { "property": ["filter_state", "key"] }] }])), source],
+        [{}, from(json!([{ "all": [key, { "body": "/id" }] }])), source],
+        [{}, { "key": { "syntax": "strict" } }, limit],
+        [{ "key": { "syntax": "strict", "format": "uuid", "max_length": 36 } }, {}, ""],
+        [from(json!([{ "body": "/id" }])), { "key": { "from": [{ "body": "/id" }], "syntax": "strict" } }, ""],
+        [{}, { "key": { "format": "uuid" } }, limit],
+        [{}, { "key": { "max_length": 30 } }, limit],
+        [{ "key": { "format": "uuid" } }, { "key": { "format": "uuid", "max_length": 36 } }, ""],
+        [{}, { "max_scope_length": 4 }, limit],
+        [{ "scope": "shared" }, { "scope": "shared", "max_scope_length": 4 }, ""],
+        [{}, { "max_request_body_bytes": 4 }, limit],
+    ]);
+    let fingerprints = json!([
+        [{}, { "fingerprint": { "authority": false } }, print],
+        [{}, { "fingerprint": { "body": false } }, print],
+        [{}, { "fingerprint": { "body": { "as": "bytes" } } }, ""],
+        [{ "fingerprint": { "headers": ["x-a", "x-b"] } }, { "fingerprint": { "headers": ["x-b", "x-a"] } }, print],
+        [{ "fingerprint": selected }, { "fingerprint": { "body": { "as": "value", "include": ["/type", "/id"] } } }, ""],
+        [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected] } }, print],
+        [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected, recipe] } }, ""],
+    ]);
+    let harmless = json!([[{}, {
+        "missing_key": "pass", "grpc": "pass", "upgrade": "pass", "body_timeout": "1s", "body_deadline": "2s",
+        "max_response_body_bytes": 1, "lock_ttl": "1s", "record_ttl": "1m", "failed_ttl": "1m", "replay_statuses": ["2xx"],
+        "release_statuses": [500], "on_failure": "release", "on_unknown": "release", "on_abandoned": "retain",
+        "in_flight": "wait", "wait_timeout": "1s", "trust_route_retries": true, "commit": "after_response",
+        "execution": "detached_direct", "execute_timeout": "5s", "replay_header": "X-Again",
+        "drop_response_headers": ["x-c"], "keep_response_headers": ["set-cookie"],
+    }, ""]]);
+    [identity, keys, fingerprints, harmless].into_iter().flat_map(|table| cases(table, with_rule)).collect()
+}
+
+/// The changes whose effect depends on the store, or on records that are older than the old configuration.
+fn record_cases() -> Vec<Case> {
+    let [lost, may_lose, policy] = ["error changed-store", "warning changed-store", "warning changed-policy"];
+    let table = |settings: Value| json!({ "store": { "shared_data": settings } });
+    let redis = |settings: Value| json!({ "store": { "redis": settings } });
+    let (link, url) = (redis(json!({ "cluster": "a" })), |url: &str| redis(json!({ "url": url })));
+    let sentinel = |name: &str| redis(json!({ "urls": ["redis://a:26379"], "sentinel": name }));
+    let gateway =
+        |host: &str| redis(json!({ "cluster": "a", "gateway": { "dialect": "webdis", "authority": host } }));
+    let stores = json!([
+        [{}, link, lost],
+        [{}, table(json!({ "namespace": "new" })), lost],
+        [{}, table(json!({ "max_records": 1000 })), lost],
+        [{}, table(json!({ "max_bytes": 67_108_864 })), ""],
+        [{}, table(json!({ "when_full": "evict_completed" })), policy],
+        [link, redis(json!({ "cluster": "a", "key_prefix": "new:" })), lost],
+        [link, redis(json!({ "cluster": "b" })), may_lose],
+        [link, redis(json!({ "cluster": "a", "service": { "authority": "b", "token_env": "T" } })), may_lose],
+        [
+            link,
+            redis(
+                json!({ "cluster": "a", "timeout": "1s", "max_records": 9, "max_bytes": 9_000_000, "streams": 2 })
+            ),
+            ""
+        ],
+        [
+            link,
+            redis(json!({ "cluster": "a", "gateway": { "dialect": "upstash_resp2", "token_env": "T" } })),
+            may_lose
+        ],
+        [gateway("a"), gateway("b"), may_lose],
+        [url("redis://a"), url("redis://a/1"), lost],
+        [url("redis://a"), url("redis://b"), may_lose],
+        [
+            url("redis://a"),
+            redis(json!({ "url": "rediss://me@A:6379/0", "password_env": "P", "min_replicas": 1 })),
+            ""
+        ],
+        [url("redis://a"), redis(json!({ "urls": ["redis://b", "redis://a"] })), ""],
+        [sentinel("one"), sentinel("other"), may_lose],
+    ]);
+    let protect = |ids: &[&str], seal: &str, hash: &str| {
+        let keys: Vec<Value> = ids.iter().map(|id| json!({ "id": id, "env": id })).collect();
+        json!({ "protect": { "keys": keys, "seal_with": seal, "hash_key_env": hash } })
+    };
+    let (sealed, both) = (protect(&["a"], "a", "H"), protect(&["a", "b"], "b", "H"));
+    let opening = json!({ "protect": { "keys": [{ "id": "a", "env": "a" }], "hash_key_env": "H" } });
+    let statuses = settings().into_iter().find(|setting| setting.name == "statuses").unwrap();
+    let statuses: BTreeMap<_, _> = statuses.kind.settings().iter().map(|status| (status.name, 499)).collect();
+    let others = json!([
+        [{}, sealed, ""],
+        [sealed, both, ""],
+        [sealed, opening, ""],
+        [sealed, {}, "error changed-protect"],
+        [opening, {}, "warning changed-protect"],
+        [sealed, protect(&["b"], "b", "H"), "error changed-protect"],
+        [both, protect(&["b"], "b", "H"), "warning changed-protect"],
+        [sealed, protect(&["a"], "a", "OTHER"), "warning changed-protect"],
+        [{}, { "on_store_error": "allow" }, policy],
+        [{ "defaults": { "on_abandoned": "retain" } }, {}, policy],
+        [{ "defaults": { "fingerprint": { "previous": [{ "body": false }] } } }, {}, "warning changed-fingerprint"],
+        [{}, { "route_metadata": false }, "warning changed-route"],
+        [{}, {
+            "statuses": statuses, "problem_type_base": "urn:a/", "log_fields": true, "metrics": { "per_rule": true },
+            "execute_cluster": "a", "body_from": "reader",
+            "limits": { "captured_bytes": 1, "detached_bytes": 1, "held_bytes": 9_000_000, "waiters": 1 },
+        }, ""],
+    ]);
+    [stores, others]
+        .into_iter()
+        .flat_map(|table| cases(table, |top| merged(with_rule(&json!({})), top)))
+        .collect()
+}
+
+fn assert_findings(cases: &[Case]) {
+    let pairs: Vec<_> = cases.iter().map(|(old, new, _)| (old.clone(), new.clone())).collect();
+    for ((old, new, expected), report) in cases.iter().zip(compare_each(&pairs)) {
+        assert_eq!(report["filters"][0]["valid"], true, "{report:#}");
+        assert_eq!(summary(&report), *expected, "{old}\n{new}\n{report:#}");
+    }
+}
+
+#[test]
+fn a_setting_gives_a_finding_exactly_if_a_retry_loses_its_record() {
+    let keys = ["bare", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""];
+    let samples = keys.map(|key| Sample::new("POST", "b.test", "/pay", key));
+    let cases = request_cases();
+    for (old, new, expected) in &cases {
+        let is_harmful = samples.iter().any(|sample| sample.is_harmed(&load(old), &load(new)));
+        assert_eq!(is_harmful, !expected.is_empty(), "{old}\n{new}");
+    }
+    assert_findings(&cases);
+}
+
+#[test]
+fn changes_of_the_store_and_its_protection_are_named() {
+    assert_findings(&record_cases());
+}
+
+/// The values at a path, through all lists on the way.
+fn values<'a>(value: &'a Value, path: &[&str]) -> Vec<&'a Value> {
+    match (value, path.split_first()) {
+        (_, None) => vec![value],
+        (Value::Array(items), Some(_)) => items.iter().flat_map(|item| values(item, path)).collect(),
+        (_, Some((name, rest))) => value.get(name).map(|member| values(member, rest)).unwrap_or_default(),
+    }
+}
+
+#[test]
+fn every_setting_is_changed_by_a_case() {
+    let cases = [request_cases(), record_cases()].concat();
+    // `defaults` has the settings of a rule.
+    let top = settings().into_iter().filter(|setting| setting.name != "defaults");
+    let mut open: Vec<(Vec<&str>, Setting)> = top.map(|setting| (vec![setting.name], setting)).collect();
+    let mut missing = Vec::new();
+    while let Some((path, setting)) = open.pop() {
+        if cases.iter().all(|(old, new, _)| values(old, &path) == values(new, &path)) {
+            missing.push(path.join("."));
+        }
+        open.extend(
+            setting.kind.settings().iter().map(|inner| ([&path[..], &[inner.name]].concat(), inner.clone())),
+        );
+    }
+    assert!(missing.is_empty(), "decide in src/change what these do to retries, and add a case: {missing:?}");
+}
