@@ -1,11 +1,12 @@
 //! The options that name a Redis and its credentials, for the record commands and the store service.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use idempotency_redis_client::{Access, Certificates, Redis, Role};
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _};
 
 use crate::exit::Failure;
+use crate::manifest::limits::read;
 
 /// The environment variable checked first for a password.
 pub const PASSWORD: &str = "REDIS_PASSWORD";
@@ -167,10 +168,6 @@ fn split_urls(list: &str) -> Vec<String> {
         }
     }
     urls
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
 #[cfg(test)]

@@ -288,7 +288,9 @@ fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Fa
 
 /// Envoy sends the whole file as the password, and has no setting to trim it.
 fn warn_of_line_break(file: &str) {
-    if Path::new(file).is_file() && std::fs::read(file).is_ok_and(|password| password.ends_with(b"\n")) {
+    if Path::new(file).is_file()
+        && manifest::limits::read(file.as_ref()).is_ok_and(|password| password.ends_with(b"\n"))
+    {
         let quoted = shlex::try_quote(file).unwrap_or(file.into());
         eprintln!(
             "warning: {file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::node::Node;
 use super::placed::Placed;
+use crate::exit::Failure;
 
 #[derive(Debug, Default)]
 pub struct Documents {
@@ -26,14 +27,17 @@ pub struct XdsFile {
 
 impl Documents {
     /// Reads the files that `own` refers to, and those that they refer to.
-    pub fn following(own: Vec<Node>, read: impl Fn(&str) -> Option<(PathBuf, Vec<Node>)>) -> Self {
+    pub fn following(
+        own: Vec<Node>,
+        read: impl Fn(&str) -> Result<Option<(PathBuf, Vec<Node>)>, Failure>,
+    ) -> Result<Self, Failure> {
         let (mut referred, mut unread, mut known) = (Vec::new(), Vec::new(), HashSet::new());
         let mut named = VecDeque::new();
         own.iter().for_each(|document| xds_files(document, None, &mut named));
         while let Some(node) = named.pop_front() {
             let Some(name) = node.text().filter(|name| known.insert((*name).to_owned())) else { continue };
             let name = name.to_owned();
-            match read(&name) {
+            match read(&name)? {
                 Some((path, documents)) => {
                     documents.iter().for_each(|document| xds_files(document, Some(node.line), &mut named));
                     referred.push(XdsFile { name, path, documents });
@@ -41,7 +45,7 @@ impl Documents {
                 None => unread.push(Placed { path: name, node }),
             }
         }
-        Self { prefix: String::new(), own, referred, unread }
+        Ok(Self { prefix: String::new(), own, referred, unread })
     }
 }
 

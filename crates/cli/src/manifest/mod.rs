@@ -9,19 +9,22 @@ mod dump;
 mod filter;
 mod find;
 mod folder;
+pub mod limits;
 mod mesh;
 mod node;
 mod parse;
 mod placed;
 mod places;
 mod plugin;
+mod proto;
+mod reading;
 mod set;
 mod syntax;
 mod unrelated;
+mod written;
 mod yaml;
 
 use std::ffi::OsStr;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use idempotency::config::{self, Config};
@@ -36,6 +39,7 @@ pub use plugin::Plugin;
 pub use set::{Group, Set};
 
 use crate::exit::Failure;
+use syntax::Error;
 
 /// The members by which a plugin configuration is recognised.
 const OWN: [&str; 4] = ["store", "rules", "defaults", "role"];
@@ -57,17 +61,7 @@ enum Content {
 impl File {
     /// Reads a file; `-` is standard input.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let name = path.display().to_string();
-        let mut bytes = Vec::new();
-        let read = if name == "-" {
-            std::io::stdin().read_to_end(&mut bytes).map(|_| bytes)
-        } else {
-            std::fs::read(path)
-        };
-        match read {
-            Ok(bytes) => Ok(Self { name, bytes }),
-            Err(error) => Err(Failure::usage(format!("{name}: {error}"))),
-        }
+        Ok(Self { name: path.display().to_string(), bytes: limits::read(path)? })
     }
 
     /// The content of a text file, without a byte order mark.
@@ -91,23 +85,28 @@ impl File {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
         let documents = match syntax::line_of_invalid_utf8(bytes) {
-            Some(line) => Err(format!("line {line}: a byte that is not UTF-8: save the file as UTF-8")),
-            None => Node::parse_as_written(&text),
+            Some(line) => Err(Error::syntax(line, "a byte that is not UTF-8: save the file as UTF-8")),
+            None => Node::parse_all(&text),
         };
         let is_json = self.is_meant_as_json(&text);
+        let documents = match documents {
+            Ok(documents) if !is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
+                return self.follow(documents).map(Content::Documents);
+            }
+            documents => documents.map(drop).and_then(|()| Node::parse_as_written(&text)),
+        };
         match documents {
-            Ok(documents) if is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
+            Ok(documents) => {
                 Ok(Content::Plugin(match documents.into_iter().find(|document| !document.is_null()) {
                     Some(document) if !is_json && !document.members().is_empty() => Plugin::of_yaml(document),
                     tree => Plugin::of_json(bytes, tree),
                 }))
             }
-            Ok(documents) => Ok(Content::Documents(self.follow(parse::as_deployed(documents, &text)))),
             // The loader reports the syntax error.
-            Err(_) if syntax::begins_as_json(&text, is_json) => {
+            Err(Error::Syntax(..) | Error::Unexplained(..)) if syntax::begins_as_json(&text, is_json) => {
                 Ok(Content::Plugin(Plugin::of_json(bytes, None)))
             }
-            Err(error) => Err(Failure::usage(format!("{}: neither JSON nor YAML: {error}", self.name))),
+            Err(error) => Err(Failure::usage(format!("{}: {error}", self.name))),
         }
     }
 
@@ -156,16 +155,15 @@ impl File {
     }
 
     /// Adds the xDS files that the documents refer to.
-    fn follow(&self, mut own: Vec<Node>) -> Documents {
+    fn follow(&self, mut own: Vec<Node>) -> Result<Documents, Failure> {
         // A dump has what Envoy read from other files.
         if own.iter().any(dump::is_dump) {
             own.iter_mut().for_each(dump::keep_what_is_in_use);
-            return Documents { own, ..Documents::default() };
+            return Ok(Documents { own, ..Documents::default() });
         }
         Documents::following(own, |name| {
-            let path = self.beside(name)?;
-            let text = String::from_utf8(Self::read(&path).ok()?.bytes).ok()?;
-            Some((path, Node::parse_all(&text).ok()?))
+            let Some(path) = self.beside(name) else { return Ok(None) };
+            Ok(parse::referred(&path)?.map(|documents| (path, documents)))
         })
     }
 

@@ -1,6 +1,5 @@
 //! A YAML or JSON tree that knows the line of each node.
 
-use idempotency::config::camel_case;
 use serde_json::json;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -64,9 +63,7 @@ impl Node {
 
     /// A member, by its proto name or the JSON spelling of it.
     pub fn get(&self, name: &str) -> Option<&Self> {
-        let Value::Map(members) = &self.value else { return None };
-        let camel = camel_case(name);
-        members.iter().find(|(spelled, _)| spelled == name || *spelled == camel).map(|(_, node)| node)
+        self.members().iter().find(|(spelled, _)| is_spelling_of(spelled, name)).map(|(_, node)| node)
     }
 
     /// The nested member at a path.
@@ -149,10 +146,18 @@ impl Node {
         self.get(name).is_some_and(Self::is_true)
     }
 
+    /// The value of a wrapper such as `google.protobuf.UInt32Value` that is written as a message, or else this node.
+    pub(super) fn unwrapped(&self) -> &Self {
+        match self.members() {
+            [(name, value)] if name == "value" => value,
+            _ => self,
+        }
+    }
+
     pub fn integer(&self) -> Option<u64> {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let whole = |number: f64| (number.fract() == 0.0 && number >= 0.0).then_some(number as u64);
-        match &self.value {
+        match &self.unwrapped().value {
             Value::Integer(number) => u64::try_from(*number).ok(),
             Value::Text(text) => text.parse().ok().or_else(|| whole(text.parse().ok()?)),
             Value::Float(number) => whole(*number),
@@ -201,4 +206,18 @@ impl Node {
             }
         }
     }
+}
+
+/// Whether `spelled` is a proto name, or the JSON spelling of it.
+pub(super) fn is_spelling_of(spelled: &str, name: &str) -> bool {
+    // Most calls end here, and there are several for each member of a file.
+    if spelled.len() > name.len() || spelled.as_bytes().first() != name.as_bytes().first() {
+        return false;
+    }
+    let mut is_upper = false;
+    let camel = name.bytes().filter_map(|byte| {
+        let was_upper = std::mem::replace(&mut is_upper, byte == b'_');
+        (byte != b'_').then(|| if was_upper { byte.to_ascii_uppercase() } else { byte })
+    });
+    spelled == name || camel.eq(spelled.bytes())
 }

@@ -106,15 +106,11 @@ impl Plugin {
                 .saturating_add(comma.map_or(line, |index| index + 1))
                 .min(self.last_line);
         }
-        if message.contains("UTF-")
-            && let Some(line) = syntax::line_of_invalid_utf8(&self.json)
-        {
-            return line;
-        }
-        self.tree.as_ref().map_or(self.lines_before.saturating_add(1), |tree| {
-            let (Ok(node) | Err(node)) = tree.find(path);
-            node.line
-        })
+        let Some(tree) = &self.tree else {
+            return syntax::line_of_invalid_utf8(&self.json).unwrap_or(self.lines_before.saturating_add(1));
+        };
+        let (Ok(node) | Err(node)) = tree.find(path);
+        node.line
     }
 
     /// Whether it gives the module its role in a link of version 0.1.0, and nothing else.

@@ -2,7 +2,57 @@
 
 use saphyr::ScanError;
 
+use super::limits::Limit;
+
 pub const INVISIBLE: &str = "a no-break space or another invisible character: replace it with a plain space";
+
+/// Why a text can't be read, and at which line.
+#[derive(Debug)]
+pub enum Error {
+    /// It is neither JSON nor YAML, for this cause.
+    Syntax(usize, String),
+    /// The same, with only the parser's own message.
+    Unexplained(usize, String),
+    /// It exceeds a limit, or its reader would not take it as it is meant.
+    Refused(usize, String),
+}
+
+impl Error {
+    pub(super) fn syntax(line: usize, cause: &str) -> Self {
+        Self::Syntax(line, cause.to_owned())
+    }
+
+    pub(super) fn above(limit: Limit, line: usize) -> Self {
+        Self::Refused(line, limit.to_string())
+    }
+}
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Syntax(line, why) | Self::Unexplained(line, why) => {
+                write!(f, "neither JSON nor YAML: line {line}: {why}")
+            }
+            Self::Refused(line, why) => write!(f, "line {line}: {why}"),
+        }
+    }
+}
+
+/// Explains an error of the YAML parser in `text`.
+pub fn of_yaml(text: &str, error: &ScanError) -> Error {
+    let line = error.marker().line();
+    // It reads ahead in brackets, and so meets its own limit before the command's lower one.
+    if error.info() == "recursion limit exceeded" {
+        return Error::above(Limit::Depth, line);
+    }
+    yaml_cause(text, error).unwrap_or_else(|| Error::Unexplained(line, error.info().to_owned()))
+}
+
+/// To YAML a no-break space is a letter, so one that is meant as a separator silently changes the structure.
+pub fn has_false_space(plain: &str) -> bool {
+    !plain.is_ascii()
+        && plain.split(':').chain(plain.strip_prefix('-')).any(|rest| rest.starts_with(is_invisible))
+}
 
 /// Characters that come with text from a web page or a word processor.
 pub fn is_invisible(c: char) -> bool {
@@ -62,7 +112,7 @@ pub fn json_cause(text: &str, message: &str) -> Option<&'static str> {
 }
 
 /// The line and the cause of an error in YAML, if a line up to the parser's position shows it.
-pub fn yaml_cause(text: &str, error: &ScanError) -> Option<String> {
+fn yaml_cause(text: &str, error: &ScanError) -> Option<Error> {
     // The parser can report a plain value where it begins, one line before the mistake.
     text.lines().take(error.marker().line() + 1).zip(1..).find_map(|(line, number)| {
         let content = line.trim_start_matches([' ', '\t']);
@@ -78,6 +128,6 @@ pub fn yaml_cause(text: &str, error: &ScanError) -> Option<String> {
             () if content.split(" #").next()?.contains(is_invisible) => INVISIBLE,
             () => return None,
         };
-        Some(format!("line {number}: {cause}"))
+        Some(Error::syntax(number, cause))
     })
 }

@@ -1,38 +1,97 @@
-//! Reads a YAML value without quotes as its real reader does: Envoy, kubectl, or this command.
+//! Types a YAML scalar as its real reader does: Envoy, kubectl, or this command.
 
-use idempotency::config::{Kind, Members, Setting, camel_case, settings};
+use std::borrow::Cow;
 
-use super::node::{Node, Value};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use idempotency::config::{Kind, Members, Setting, settings};
+use saphyr::ScalarStyle;
 
-/// Types a document's values as kubectl does if it is a Kubernetes resource, and otherwise as Envoy does.
-pub fn as_deployed(document: &mut Node) {
-    let is_resource = document.get("kind").is_some();
-    retype(document, is_resource);
+use super::node::{Node, Value, is_spelling_of};
+use super::written::Scalar;
+
+/// Envoy disregards what a tag says, and turns each number that is not a 32-bit integer into a string.
+pub fn for_envoy(scalar: &Scalar) -> Value {
+    let text = &*scalar.text;
+    let is_text = match scalar.tag.as_deref() {
+        Some(tag) => matches!((tag.handle.as_str(), tag.suffix.as_str()), ("", "!") | ("!", "")),
+        None if scalar.is_plain && is_null(text) => return Value::Null,
+        None => !scalar.is_plain,
+    };
+    if is_text {
+        return Value::Text(text.to_owned());
+    }
+    match (boolean(text), integer(text, &[("0x", 16), ("0X", 16)])) {
+        (Some(value), _) => Value::Bool(value),
+        (None, Some(number)) if i32::try_from(number).is_ok() => Value::Integer(number),
+        (None, Some(number)) => Value::Text(number.to_string()),
+        (None, None) => Value::Text(text.to_owned()),
+    }
 }
 
-/// Both read YAML 1.1. Envoy turns each number that is not a 32-bit integer into a string.
-fn retype(node: &mut Node, is_resource: bool) {
-    if let Some(spelling) = &node.unquoted {
-        let digits = if is_resource { spelling.replace('_', "") } else { spelling.clone() };
-        let is_number = spelling.starts_with(|c: char| c.is_ascii_digit());
-        let integer = match (digits.strip_prefix('0'), &node.value) {
-            (Some(octal), _) if is_number && let Ok(number) = i64::from_str_radix(octal, 8) => Some(number),
-            (_, Value::Integer(number)) => Some(*number),
-            _ => digits.parse().ok().filter(|_| is_number),
-        };
-        match (boolean(spelling), integer) {
-            (Some(value), _) => node.value = Value::Bool(value),
-            (None, Some(number)) if is_resource || i32::try_from(number).is_ok() => {
-                node.value = Value::Integer(number);
-            }
-            (None, Some(number)) => node.value = Value::Text(number.to_string()),
-            (None, None) if !is_resource && matches!(node.value, Value::Float(_)) => {
-                node.value = Value::Text(spelling.clone());
-            }
-            (None, None) => {}
+/// kubectl reads YAML 1.1. `None` if the value contradicts its tag.
+pub fn for_kubectl(scalar: &Scalar) -> Option<Value> {
+    let text = &*scalar.text;
+    let tag =
+        scalar.tag.as_deref().map(|tag| if tag.is_yaml_core_schema() { tag.suffix.as_str() } else { "" });
+    match tag {
+        None if scalar.is_plain => Some(by_yaml_1_1(text)),
+        Some("null") => is_null(text).then_some(Value::Null),
+        Some("bool") => boolean(text).map(Value::Bool),
+        Some("int") => Some(by_yaml_1_1(text)).filter(|value| matches!(value, Value::Integer(_))),
+        Some("float") => {
+            Some(by_yaml_1_1(text)).filter(|value| matches!(value, Value::Integer(_) | Value::Float(_)))
         }
+        Some("binary") => {
+            let bytes = BASE64_STANDARD.decode(text.replace(['\r', '\n'], "")).ok()?;
+            Some(Value::Text(String::from_utf8_lossy(&bytes).into_owned()))
+        }
+        Some(_) | None => Some(Value::Text(text.to_owned())),
     }
-    node.children_mut().for_each(|child| retype(child, is_resource));
+}
+
+fn by_yaml_1_1(text: &str) -> Value {
+    const PREFIXES: [(&str, u32); 6] = [("0x", 16), ("0X", 16), ("0o", 8), ("0O", 8), ("0b", 2), ("0B", 2)];
+    let number = || {
+        let digits =
+            text.starts_with(|c| matches!(c, '0'..='9' | '+' | '-' | '.')).then(|| text.replace('_', ""))?;
+        integer(&digits, &PREFIXES).map(Value::Integer).or_else(|| {
+            let number = digits.parse::<f64>().ok().filter(|number| number.is_finite())?;
+            // JSON has one kind of number, so a whole one is sent without its point.
+            Some(number.to_string().parse().map_or(Value::Float(number), Value::Integer))
+        })
+    };
+    if is_null(text) {
+        return Value::Null;
+    }
+    boolean(text).map(Value::Bool).or_else(number).unwrap_or_else(|| Value::Text(text.to_owned()))
+}
+
+/// The types of YAML 1.2, which include those of JSON. `None` if the value contradicts its tag.
+pub fn by_core_schema(scalar: &Scalar) -> Option<Value> {
+    let style = if scalar.is_plain { ScalarStyle::Plain } else { ScalarStyle::DoubleQuoted };
+    let tag = scalar.tag.as_deref().map(Cow::Borrowed);
+    Some(
+        match saphyr::Scalar::parse_from_cow_and_metadata(Cow::Borrowed(&scalar.text), style, tag.as_ref())? {
+            saphyr::Scalar::Null => Value::Null,
+            saphyr::Scalar::Boolean(value) => Value::Bool(value),
+            saphyr::Scalar::Integer(number) => Value::Integer(number),
+            saphyr::Scalar::FloatingPoint(number) => Value::Float(number.into_inner()),
+            saphyr::Scalar::String(text) => Value::Text(text.into_owned()),
+        },
+    )
+}
+
+/// An integer with a sign, and one of these prefixes for its radix. A leading zero alone makes it octal.
+fn integer(text: &str, prefixes: &[(&str, u32)]) -> Option<i64> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let prefixed = prefixes.iter().find_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, *radix)));
+    let (digits, radix) = prefixed.unwrap_or((unsigned, if unsigned.starts_with('0') { 8 } else { 10 }));
+    let number = i64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-']))?;
+    Some(if text.starts_with('-') { -number } else { number })
+}
+
+fn is_null(spelling: &str) -> bool {
+    matches!(spelling, "" | "~" | "null" | "Null" | "NULL")
 }
 
 /// Types the values of a plugin configuration by their settings, so that `name: no` is a text and `log_fields: no` is not.
@@ -49,7 +108,7 @@ fn conform(node: &mut Node, kind: &Kind) {
         }
         (Kind::Object(settings, _), Value::Map(members)) => {
             for (name, member) in members {
-                let is_its = |setting: &&Setting| setting.name == name || camel_case(setting.name) == *name;
+                let is_its = |setting: &&Setting| is_spelling_of(name, setting.name);
                 if let Some(setting) = settings.iter().find(is_its) {
                     conform(member, &setting.kind);
                 }

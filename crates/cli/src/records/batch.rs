@@ -40,8 +40,8 @@ impl Line {
 }
 
 /// The keys that the lines name. A line that fits no record is kept, and gets its warning when it is read.
-pub fn keys(lines: &[String], key_prefix: &str, session: &session::Args) -> Result<Keys, Failure> {
-    let lines: Vec<Line> = lines.iter().filter_map(|line| Line::parse(line, key_prefix)).collect();
+pub fn keys(lines: &str, key_prefix: &str, session: &session::Args) -> Result<Keys, Failure> {
+    let lines: Vec<Line> = lines.lines().filter_map(|line| Line::parse(line, key_prefix)).collect();
     let beginnings: BTreeSet<&str> = lines.iter().filter_map(|line| line.beginning.as_deref()).collect();
     let found = if beginnings.is_empty() {
         BTreeMap::new()

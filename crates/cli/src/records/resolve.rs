@@ -1,7 +1,6 @@
 //! `idempotency resolve`: sets the result of an execution with an unknown outcome.
 
 use std::collections::BTreeSet;
-use std::io::Read as _;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -205,17 +204,10 @@ impl Answer {
 impl Args {
     fn read_body(&self) -> Result<Vec<u8>, Failure> {
         let Some(file) = &self.body else { return Ok(self.data.clone().unwrap_or_default().into_bytes()) };
-        if file.as_os_str() == "-" {
-            if !self.change.yes {
-                return Err(Failure::usage("--body -: standard input is used for the body, so add --yes"));
-            }
-            let mut body = Vec::new();
-            return std::io::stdin()
-                .read_to_end(&mut body)
-                .map(|_| body)
-                .map_err(|error| Failure::usage(format!("--body -: {error}")));
+        if file.as_os_str() == "-" && !self.change.yes {
+            return Err(Failure::usage("--body -: standard input is used for the body, so add --yes"));
         }
-        std::fs::read(file).map_err(|error| Failure::usage(format!("--body: {}: {error}", file.display())))
+        crate::manifest::limits::read(file).map_err(|failure| Failure::usage(format!("--body: {failure}")))
     }
 }
 

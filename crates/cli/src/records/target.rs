@@ -20,7 +20,7 @@ use super::batch::{self, Keys};
 use super::scan;
 use super::session::{self, Session};
 use crate::exit::Failure;
-use crate::manifest;
+use crate::manifest::{self, limits};
 
 /// Options that select a record.
 #[derive(Debug, clap::Args)]
@@ -84,7 +84,7 @@ impl Args {
         if !self.reads_stdin() {
             return Ok(Keys { keys: vec![self.key(session)?], from_stdin: false, ambiguous: 0 });
         }
-        let lines = std::io::stdin().lines().collect::<Result<Vec<_>, _>>();
+        let lines = String::from_utf8(limits::read("-".as_ref())?);
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
         batch::keys(&lines, key_prefix(self.settings()?.as_ref()), session)
     }
@@ -183,8 +183,8 @@ impl Args {
                 )));
             };
             let value = if option == "--scope-file" {
-                let mut value = std::fs::read(value)
-                    .map_err(|error| Failure::usage(format!("--scope-file: {value}: {error}")))?;
+                let mut value = limits::read(value.as_ref())
+                    .map_err(|failure| Failure::usage(format!("--scope-file: {failure}")))?;
                 while value.pop_if(|last| matches!(last, b'\r' | b'\n')).is_some() {}
                 value
             } else {

@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use super::Report;
-use crate::manifest::{File, Group, Node, Set};
+use crate::manifest::{File, Group, Node, Set, limits};
 
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in &group.manifest.clusters {
@@ -45,7 +45,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
 /// The bytes of a `DataSource`. A file that can't be read here is often one of a container.
 fn content(file: &File, source: &Node) -> Option<Vec<u8>> {
     if let Some(path) = source.text_of("filename") {
-        return std::fs::read(file.beside(path)?).ok();
+        return limits::read(&file.beside(path)?).ok();
     }
     let text = source.text_of("inline_string").map(|text| text.as_bytes().to_vec());
     text.or_else(|| BASE64_STANDARD.decode(source.text_of("inline_bytes")?).ok())

@@ -195,6 +195,19 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
 }
 
 #[test]
+fn the_own_members_of_a_plugin_configuration_win_over_merged_ones() {
+    for (rule, name) in [
+        ("{ <<: { name: merged, scope: shared } }", "merged"),
+        ("{ name: own, <<: { name: merged, scope: shared } }", "own"),
+        ("{ <<: [{ name: first }, { name: second, scope: shared }] }", "first"),
+    ] {
+        let text = format!("store: {{ shared_data: {{}} }}\nrules:\n- {rule}\n");
+        validate("plugin.yaml", text).expect(0, &format!("ok, rule {name}"));
+    }
+    validate("plugin.yaml", format!("{YAML}    name: other\n")).expect(2, "line 10: duplicated key");
+}
+
+#[test]
 fn a_tagged_value_keeps_its_type() {
     for value in ["!!int 5", "!!bool true", "!!float 1.5"] {
         validate("plugin.yaml", YAML.replace("010", value)).expect(1, "rules[0].namespace");

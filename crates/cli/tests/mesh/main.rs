@@ -11,4 +11,5 @@
 
 mod dry_run;
 mod release;
+mod spellings;
 mod targets;

@@ -1,0 +1,163 @@
+//! Makes nodes of a document as its reader does, with that reader's rules for repeated, merged and ignored names.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use super::node::{Node, Value, is_spelling_of};
+use super::syntax::{self, Error};
+use super::written::{Content, Scalar, Written};
+use super::yaml;
+
+pub const MERGE: &str = "<<";
+
+/// The program that reads a document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reader {
+    Envoy,
+    /// It shares its YAML library with the control planes.
+    Kubectl,
+    /// This command, which converts a plugin configuration to JSON.
+    Command,
+}
+
+impl Reader {
+    /// The reader of a document that is not a plugin configuration.
+    pub fn of(document: &Written) -> Self {
+        if !is_resource(document) && is_for_envoy(document) { Self::Envoy } else { Self::Kubectl }
+    }
+}
+
+fn is_resource(document: &Written) -> bool {
+    document.members().iter().any(|[name, value]| match name.scalar().map(|name| &*name.text) {
+        Some("kind") => true,
+        Some(MERGE) => is_resource(value) || value.items().iter().any(is_resource),
+        Some(_) | None => false,
+    })
+}
+
+fn is_for_envoy(value: &Written) -> bool {
+    const MARKS: [&str; 5] =
+        ["@type", "static_resources", "dynamic_resources", "http_filters", "virtual_hosts"];
+    let is_mark = |name: &Scalar| MARKS.iter().any(|mark| is_spelling_of(&name.text, mark));
+    value.items().iter().any(is_for_envoy)
+        || value
+            .members()
+            .iter()
+            .any(|[name, value]| name.scalar().is_some_and(is_mark) || is_for_envoy(value))
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Reading {
+    pub reader: Reader,
+    pub is_json: bool,
+}
+
+impl Reading {
+    pub fn node(self, written: &Written) -> Result<Node, Error> {
+        let Written { line, last_line, .. } = *written;
+        let (value, unquoted) = match &*written.content {
+            Content::Scalar(scalar) => (self.value(scalar, line)?, unquoted(scalar).map(str::to_owned)),
+            Content::List(items) => {
+                let mut list = Vec::with_capacity(items.len());
+                for item in items {
+                    list.push(self.node(item)?);
+                }
+                (Value::List(list), None)
+            }
+            Content::Map(_) => (Value::Map(self.members(written)?), None),
+        };
+        Ok(Node { line, value_line: line, last_line, value, unquoted })
+    }
+
+    fn value(self, scalar: &Scalar, line: usize) -> Result<Value, Error> {
+        if unquoted(scalar).is_some_and(syntax::has_false_space) {
+            return Err(Error::syntax(line, syntax::INVISIBLE));
+        }
+        let value = match self.reader {
+            Reader::Envoy if !self.is_json => Some(yaml::for_envoy(scalar)),
+            Reader::Kubectl if !self.is_json => yaml::for_kubectl(scalar),
+            Reader::Envoy | Reader::Kubectl | Reader::Command => yaml::by_core_schema(scalar),
+        };
+        value.ok_or_else(|| Error::syntax(line, "the value is not of the type of its tag"))
+    }
+
+    /// Of two members with one name, Envoy and kubectl take the later one, also if a merge key brings it.
+    fn members(self, map: &Written) -> Result<Vec<(String, Node)>, Error> {
+        let mut members = Members { list: Vec::with_capacity(map.members().len()), places: BTreeMap::new() };
+        let mut defaults = Vec::new();
+        for [name, value] in map.members() {
+            let line = name.line;
+            let name = name.scalar().ok_or_else(|| Error::syntax(line, "a list or a map as a name"))?;
+            let is_ignored = name.tag.as_ref().is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore");
+            match (self.reader, unquoted(name)) {
+                (Reader::Envoy, _) if is_ignored => {}
+                (Reader::Kubectl, Some(MERGE)) => {
+                    self.merged(value)?.into_iter().for_each(|(name, node)| drop(members.put(name, node)));
+                }
+                (Reader::Command, Some(MERGE)) => defaults.extend(self.merged(value)?),
+                _ => {
+                    let earlier = members.put(self.name(name, line)?, Node { line, ..self.node(value)? });
+                    if earlier.is_some() && self.reader == Reader::Command {
+                        return Err(Error::syntax(line, "duplicated key in mapping"));
+                    }
+                }
+            }
+        }
+        // By YAML's own rule, a map's members win wherever its merge key stands.
+        for (name, node) in defaults.into_iter().rev() {
+            if !members.places.contains_key(&name) {
+                members.put(name, node);
+            }
+        }
+        Ok(members.list)
+    }
+
+    /// The members that a merge key brings, those that win last.
+    fn merged(self, value: &Written) -> Result<Vec<(String, Node)>, Error> {
+        let maps =
+            if let Content::List(items) = &*value.content { items } else { std::slice::from_ref(value) };
+        let mut members = Vec::new();
+        for map in maps.iter().rev() {
+            if !matches!(*map.content, Content::Map(_)) {
+                return Err(Error::syntax(map.line, "a merge key (<<) takes a map or a list of maps"));
+            }
+            members.extend(self.members(map)?);
+        }
+        Ok(members)
+    }
+
+    /// kubectl types a name like a value, and then writes it as text: `off` becomes `false`.
+    fn name(self, name: &Scalar, line: usize) -> Result<String, Error> {
+        Ok(match (self.value(name, line)?, self.reader) {
+            (Value::Text(text), _) => text,
+            (Value::Bool(value), Reader::Kubectl) => value.to_string(),
+            (Value::Integer(number), Reader::Kubectl) => number.to_string(),
+            (Value::Float(number), Reader::Kubectl) => number.to_string(),
+            _ => name.text.to_string(),
+        })
+    }
+}
+
+fn unquoted(scalar: &Scalar) -> Option<&str> {
+    (scalar.is_plain && scalar.tag.is_none()).then_some(&scalar.text)
+}
+
+/// The members of a map in their order, each name once.
+struct Members {
+    list: Vec<(String, Node)>,
+    places: BTreeMap<String, usize>,
+}
+
+impl Members {
+    /// Returns the member that this one replaces.
+    fn put(&mut self, name: String, node: Node) -> Option<Node> {
+        match self.places.entry(name) {
+            Entry::Occupied(place) => Some(std::mem::replace(&mut self.list.get_mut(*place.get())?.1, node)),
+            Entry::Vacant(place) => {
+                self.list.push((place.key().clone(), node));
+                place.insert(self.list.len() - 1);
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The documents of a text as they are written, before a reader gives them types and merges their keys.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
+
+use super::limits::{self, Extent, Limit};
+use super::syntax::{self, Error};
+
+/// A value. An alias shares the content of its anchor.
+#[derive(Debug, Clone)]
+pub struct Written {
+    pub line: usize,
+    pub last_line: usize,
+    pub content: Rc<Content>,
+}
+
+#[derive(Debug)]
+pub enum Content {
+    Scalar(Scalar),
+    List(Vec<Written>),
+    /// Names and values take turns.
+    Map(Vec<Written>),
+}
+
+#[derive(Debug)]
+pub struct Scalar {
+    pub text: Box<str>,
+    pub is_plain: bool,
+    pub tag: Option<Box<Tag>>,
+}
+
+impl Written {
+    pub fn scalar(&self) -> Option<&Scalar> {
+        if let Content::Scalar(scalar) = &*self.content { Some(scalar) } else { None }
+    }
+
+    pub fn items(&self) -> &[Self] {
+        if let Content::List(items) = &*self.content { items } else { &[] }
+    }
+
+    /// Each name with its value, repeated names included.
+    pub fn members(&self) -> &[[Self; 2]] {
+        if let Content::Map(parts) = &*self.content { parts.as_chunks().0 } else { &[] }
+    }
+}
+
+/// Parses a YAML stream that stands `depth` levels deep in a file, of which `used` is read already.
+pub fn of_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
+    // The parser keeps every token of a bracket until it is closed, so the limit on values comes too late for it.
+    let ahead = Cell::new(0);
+    let characters = text.chars().take_while(|c| {
+        let separates = matches!(c, ',' | ':' | '[' | '{' | '&' | '*' | '!' | '?' | '\n' | '\r');
+        ahead.set(ahead.get() + usize::from(separates));
+        limits::check_separators(ahead.get()).is_ok()
+    });
+    let mut tree = Tree::new(depth, used);
+    let mut line = 1;
+    for event in Parser::new_from_iter(characters) {
+        limits::check_separators(ahead.replace(0)).map_err(|limit| Error::above(limit, line))?;
+        let (event, span) = event.map_err(|error| syntax::of_yaml(text, &error))?;
+        line = span.start.line();
+        tree.take(event, line, span.end.line().max(line))?;
+    }
+    Ok(tree.documents)
+}
+
+/// Like [`of_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and `serde_json` has no lines.
+pub fn of_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
+    let mut tree = Tree::new(depth, used);
+    let (mut rest, mut line) = (text, 1);
+    while let Some(first) = rest.bytes().next() {
+        let (event, length) = match first {
+            b'{' => (Event::MappingStart(0, None), 1),
+            b'}' => (Event::MappingEnd, 1),
+            b'[' => (Event::SequenceStart(0, None), 1),
+            b']' => (Event::SequenceEnd, 1),
+            b'"' => {
+                let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+                let string = strings.next().and_then(Result::ok);
+                let string = string.ok_or_else(|| Error::syntax(line, "half of a surrogate pair"))?;
+                (Event::Scalar(string.into(), ScalarStyle::DoubleQuoted, 0, None), strings.byte_offset())
+            }
+            b',' | b':' | b' ' | b'\t' | b'\r' | b'\n' => {
+                line += usize::from(first == b'\n');
+                rest = rest.get(1..).unwrap_or_default();
+                continue;
+            }
+            _ => {
+                let word = rest.split([',', ']', '}', ' ', '\t', '\r', '\n']).next().unwrap_or(rest);
+                (Event::Scalar(word.into(), ScalarStyle::Plain, 0, None), word.len())
+            }
+        };
+        tree.take(event, line, line)?;
+        rest = rest.get(length..).unwrap_or_default();
+    }
+    Ok(tree.documents)
+}
+
+/// Builds documents from events, without recursion and within the limits.
+struct Tree<'a> {
+    depth: usize,
+    used: &'a mut Extent,
+    open: Vec<Open>,
+    anchors: BTreeMap<usize, Measured>,
+    documents: Vec<Written>,
+}
+
+/// A list or a map that has not ended yet.
+struct Open {
+    line: usize,
+    anchor: usize,
+    is_map: bool,
+    parts: Vec<Written>,
+    height: usize,
+    used_before: Extent,
+}
+
+#[derive(Clone)]
+struct Measured {
+    written: Written,
+    /// The levels of lists and maps in it.
+    height: usize,
+    extent: Extent,
+}
+
+impl<'a> Tree<'a> {
+    fn new(depth: usize, used: &'a mut Extent) -> Self {
+        Self { depth, used, open: Vec::new(), anchors: BTreeMap::new(), documents: Vec::new() }
+    }
+
+    fn take(&mut self, event: Event<'_>, line: usize, last_line: usize) -> Result<(), Error> {
+        let above = |limit| Error::above(limit, line);
+        match event {
+            Event::Scalar(text, style, anchor, tag) => {
+                let is_name = self.open.last().is_some_and(|open| open.is_map && open.parts.len() % 2 == 0);
+                let extent = Extent { values: usize::from(!is_name), bytes: text.len() };
+                self.admit(extent, 0).map_err(above)?;
+                let tag = tag.map(Cow::into_owned).map(Box::new);
+                let scalar = Scalar { text: Box::from(&*text), is_plain: style == ScalarStyle::Plain, tag };
+                let written = Written { line, last_line, content: Rc::new(Content::Scalar(scalar)) };
+                self.add(Measured { written, height: 0, extent: Extent { values: 1, ..extent } }, anchor);
+            }
+            Event::Alias(anchor) => {
+                let known = self.anchors.get(&anchor).cloned();
+                let mut alias = known.ok_or_else(|| Error::syntax(line, "an alias of an unknown anchor"))?;
+                self.admit(alias.extent, alias.height).map_err(above)?;
+                alias.written = Written { line, last_line, ..alias.written };
+                self.add(alias, 0);
+            }
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                let (is_map, used_before) = (matches!(event, Event::MappingStart(..)), *self.used);
+                self.admit(Extent { values: 1, bytes: 0 }, 1).map_err(above)?;
+                self.open.push(Open { line, anchor, is_map, parts: Vec::new(), height: 1, used_before });
+            }
+            Event::SequenceEnd | Event::MappingEnd => self.close(line),
+            Event::DocumentEnd => self.anchors.clear(),
+            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) => {}
+        }
+        Ok(())
+    }
+
+    fn admit(&mut self, extent: Extent, height: usize) -> Result<(), Limit> {
+        limits::check_depth(self.depth + self.open.len() + height)?;
+        self.used.grow(extent)
+    }
+
+    fn close(&mut self, last_line: usize) {
+        let Some(Open { line, anchor, is_map, mut parts, height, used_before }) = self.open.pop() else {
+            return;
+        };
+        parts.shrink_to_fit();
+        let content = Rc::new(if is_map { Content::Map(parts) } else { Content::List(parts) });
+        let extent = Extent {
+            values: self.used.values - used_before.values,
+            bytes: self.used.bytes - used_before.bytes,
+        };
+        let written = Written { line, last_line: last_line.max(line), content };
+        self.add(Measured { written, height, extent }, anchor);
+    }
+
+    /// Adds a whole value to what is open. The parser numbers anchors from 1.
+    fn add(&mut self, value: Measured, anchor: usize) {
+        if anchor > 0 {
+            self.anchors.insert(anchor, value.clone());
+        }
+        match self.open.last_mut() {
+            Some(open) => {
+                open.height = open.height.max(value.height + 1);
+                open.parts.push(value.written);
+            }
+            None => self.documents.push(value.written),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Above a limit every subcommand exits with 2 and names it, also with little memory.
+
+use std::os::unix::process::CommandExt as _;
+
+use serde_json::json;
+
+use super::Scratch;
+use crate::records::command::{Ended, run_with};
+
+const PLUGIN: &str = "store: {redis: {cluster: redis}}\nrules: [{name: a, scope: shared}]\n";
+const SIZE: &str = "the limit of 64 MiB";
+const VALUES: &str = "the limit of 1000000 values";
+const DEPTH: &str = "the limit of 100 levels";
+
+/// Runs the command with 1 GB of address space.
+fn run(arguments: &[&str], input: &str) -> Ended {
+    run_with(arguments, input.as_bytes(), |command| {
+        let limit = libc::rlimit { rlim_cur: 1_000_000_000, rlim_max: 1_000_000_000 };
+        // SAFETY: `setrlimit` is one system call, which is safe between fork and exec.
+        unsafe {
+            command.pre_exec(move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            });
+        }
+    })
+}
+
+/// Each level repeats the one before it ten times.
+fn laughs(first: &str, levels: usize) -> String {
+    let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(10));
+    format!("a0: &a0 {first}\n{}", (1..=levels).map(level).collect::<String>())
+}
+
+fn config_map(entries: &[&str]) -> String {
+    let data: serde_json::Map<_, _> =
+        entries.iter().zip(0..).map(|(text, n)| (format!("e{n}"), json!(text))).collect();
+    json!({"kind": "ConfigMap", "data": data}).to_string()
+}
+
+#[test]
+fn an_endless_input_is_refused_wherever_a_file_is_read() {
+    let scratch = Scratch::new();
+    let plugin = scratch.put("plugin.yaml", PLUGIN);
+    for line in [
+        "validate /dev/zero",
+        "envoy-snippet /dev/zero",
+        "run --upstream http://127.0.0.1:1 --config /dev/zero",
+        "explain /dev/zero --path /",
+        "explain PLUGIN --path / --body /dev/zero",
+        "explain PLUGIN --har /dev/zero",
+        "resolve --redis redis://127.0.0.1:1 --config PLUGIN --redis-key a --status 200 --yes --body /dev/zero",
+        "inspect --redis redis://127.0.0.1:1 --config /dev/zero --key a",
+    ] {
+        let arguments: Vec<&str> =
+            line.split(' ').map(|word| if word == "PLUGIN" { &plugin } else { word }).collect();
+        run(&arguments, "").expect(2, SIZE);
+    }
+    run(&["explain", &plugin, "--curl", "curl -d @/dev/zero http://127.0.0.1:1/"], "").expect(2, SIZE);
+    run(&["validate", "-"], &" ".repeat((64 << 20) + 1)).expect(2, SIZE);
+}
+
+#[test]
+fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
+    let scratch = Scratch::new();
+    let aliases_in_aliases = (1..200).map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1)).collect::<String>();
+    for (text, limit) in [
+        ("- ".repeat(100_000), DEPTH),
+        ("? ".repeat(100_000), DEPTH),
+        ("[".repeat(100_000), DEPTH),
+        ("{\"a\":".repeat(100_000), DEPTH),
+        (format!("{}1{}", "{\"a\":".repeat(10_000), "}".repeat(10_000)), DEPTH),
+        (format!("a0: &a0 1\n{aliases_in_aliases}"), DEPTH),
+        (laughs("a", 9), VALUES),
+        (laughs(&"a".repeat(10_000), 4), SIZE),
+    ] {
+        let file = scratch.put("deep.yaml", &text);
+        run(&["validate", &file], "").expect(2, limit);
+        run(&["envoy-snippet", "-"], &text).expect(2, limit);
+        run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(2, limit);
+        let bootstrap = json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
+        run(&["validate", "-"], &bootstrap.to_string()).expect(2, limit).expect(2, "deep.yaml: line ");
+    }
+    let unclosed = format!("[\"{}", "\n".repeat(1_000_000));
+    run(&["validate", "-"], &unclosed).expect(2, "the limit of 1000000 separators");
+}
+
+#[test]
+fn the_documents_in_strings_share_the_limits_of_their_file() {
+    // The syntax error at its end spares the test the expansion.
+    let half = laughs("[a, a, a, a]", 5) + "end: *unknown";
+    run(&["validate", "-"], &config_map(&[&half])).expect(1, "no-filter");
+    run(&["validate", "-"], &config_map(&[&half, &half])).expect(2, VALUES);
+}
+
+#[test]
+fn a_file_at_the_limit_of_nesting_is_read() {
+    let nested =
+        |levels: usize| format!("kind: Other\nspec: {}{}", "[".repeat(levels - 1), "]".repeat(levels - 1));
+    run(&["validate", "-"], &nested(100)).expect(1, "no-filter");
+    run(&["validate", "-"], &nested(101)).expect(2, DEPTH);
+}

@@ -1,0 +1,197 @@
+//! A file gets the findings of what Envoy makes of it, which its `/config_dump` shows.
+
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+use testkit::{PATIENCE, wait_until};
+
+use super::Scratch;
+use crate::records::command::run_with;
+
+/// A case replaces one of the marks. The others get their value of `DEFAULTS`.
+const LISTENER: &str = r#"{
+  "@type": type.googleapis.com/envoy.config.listener.v3.Listener, name: main,
+  filter_chains: [{ filters: [{ name: manager, typed_config: {
+    "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager,
+    stat_prefix: main, MANAGER,
+    route_config: { virtual_hosts: [{ name: all, domains: ["*"], ROUTES }] },
+    http_filters: [{ name: idempotency, typed_config: {
+      "@type": type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm,
+      config: { name: idempotency, POLICY, STOP, configuration: {
+        "@type": type.googleapis.com/google.protobuf.Struct,
+        value: { store: { shared_data: {} }, rules: [{ name: a, scope: shared, match: { path: { prefix: /a } }, RULE }] }
+      } }
+    } }]
+  } }] }]
+}"#;
+
+const DEFAULTS: [(&str, &str); 5] = [
+    (
+        "MANAGER",
+        "normalize_path: true, merge_slashes: true, path_with_escaped_slashes_action: REJECT_REQUEST",
+    ),
+    ("ROUTES", "routes: []"),
+    ("POLICY", "failure_policy: FAIL_RELOAD"),
+    ("STOP", "allow_on_headers_stop_iteration: true"),
+    ("RULE", "record_ttl: 24h"),
+];
+
+fn listener(mark: &str, text: &str) -> String {
+    let listener = LISTENER.replace('\n', " ");
+    DEFAULTS
+        .iter()
+        .fold(listener, |all, (it, default)| all.replace(it, if *it == mark { text } else { default }))
+}
+
+/// Each case with a finding, and whether it is expected.
+fn cases() -> Vec<(String, &'static str, bool)> {
+    let mut cases = Vec::new();
+    let mut add =
+        |mark, text: String, finding, is_expected| cases.push((listener(mark, &text), finding, is_expected));
+    for (policy, is_open) in [
+        ("fail_open", true),
+        ("Fail_Open", true),
+        ("3", true),
+        ("'3'", true),
+        ("2", false),
+        ("1", false),
+        ("fail_reload", false),
+        ("null", false),
+        ("FAIL_RELOAD, failure_policy: FAIL_OPEN", true),
+        ("FAIL_OPEN, failure_policy: FAIL_RELOAD", false),
+        ("FAIL_RELOAD, !ignore failure_policy: FAIL_OPEN", false),
+    ] {
+        add("POLICY", format!("failure_policy: {policy}"), "fail-open", is_open);
+    }
+    add("POLICY", "!ignore policy: &open FAIL_OPEN, failurePolicy: *open".into(), "fail-open", true);
+    add("POLICY", "fail_open: 'true'".into(), "fail-open", true);
+    for (flag, is_set) in [
+        ("yes", true),
+        ("'Yes'", true),
+        ("'t'", true),
+        ("'1'", true),
+        ("{ value: on }", true),
+        ("'no'", false),
+        ("{}", false),
+    ] {
+        add("STOP", format!("allowOnHeadersStopIteration: {flag}"), "stop-iteration", !is_set);
+    }
+    for (action, keeps) in [("keep_unchanged", true), ("0", true), ("1", true), ("2", false), ("4", false)] {
+        let text = format!(
+            "normalize_path: {{ value: true }}, merge_slashes: 'true', path_with_escaped_slashes_action: {action}"
+        );
+        add("MANAGER", text, "path-normalization", keeps);
+    }
+    let route = |policy: &str| {
+        format!("{{ match: {{ prefix: / }}, route: {{ cluster: a, retry_policy: {policy} }} }}")
+    };
+    let retrying = route("{ retry_on: 5xx }");
+    for (routes, retries) in [
+        (format!("[[{retrying}]]"), true),
+        (retrying, true),
+        (route("~"), false),
+        (route("{ retry_on: 5xx, num_retries: { value: 0 } }"), false),
+        (route("{ retry_on: 5xx, num_retries: '0' }"), false),
+    ] {
+        add("ROUTES", format!("routes: {routes}"), "route-retries", retries);
+    }
+    // The loader's message shows the value that it got.
+    for value in [
+        "0X1f",
+        "-0x1F",
+        "0o17",
+        "-017",
+        "089",
+        "1_000",
+        "1.0",
+        "0xFFFFFFFFF",
+        "!!str 5",
+        "!a '5'",
+        "! 5",
+        "!!str y",
+    ] {
+        add(
+            "RULE",
+            format!("lock_ttl: [{value}], fingerprint: {{ body: {value} }}, mode: {value}"),
+            "got ",
+            true,
+        );
+    }
+    add("RULE", "<<: { record_ttl: 24h }".into(), "unknown field", true);
+    cases
+}
+
+/// What Envoy prints for these messages. It parses the typed metadata of a cluster, and makes no use of it.
+async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
+    let scratch = Scratch::new();
+    let metadata: String =
+        messages.iter().zip(0..).map(|(text, n)| format!("        m{n}: {text}\n")).collect();
+    let bootstrap = format!(
+        "admin: {{ address: {{ socket_address: {{ address: 127.0.0.1, port_value: 0 }} }} }}\n\
+         static_resources:\n  clusters:\n  - name: a\n    metadata:\n      typed_filter_metadata:\n{metadata}"
+    );
+    let address_file = scratch.put("admin", "");
+    let mut envoy = tokio::process::Command::from(envoy(&scratch.put("envoy.yaml", &bootstrap)));
+    let mut envoy = envoy.args(["--admin-address-path", &address_file]).kill_on_drop(true).spawn().unwrap();
+    let address = wait_until(PATIENCE, "Envoy's admin address", || {
+        assert_eq!(envoy.try_wait().unwrap(), None, "Envoy refuses a case");
+        std::fs::read_to_string(&address_file).ok()?.parse::<std::net::SocketAddr>().ok()
+    });
+    let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
+    let dump =
+        agent.get(format!("http://{address}/config_dump")).call().unwrap().into_body().read_to_string();
+    envoy.kill().await.unwrap();
+    let dump: Value = serde_json::from_str(&dump.unwrap()).unwrap();
+    let read = &dump["configs"][0]["bootstrap"]["static_resources"]["clusters"][0]["metadata"]["typed_filter_metadata"];
+    (0..messages.len()).map(|n| read[format!("m{n}")].clone()).collect()
+}
+
+fn envoy(file: &str) -> Command {
+    let mut command = Command::new(testkit::envoy::binary());
+    command
+        .args(["--disable-hot-restart", "--concurrency", "1", "-l", "critical", "-c", file])
+        .stdout(Stdio::null());
+    command
+}
+
+/// The codes and messages of the findings, in the order of the alphabet.
+fn findings(listener: &str) -> Vec<String> {
+    let report = run_with(&["validate", "--json", "-"], listener.as_bytes(), |_| {}).json();
+    let found = report["files"][0]["findings"].as_array().unwrap_or_else(|| panic!("{report}: {listener}"));
+    let mut found: Vec<String> = found.iter().map(|it| format!("{} {}", it["code"], it["message"])).collect();
+    found.sort();
+    found
+}
+
+#[tokio::test]
+async fn every_spelling_gets_the_findings_of_what_envoy_reads() {
+    let cases = cases();
+    let read = as_envoy_reads(&cases.iter().map(|(text, ..)| text.clone()).collect::<Vec<_>>()).await;
+    for ((text, finding, is_expected), read) in cases.iter().zip(read) {
+        let found = findings(&format!("resources:\n- {text}"));
+        assert_eq!(found, findings(&json!({"resources": [read]}).to_string()), "{text}");
+        assert_eq!(found.iter().any(|it| it.contains(finding)), *is_expected, "{text}: {found:?}");
+    }
+}
+
+#[test]
+fn a_merge_key_is_refused_as_envoy_refuses_it() {
+    let text = "static_resources:\n  clusters:\n  - &first { name: a }\n  - <<: *first\n    name: b\n";
+    let scratch = Scratch::new();
+    let verdict = envoy(&scratch.put("envoy.yaml", text)).args(["--mode", "validate"]).output().unwrap();
+    assert!(
+        !verdict.status.success() && String::from_utf8_lossy(&verdict.stderr).contains("'<<'"),
+        "{verdict:?}"
+    );
+    run_with(&["validate", "-"], text.as_bytes(), |_| {}).expect(2, "line 4: Envoy has no merge keys");
+}
+
+#[test]
+fn a_field_in_both_spellings_is_refused() {
+    let text = format!(
+        "resources:\n- {}",
+        listener("POLICY", "failure_policy: FAIL_RELOAD, failurePolicy: FAIL_OPEN")
+    );
+    run_with(&["validate", "-"], text.as_bytes(), |_| {})
+        .expect(2, "failure_policy and failurePolicy are one field");
+}

@@ -1,0 +1,84 @@
+//! A resource gets the findings of the JSON that kubectl makes of it.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::dry_run::helm::{output, tool};
+
+const OPEN: &str = "failStrategy: FAIL_OPEN";
+const RELOAD: &str = "failStrategy: FAIL_RELOAD";
+
+fn plugin(spec: &str, rule: &str) -> String {
+    format!(
+        "apiVersion: extensions.istio.io/v1alpha1\nkind: WasmPlugin\nmetadata: {{ name: idempotency }}\n\
+         spec: {{ phase: STATS, {spec}, pluginConfig: {{ store: {{ shared_data: {{}} }}, \
+         rules: [{{ name: a, scope: shared, fingerprint: {{ body: no }}, {rule} }}] }} }}\n"
+    )
+}
+
+/// The codes and messages of the findings, in the order of the alphabet.
+fn findings(resource: &str) -> Vec<String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, resource).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+    let ended = command.args(["validate", "--json"]).arg(file.path()).output().unwrap();
+    let report: Value = serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
+    let found = report["files"][0]["findings"].as_array().unwrap_or_else(|| panic!("{report}: {resource}"));
+    let mut found: Vec<String> = found.iter().map(|it| format!("{} {}", it["code"], it["message"])).collect();
+    found.sort();
+    found
+}
+
+#[test]
+fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
+    let mut cases = Vec::new();
+    for (spec, is_open) in [
+        (format!("<<: {{ {OPEN} }}"), true),
+        (format!("<<: {{ <<: {{ {OPEN} }} }}"), true),
+        (format!("<<: {{ {OPEN} }}, {RELOAD}"), false),
+        (format!("{RELOAD}, <<: {{ {OPEN} }}"), true),
+        (format!("<<: [{{ {OPEN} }}, {{ {RELOAD} }}]"), true),
+        (format!("<<: [{{ {RELOAD} }}, {{ {OPEN} }}]"), false),
+        (format!("<<: {{ {RELOAD} }}, <<: {{ {OPEN} }}"), true),
+        (format!("'<<': {{ {OPEN} }}"), false),
+        (format!("{RELOAD}, {OPEN}"), true),
+        (format!("{OPEN}, failStrategy: ~"), false),
+        (format!("vmConfig: &open {{ {OPEN} }}, <<: *open"), true),
+        ("failStrategy: !!binary RkFJTF9PUEVO".to_owned(), true),
+        ("failStrategy: fail_open".to_owned(), true),
+    ] {
+        cases.push((plugin(&spec, ""), "fail-open", is_open));
+    }
+    cases.push((plugin(RELOAD, "<<: { record_ttl: 24h }"), "unknown field", false));
+    cases.push((plugin(RELOAD, "off: true"), "unknown field", true));
+    // The loader's message shows the value that it got.
+    for value in [
+        "0X1f",
+        "-0x1F",
+        "0o17",
+        "-017",
+        "089",
+        "0b11",
+        "1_000",
+        "1e3",
+        "1_0.5",
+        "!!str 5",
+        "!a 5",
+        "!!int '5'",
+    ] {
+        cases.push((plugin(RELOAD, &format!("mode: {value}")), "got ", true));
+    }
+    let stream = cases.iter().map(|(text, ..)| text.as_str()).collect::<Vec<_>>().join("---\n");
+    let mut kubectl = tool("kubectl");
+    kubectl.env("KUBECONFIG", "/dev/null").args(["label", "--local", "-f", "-", "a=b", "-o", "json"]);
+    let sent = output(&mut kubectl, &stream).unwrap();
+    let sent: Vec<Value> =
+        serde_json::Deserializer::from_str(&sent).into_iter().map(Result::unwrap).collect();
+    assert_eq!(sent.len(), cases.len());
+    for ((text, finding, is_expected), sent) in cases.iter().zip(sent) {
+        let found = findings(text);
+        assert_eq!(found, findings(&sent.to_string()), "{text}");
+        assert_eq!(found.iter().any(|it| it.contains(finding)), *is_expected, "{text}: {found:?}");
+    }
+}
