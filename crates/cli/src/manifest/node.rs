@@ -83,11 +83,20 @@ impl Node {
 
     /// The node at a path such as `rules[0].match.path`, or its closest ancestor that exists.
     pub fn find(&self, path: &str) -> Result<&Self, &Self> {
+        self.find_by(path, Self::get)
+    }
+
+    /// Like [`Self::find`], with another way to get a member.
+    pub(super) fn find_by<'a>(
+        &'a self,
+        path: &str,
+        get: impl Fn(&'a Self, &str) -> Option<&'a Self>,
+    ) -> Result<&'a Self, &'a Self> {
         let mut node = self;
         for part in path.split(['.', '[']) {
             let next = match part.strip_suffix(']').map(str::parse::<usize>) {
                 Some(Ok(index)) => node.items().get(index),
-                Some(Err(_)) | None => node.get(part),
+                Some(Err(_)) | None => get(node, part),
             };
             let Some(next) = next else { return Err(node) };
             node = next;

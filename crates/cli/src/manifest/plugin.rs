@@ -1,5 +1,10 @@
 //! A plugin configuration, and the line of its file on which each setting stands.
 
+use std::collections::HashMap;
+use std::sync::OnceLock;
+
+use idempotency::config::camel_case;
+
 use super::node::{Node, Value};
 use super::{syntax, yaml};
 
@@ -13,12 +18,21 @@ pub struct Plugin {
     lines_before: usize,
     /// The line of the file where it ends.
     last_line: usize,
+    /// The place of each name in the wide maps of `tree`, by the address of their members. Each can have a mistake.
+    wide_maps: OnceLock<HashMap<usize, HashMap<String, usize>>>,
 }
+
+/// A map with more members is not searched from its beginning.
+const WIDE: usize = 64;
 
 impl Plugin {
     /// A file that is meant as JSON, though it may have mistakes.
     pub fn of_json(bytes: &[u8], tree: Option<Node>) -> Self {
-        Self { json: bytes.to_vec(), tree, lines_before: 0, last_line: usize::MAX }
+        Self::new(bytes.to_vec(), tree, 0, usize::MAX)
+    }
+
+    fn new(json: Vec<u8>, tree: Option<Node>, lines_before: usize, last_line: usize) -> Self {
+        Self { json, tree, lines_before, last_line, wide_maps: OnceLock::new() }
     }
 
     /// A YAML document, which the command converts for the filter.
@@ -38,14 +52,17 @@ impl Plugin {
 
     /// The numbers such as `1.000`, whose point the filter takes for a decimal one.
     pub fn grouped_numbers(&self) -> Vec<&Node> {
+        let is_grouped = |node: &&Node| {
+            matches!(node.value, Value::Float(_)) && node.unquoted.as_deref().is_some_and(yaml::looks_grouped)
+        };
+        self.nodes().into_iter().filter(is_grouped).collect()
+    }
+
+    fn nodes(&self) -> Vec<&Node> {
         let (mut open, mut found) = (Vec::from_iter(&self.tree), Vec::new());
         while let Some(node) = open.pop() {
             open.extend(node.items().iter().chain(node.members().iter().map(|(_, member)| member)));
-            if matches!(node.value, Value::Float(_))
-                && node.unquoted.as_deref().is_some_and(yaml::looks_grouped)
-            {
-                found.push(node);
-            }
+            found.push(node);
         }
         found
     }
@@ -69,7 +86,7 @@ impl Plugin {
         let text = node.text().unwrap_or_default();
         let mut tree = Node::parse_as_written(text).ok().and_then(|documents| documents.into_iter().next());
         tree.iter_mut().for_each(|tree| node.place(tree));
-        Self { json: text.into(), tree, lines_before: node.lines_before_text(), last_line: node.last_line }
+        Self::new(text.into(), tree, node.lines_before_text(), node.last_line)
     }
 
     /// The configuration in an entry of a ConfigMap, if it is one.
@@ -87,7 +104,7 @@ impl Plugin {
     /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
     pub fn tree(node: Option<&Node>, line: usize) -> Self {
         let json = node.map(|node| node.to_json().to_string().into_bytes()).unwrap_or_default();
-        Self { json, tree: node.cloned(), lines_before: line.saturating_sub(1), last_line: usize::MAX }
+        Self::new(json, node.cloned(), line.saturating_sub(1), usize::MAX)
     }
 
     /// Returns the line that a loader message refers to.
@@ -109,8 +126,24 @@ impl Plugin {
         let Some(tree) = &self.tree else {
             return syntax::line_of_invalid_utf8(&self.json).unwrap_or(self.lines_before.saturating_add(1));
         };
-        let (Ok(node) | Err(node)) = tree.find(path);
+        let (Ok(node) | Err(node)) = tree.find_by(path, |map, name| self.member(map, name));
         node.line
+    }
+
+    fn member<'a>(&self, map: &'a Node, name: &str) -> Option<&'a Node> {
+        let members = map.members();
+        if members.len() <= WIDE {
+            return map.get(name);
+        }
+        let wide_maps = self.wide_maps.get_or_init(|| {
+            let wide = self.nodes().into_iter().map(Node::members).filter(|members| members.len() > WIDE);
+            let places =
+                |members: &[(String, Node)]| members.iter().map(|(name, _)| name.clone()).zip(0..).collect();
+            wide.map(|members| (members.as_ptr().addr(), places(members))).collect()
+        });
+        let places = wide_maps.get(&members.as_ptr().addr())?;
+        let place = places.get(name).or_else(|| places.get(&camel_case(name)))?;
+        members.get(*place).map(|(_, member)| member)
     }
 
     /// Whether it gives the module its role in a link of version 0.1.0, and nothing else.

@@ -81,7 +81,7 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
         let bootstrap = json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
         run(&["validate", "-"], &bootstrap.to_string()).expect(2, limit).expect(2, "deep.yaml: line ");
     }
-    let unclosed = format!("[\"{}", "\n".repeat(1_000_000));
+    let unclosed = format!("[\"{}", "\n".repeat(1_001_000));
     run(&["validate", "-"], &unclosed).expect(2, "the limit of 1000000 separators");
 }
 
