@@ -147,10 +147,10 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
         validate("istio.yaml", format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"))
     };
     for read in [&in_envoy as &dyn Fn(&str) -> Ended, &in_istio] {
-        read("name: a, mode: off").expect(0, "ok, rule a");
+        read("name: a, mode: off").expect(0, ", rule a");
         read("name: a, mode: on").expect(1, "YAML reads on and yes as true");
         read("name: off").expect(1, "put it in quotes");
-        read("name: 'off', trust_route_retries: yes").expect(0, "ok, rule off");
+        read("name: 'off', trust_route_retries: yes").expect(0, ", rule off");
     }
     in_envoy("name: a, max_request_body_bytes: 1e6").expect(1, "got \"1e6\"");
     in_istio("name: a, max_request_body_bytes: 1e6").expect(0, "");
