@@ -86,6 +86,18 @@ store:
   tolerations: []
   priorityClassName: ""
 
+# `helm test` runs `idempotency verify`, which sends real requests and doesn't ask first.
+verify:
+  # The name of a Secret whose key `curl` is a curl command. Without it, the test sends nothing and fails.
+  secret: ""
+  # Further flags, such as [ --distinct=/id, --other-caller=@bob ]. Each key of the Secret is a file in the working directory.
+  args: []
+  # The identity of the test's pod, if a policy admits only some callers.
+  serviceAccount: ""
+  # The pod has a sidecar for istio-sidecar, is in ambient mode for istio-waypoint, and is outside the mesh otherwise.
+  podLabels: {}
+  podAnnotations: {}
+
 istio:
   # The filter's priority among the plugins. The body reader has the next higher one.
   priority: 10

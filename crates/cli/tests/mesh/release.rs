@@ -33,7 +33,7 @@ pub fn render(role: Role, values: &Value) -> String {
         Role::EnvoyGateway => "envoy-gateway",
     };
     let mut command = helm("template", target);
-    command.env("KUBECONFIG", "/dev/null").args(["--namespace", &workload(role).namespace]);
+    command.env("KUBECONFIG", "/dev/null").args(["--skip-tests", "--namespace", &workload(role).namespace]);
     output(&mut command, &values.to_string()).unwrap()
 }
 

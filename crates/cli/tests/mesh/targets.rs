@@ -8,6 +8,7 @@ use testkit::mesh::Role;
 use testkit::mesh_site::{SERVICE, payment};
 use testkit::{Protocol, ask_until_decided, eventually};
 
+use crate::helm_test;
 use crate::release::{COMMAND, Release, render};
 
 async fn keeps_the_guarantee(role: Role) {
@@ -16,6 +17,10 @@ async fn keeps_the_guarantee(role: Role) {
     let site = &release.site;
     site.assert_protects(&first).await;
     site.assert_race_runs_once([&first, &second]).await;
+    // The test's arguments are the same for all targets.
+    if matches!(role, Role::Gateway) {
+        helm_test::assert_passes_only_with_the_filter(site, [&first, &second]).await;
+    }
 
     // The client gives up, and Envoy cancels the request: nobody knows its outcome.
     let (key, request) = site.running(&first).await.leave();

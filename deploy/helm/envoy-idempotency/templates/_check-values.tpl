@@ -40,6 +40,14 @@
 {{- if and $values.selector (include "idempotency.matches" (list $values.selector (include "idempotency.storePodLabels" . | fromYaml))) }}
   {{- fail "`selector` also matches the store's own pods: set it to labels that only your proxies have" }}
 {{- end }}
+{{- if include "idempotency.matches" (list (include "idempotency.proxySelector" . | fromYaml) (include "idempotency.verifyPodLabels" . | fromYaml)) }}
+  {{- fail "the pod of `helm test` would count as one of the proxies: remove their labels from `verify.podLabels`, or narrow `selector`" }}
+{{- end }}
+{{- range list "--dry-run" "--help" "-h" }}
+  {{- if has . $values.verify.args }}
+    {{- fail (printf "remove %s from `verify.args`: `helm test` would pass without a request" .) }}
+  {{- end }}
+{{- end }}
 
 {{- if eq $target "envoy-gateway" }}
   {{- $_ := required "set `store.tokenSecret.name`: without a mesh, only a token is sure to keep others away from the store" $values.store.tokenSecret.name }}

@@ -58,6 +58,15 @@ envoy-idempotency/namespace: {{ .Release.Namespace | quote }}
 {{- merge $labels .Values.store.podLabels | toYaml }}
 {{- end }}
 
+{{/* The test calls a gateway from outside the mesh, and a sidecar or a waypoint from inside. No selector of the store matches it. */}}
+{{- define "idempotency.verifyPodLabels" -}}
+{{- $own := dict "app.kubernetes.io/name" .Chart.Name "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/component" "verify" }}
+{{- $mesh := dict
+  "sidecar.istio.io/inject" (toString (eq .Values.target "istio-sidecar"))
+  "istio.io/dataplane-mode" (ternary "ambient" "none" (eq .Values.target "istio-waypoint")) }}
+{{- merge $own .Values.verify.podLabels $mesh | toYaml }}
+{{- end }}
+
 {{/* The labels of the proxies' pods. */}}
 {{- define "idempotency.proxySelector" -}}
 {{- if eq .Values.target "envoy-gateway" -}}

@@ -4,6 +4,8 @@ use std::io::{Seek, Write};
 use std::path::PathBuf;
 use std::process::Command;
 
+use serde_json::Value;
+use testkit::documents_of;
 use testkit::files::project;
 
 pub const CHART: &str = "deploy/helm/envoy-idempotency";
@@ -12,6 +14,13 @@ pub const TARGETS: [&str; 4] = ["istio-gateway", "istio-sidecar", "istio-waypoin
 /// The manifests for a target's example, with `values` laid over it, or Helm's error.
 pub fn render(target: &str, values: &str) -> Result<String, String> {
     output(helm("template", target).env("KUBECONFIG", "/dev/null"), values)
+}
+
+/// What [`render`] prints, parsed.
+pub fn resources(target: &str, values: &str) -> Vec<Value> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, render(target, values).unwrap()).unwrap();
+    documents_of(file.path().to_str().unwrap())
 }
 
 /// A Helm command for the release `idempotency`, which reads further values from its input.

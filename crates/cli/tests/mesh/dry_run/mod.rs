@@ -19,6 +19,10 @@ const OPTIONAL: &str = r#"{
     "redis": {"user": "u", "caSecret": "ca", "clientSecret": "client", "sentinel": "main", "minReplicas": 1},
     "filter": {"protect": {"keys": [{"id": "a", "env": "KEY_A"}], "hash_key_env": "HASH_KEY"}},
     "envoyGateway": {"protectSecret": "keys"},
+    "verify": {
+        "secret": "request", "args": ["--distinct=/id"], "serviceAccount": "shop",
+        "podLabels": {"istio.io/rev": "stable"}, "podAnnotations": {"owner": "shop"}
+    },
     "store": {
         "digest": "sha256:0000000000000000000000000000000000000000000000000000000000000000",
         "tokenSecret": {"name": "token"}, "bindAddress": "[::]", "priorityClassName": "high",
@@ -41,6 +45,7 @@ fn an_api_server_accepts_the_chart_and_the_chart_checks_the_cluster() {
 }
 
 fn accepts_each_target(server: &ApiServer) {
+    server.kubectl(&["create", "priorityclass", "high", "--value=1000"], "").unwrap();
     let direct = r#"{"gateway": "public", "selector": null, "detachedDirect": ["payments.default.svc.cluster.local"]}"#;
     let usual = TARGETS.into_iter().flat_map(|target| [(target, "{}"), (target, OPTIONAL)]);
     let rendered: Vec<String> = usual

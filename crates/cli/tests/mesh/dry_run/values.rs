@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use testkit::documents_of;
 use testkit::files::read;
 
-use super::helm::{CHART, TARGETS, assert_refused, example, output, render};
+use super::helm::{CHART, TARGETS, assert_refused, example, output, render, resources};
 
 #[test]
 fn the_chart_has_the_version_of_the_workspace() {
@@ -117,6 +117,8 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
         ),
         (sidecar, r#"{"selector": null}"#, "set `selector`"),
         (sidecar, r#"{"store": {"podLabels": {"app": "payments"}}}"#, "matches the store's own pods"),
+        (sidecar, r#"{"verify": {"podLabels": {"app": "payments"}}}"#, "would count as one of the proxies"),
+        (sidecar, r#"{"verify": {"args": ["--dry-run"]}}"#, "would pass without a request"),
         (sidecar, r#"{"hosts": ["payments"]}"#, "remove `hosts`"),
         (waypoint, r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a"]}}]}}"#, "remove `hosts`"),
         (waypoint, r#"{"services": []}"#, "set `services`"),
@@ -133,12 +135,6 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
 
 fn digest() -> String {
     format!("sha256:{}", "0".repeat(64))
-}
-
-fn resources(target: &str, values: &str) -> Vec<Value> {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, render(target, values).unwrap()).unwrap();
-    documents_of(file.path().to_str().unwrap())
 }
 
 fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
