@@ -117,7 +117,12 @@ impl Plan {
             *task = skipped("left out by --skip");
         }
         let new_key = once("request with a new key", fresh()?);
-        Ok(Self { retry: once("retry", first.clone()), first: once("first request", first), new_key, later })
+        Ok(Self {
+            retry: Step { times: 2, ..once("retry", first.clone()) },
+            first: once("first request", first),
+            new_key,
+            later,
+        })
     }
 
     /// Each check with its requests, or with the reason why it has none.

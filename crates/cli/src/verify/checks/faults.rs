@@ -28,7 +28,8 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
     }
     // The server must notice the hang-up before the retry comes.
     sleep(baseline.work).await;
-    let retry = session.retry(retry).await;
+    // This server has been seen to replay, so its 409 is no execution.
+    let retry = session.retry(retry, usize::MAX).await;
     let counted = session.count(&retry, retry.result().is_some().into()).await;
     let proof = [&first, &retry];
     if let Some(runs @ 2..) = counted {

@@ -75,7 +75,7 @@ pub async fn missing_key(session: &mut Session, baseline: &Baseline, step: &Step
 pub async fn malformed_key(session: &mut Session, step: &Step) -> Outcome {
     let (first, _) = session.send_new(step).await;
     let Some(result) = first.result() else { return refused(&first) };
-    let retry = session.retry(step).await;
+    let retry = session.retry(step, 1).await;
     let counted = session.count(&retry, 0).await;
     let source = match retry.result() {
         Some(replay) => session.evidence.source(result, replay, counted),

@@ -60,7 +60,10 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         };
         return Outcome::inconclusive(&first).noting(advice).into();
     };
-    let retry = session.retry(&plan.retry).await;
+    if let Some(distinct) = session.evidence.distinct.take_if(|distinct| distinct.of(&result).is_none()) {
+        session.notes.push(format!("--distinct was given up: the response has no {}.", distinct.name()));
+    }
+    let retry = session.retry(&plan.retry, plan.retry.times).await;
     let counted = session.count(&retry, 0).await;
     let proof = [&first, &retry];
     let Some(replay) = retry.result() else { return without_result(&first, &retry, counted).into() };

@@ -34,11 +34,14 @@ impl Session {
     }
 
     /// Sends a retry, and again for as long as the server refuses it because the first request is in flight.
-    pub async fn retry(&mut self, step: &Step) -> Exchange {
+    ///
+    /// A bare 409 may also come from a service that ran, so it ends the wait when it has come `most_bare` times.
+    pub async fn retry(&mut self, step: &Step, mut most_bare: usize) -> Exchange {
         let (deadline, mut pause) = (Instant::now() + self.timeout, Duration::from_millis(100));
         loop {
             let exchange = self.send(step, Timing::Plain).await;
-            if !exchange.is(Response::is_in_flight) || Instant::now() + pause > deadline {
+            most_bare = most_bare.saturating_sub(exchange.is(|response| response.refusal().is_none()).into());
+            if !exchange.is(Response::is_in_flight) || most_bare == 0 || Instant::now() + pause > deadline {
                 return exchange;
             }
             sleep(pause).await;
