@@ -15,3 +15,4 @@ mod records;
 mod run;
 mod runbooks;
 mod serve_store;
+mod verify;

@@ -1,0 +1,85 @@
+//! The filter in Envoy: set up well, and in the ways that leave a service unprotected.
+
+use serde_json::json;
+use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
+
+use super::service::{Service, curl};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
+    let service = Service::start().await;
+    let rules = [
+        rule_for("good", json!({})),
+        rule_for("detached", json!({"execution": "detached", "execute_timeout": "20s"})),
+        rule_for("bodiless", json!({"fingerprint": {"body": false}})),
+        rule_for("shared", json!({"scope": "shared"})),
+        rule_for("releasing", json!({"on_unknown": "release"})),
+        rule_for("retrying", json!({})),
+        rule_for(
+            "values",
+            json!({"fingerprint": {"body": {"as": "value"}}, "key": {"format": "uuid", "syntax": "strict"}}),
+        ),
+    ];
+    let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": testkit::execution_cluster()["name"], "rules": rules});
+    let policy = json!({"retry_on": "5xx", "num_retries": 2});
+    let retrying =
+        json!({"match": {"prefix": "/retrying"}, "route": {"cluster": "origin", "retry_policy": policy}});
+    let start = || {
+        let builder = Envoy::builder().workers(1).plugin(plugin.clone()).origin_addr(service.origin.addr());
+        with_execution(builder.routes([vec![retrying.clone()], default_routes()].concat()), &default_routes())
+            .start()
+    };
+    let (envoy, second) = tokio::join!(start(), start());
+    let at = |path| curl(envoy.addr(), path);
+    for path in ["/good/slow", "/detached", "/releasing"] {
+        service.slow(path);
+    }
+    service.origin.respond("/good/fail", Reply::status(500)).respond("/retrying/fail", Reply::status(500));
+    let (bob, untimed) = ("--other-caller=x-account-id: bob", "--skip=hang-up,race");
+
+    let also = format!("--also=http://localhost:{}", envoy.addr().port());
+    let all = ["--distinct=/execution", "COUNT", bob, &also, "--failing", &at("/good/fail"), "--strict"];
+    let good = service.verify_timed(&at("/good/slow"), &all);
+    good.has("hang-up", "pass", "detached execution").ended(0, 6);
+    assert_eq!(good.report["summary"]["pass"], 11);
+    assert_eq!(good.report["evidence"], json!(["distinct", "count", "marker"]));
+
+    let detached = service.verify_timed(&format!("{} --http2-prior-knowledge", at("/detached")), &[]);
+    detached.has("hang-up", "pass", "got the result").has("race", "pass", "overlapped").ended(0, 4);
+    assert!(detached.report["notes"][0].as_str().unwrap().contains("Only the replay marker"));
+
+    let form = format!(
+        "curl http://{}/values -H 'x-account-id: a' -H 'Idempotency-Key: \"{}\"' -d amount=1",
+        envoy.addr(),
+        testkit::unique_key()
+    );
+    service.verify(&form, &[untimed]).has("other-body", "pass", "422").ended(0, 2);
+
+    for evidence in [&["--distinct=/execution"][..], &["COUNT"], &[]] {
+        service
+            .verify(&at("/no-filter"), evidence)
+            .fails("retry", "not in this route's chain")
+            .has("race", "skipped", "stopped")
+            .ended(1, 2);
+        let also = format!("--also=http://{}", second.addr());
+        service
+            .verify(&at("/good"), &[evidence, &[&also]].concat())
+            .fails("second-proxy", "each pod has its own store")
+            .ended(1, 3);
+        service
+            .verify(&at("/bodiless"), &[evidence, &[untimed]].concat())
+            .fails("other-body", "fingerprint.body: false")
+            .ended(1, 2);
+        service
+            .verify(&at("/shared"), &[evidence, &[untimed, bob]].concat())
+            .fails("other-caller", "shared")
+            .ended(1, 2);
+    }
+    service.verify_timed(&at("/releasing"), &["COUNT"]).fails("hang-up", "on_unknown").ended(1, 4);
+    let failing = at("/retrying/fail");
+    service
+        .verify(&at("/retrying"), &["COUNT", untimed, "--failing", &failing])
+        .has("server-error", "fail", "retry_on: 5xx")
+        .ended(1, 5);
+    service.verify(&failing, &["COUNT"]).has("retry", "fail", "ran 3 times").ended(1, 3);
+}

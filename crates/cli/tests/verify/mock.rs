@@ -1,0 +1,68 @@
+//! A server of another make that takes idempotency keys. Words in the path select its faults.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use testkit::{Behaviour, Origin, Reply, Seen};
+use tokio::sync::OnceCell;
+
+use super::service::{Service, WORK};
+
+/// The request that claimed a key, and its response.
+type Records = Mutex<HashMap<Vec<u8>, (Seen, Arc<OnceCell<Reply>>)>>;
+
+/// Duplicates wait for the first request, and a mismatch gets 400.
+pub async fn start(service: &Service) -> Origin {
+    let (front, records, origin) =
+        (Origin::start().await, Arc::new(Records::default()), service.origin.clone());
+    front.on(
+        "/",
+        Behaviour::func(move |seen, _| {
+            // A task of its own outlives a client that hangs up.
+            let task = tokio::spawn(respond(seen, Arc::clone(&records), origin.clone()));
+            async { task.await.unwrap() }
+        }),
+    );
+    front
+}
+
+async fn respond(seen: Seen, records: Arc<Records>, service: Origin) -> Reply {
+    let has = |word: &str| seen.path.contains(word);
+    let execute = async || {
+        service.record(&mut seen.clone());
+        if has("slow") {
+            tokio::time::sleep(WORK).await;
+        }
+        Reply::echo(201).header("x-constant", "1")
+    };
+    if has("validating") && String::from_utf8_lossy(&seen.body).contains("verify_probe") {
+        return Reply::status(422);
+    }
+    let key = match seen.key().filter(|key| key.len() < 256) {
+        Some(_) if has("keyless") => seen.body.clone(),
+        Some(key) => key.to_vec(),
+        None if has("optional") => return execute().await,
+        None => return Reply::status(400),
+    };
+    let (first, response) =
+        records.lock().unwrap().entry(key).or_insert_with(|| (seen.clone(), Arc::default())).clone();
+    if first.body != seen.body || (first.path != seen.path && !has("queryless")) {
+        return if has("rerunning") { execute().await } else { Reply::status(400) };
+    }
+    if has("racy") && !response.initialized() {
+        let reply = execute().await;
+        let _ = response.set(reply.clone());
+        return reply;
+    }
+    let mut is_replay = true;
+    let run = async || {
+        is_replay = false;
+        execute().await
+    };
+    let mut reply = response.get_or_init(run).await.clone();
+    if is_replay && has("lossy") {
+        reply.status = 200;
+        reply.headers.clear();
+    }
+    reply.header("x-seen-before", is_replay.to_string())
+}

@@ -1,0 +1,8 @@
+//! `idempotency verify`, against good and known-bad servers.
+
+mod envoys;
+mod mock;
+mod requests;
+mod service;
+mod transport;
+mod verdicts;

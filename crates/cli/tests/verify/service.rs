@@ -1,0 +1,110 @@
+//! A service that counts its executions, and runs of `verify` against it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::{Behaviour, Origin, Reply, Seen};
+
+use crate::records::command::run;
+
+/// Long enough to hang up on, and to overlap with.
+pub const WORK: Duration = Duration::from_millis(400);
+
+pub struct Service {
+    pub origin: Origin,
+    counter: Origin,
+}
+
+/// A run of `verify`, with the number of executions that it caused.
+#[derive(Debug)]
+pub struct Run {
+    pub code: i32,
+    pub report: Value,
+    pub executions: usize,
+}
+
+pub fn curl(addr: SocketAddr, path: &str) -> String {
+    format!("curl http://{addr}{path} -H 'x-account-id: alice' --json '{{\"amount\":100}}'")
+}
+
+fn is_payment(seen: &Seen) -> bool {
+    seen.method == "POST"
+}
+
+impl Service {
+    pub async fn start() -> Self {
+        let (origin, counter) = (Origin::start().await, Origin::start().await);
+        let counted = origin.clone();
+        let count = move |_, _| {
+            std::future::ready(Reply::ok(format!("{{\"n\":{}}}", counted.executions(is_payment))))
+        };
+        counter.on("/", Behaviour::func(count));
+        Self { origin, counter }
+    }
+
+    pub fn slow(&self, path: &str) {
+        self.origin.on(path, Behaviour::func(async |_, _| Reply::echo(201).after(WORK)));
+    }
+
+    /// Runs `verify`, and asserts that it keeps to its bound. `COUNT` stands for the arguments of the counter.
+    pub fn verify(&self, curl: &str, more: &[&str]) -> Run {
+        let url = format!("http://{}/", self.counter.addr());
+        let count = ["--count", &url, "--count-pointer", "/n", "--count-wait", "20ms"];
+        let mut arguments = vec!["verify", "--json", "--yes", "--curl", curl];
+        arguments
+            .extend(more.iter().flat_map(|word| if *word == "COUNT" { count.to_vec() } else { vec![*word] }));
+        let before = self.origin.executions(is_payment);
+        let ended = run(&arguments);
+        let (report, executions) = (ended.json(), self.origin.executions(is_payment) - before);
+        let bound = report["most_executions"].as_u64().unwrap_or_else(|| panic!("{ended:?}"));
+        assert!(
+            ended.err.contains(&format!("at most {bound} executions")) && executions as u64 <= bound,
+            "{ended:?}"
+        );
+        for seen in self.counter.requests() {
+            assert!(
+                seen.headers
+                    .iter()
+                    .all(|(name, _)| [&b"accept"[..], b"user-agent", b"host"].contains(&&**name)),
+                "{seen:?}"
+            );
+        }
+        Run { code: ended.code, report, executions }
+    }
+
+    /// Like `verify`, but again if a stall of the machine made a check not testable.
+    pub fn verify_timed(&self, curl: &str, more: &[&str]) -> Run {
+        let runs = (0..5).map(|_| self.verify(curl, more));
+        let mut runs =
+            runs.enumerate().filter(|(nth, run)| *nth == 4 || run.report["summary"]["not-testable"] == 0);
+        runs.next().unwrap().1
+    }
+}
+
+impl Run {
+    pub fn check(&self, name: &str) -> &Value {
+        self.report["checks"].as_array().unwrap().iter().find(|check| check["name"] == name).unwrap()
+    }
+
+    #[track_caller]
+    pub fn has(&self, name: &str, verdict: &str, says: &str) -> &Self {
+        let check = self.check(name);
+        assert!(check["verdict"] == verdict && check.to_string().contains(says), "{name}: {:#}", self.report);
+        self
+    }
+
+    /// Asserts that this check alone fails, and shows two exchanges.
+    #[track_caller]
+    pub fn fails(&self, name: &str, cause: &str) -> &Self {
+        self.has(name, "fail", cause);
+        assert_eq!((self.code, &self.report["summary"]["fail"]), (1, &1.into()), "{:#}", self.report);
+        assert_eq!(self.check(name)["exchanges"].as_array().unwrap().len(), 2);
+        self
+    }
+
+    #[track_caller]
+    pub fn ended(&self, code: i32, executions: usize) {
+        assert_eq!((self.code, self.executions), (code, executions), "{:#}", self.report);
+    }
+}
