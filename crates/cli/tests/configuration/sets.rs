@@ -3,6 +3,7 @@
 use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
+use testkit::files::files;
 
 use super::cases::{edit, plugin, resource};
 use super::{Scratch, read};
@@ -114,6 +115,22 @@ fn a_named_file_of_another_tool_is_an_error_only_alone() {
     let ended = validate(&scratch, "--json filter.yaml package.json").expect(0, "");
     assert_eq!(all(&ended, "findings"), ["package.json:null warning/no-filter"]);
     validate(&scratch, "package.json").expect(1, "error[config]");
+}
+
+#[test]
+fn the_files_of_unrelated_installations_have_together_the_findings_that_they_have_alone() {
+    let scratch = Scratch::new();
+    let paths = ["envoy/istio", "envoy/envoy-gateway"].map(|folder| files(folder, "yaml")).concat();
+    for (number, path) in paths.iter().enumerate() {
+        let own = format!("team{number}");
+        let moved = ["istio-system", "istio-ingress", "default"].iter().fold(read(path), |text, name| {
+            let text = text.replace(&format!("namespace: {name}"), &format!("namespace: {own}"));
+            text.replace(&format!("{name}/"), &format!("{own}/"))
+        });
+        scratch.put(&format!("{own}.yaml"), &moved);
+    }
+    let alone = all(&validate(&scratch, "--json --separately .").expect(0, ""), "findings");
+    assert_eq!(all(&validate(&scratch, "--json ."), "findings"), alone);
 }
 
 #[test]

@@ -97,6 +97,10 @@ impl<'m> Index<'m> {
     pub fn has_filter(&self, resource: &Placed) -> bool {
         self.with_filter.contains(resource.path.as_str())
     }
+
+    pub fn has_module_in(&self, namespace: &str) -> bool {
+        self.of_instance.values().any(|resource| resource.identity().1 == namespace)
+    }
 }
 
 pub fn id_of(resource: &Placed) -> Id<'_> {

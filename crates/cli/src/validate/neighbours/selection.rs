@@ -197,9 +197,11 @@ fn check_gateways_namespace(index: &Index<'_>, proxies: &Proxies<'_, '_>, report
         gateways.map(|name| name.split_once('/').map(|(namespace, _)| namespace))
     });
     let namespaces: Option<Vec<&str>> = named.collect();
-    if let Some(namespaces @ [namespace, ..]) = namespaces.as_deref()
+    if let Some(namespaces) = namespaces.as_deref()
         && proxies.kind == Proxy::Gateway
         && !namespaces.iter().any(|it| reaches(own, it))
+        // A gateway with a filter of its own belongs to another installation.
+        && let Some(namespace) = namespaces.iter().find(|it| !index.has_module_in(it))
     {
         report.error(
             "namespace",
