@@ -1,6 +1,6 @@
 //! Reads files and folders as one set, and tells which file a part of it comes from.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use super::alternatives::{self, Claim};
@@ -81,7 +81,7 @@ impl Set {
                 }
                 Content::Plugin(plugin) => set.groups.push(Group::alone(index, Manifest::of_plugin(plugin))),
                 Content::Documents(mut documents) if is_joined => {
-                    documents.mark(index, &set.files[index].name);
+                    documents.mark(index, set.name_of(index));
                     neighbours.insert(index, documents);
                 }
                 Content::Documents(documents) => set.groups.push(Group::new(&[(index, &documents)], &known)),
@@ -107,10 +107,14 @@ impl Set {
             group.manifest.filters.iter().filter_map(move |filter| {
                 let file = group.holder(&filter.path, 0);
                 let member =
-                    Member { file: &self.files[file].name, group: index, manifest: &group.manifest, filter };
+                    Member { file: self.name_of(file), group: index, manifest: &group.manifest, filter };
                 self.is_home(index, file).then_some(member)
             })
         })
+    }
+
+    pub fn name_of(&self, file: usize) -> &str {
+        self.files.get(file).map_or("", |file| &file.name)
     }
 
     /// Whether this is the first group that has the file.
@@ -154,16 +158,15 @@ impl Set {
 
     /// An xDS file is checked as a part of the files that refer to it. Of files that refer to each other, one stays.
     fn drop_referred(&mut self) {
-        let mut is_dropped = vec![false; self.files.len()];
+        let mut dropped = HashSet::new();
         for group in &self.groups {
-            if group.files.iter().any(|file| is_dropped[*file]) {
+            if group.files.iter().any(|file| dropped.contains(file)) {
                 continue;
             }
-            for file in group.referred.iter().filter_map(|referred| referred.file) {
-                is_dropped[file] |= !group.files.contains(&file);
-            }
+            let referred = group.referred.iter().filter_map(|referred| referred.file);
+            dropped.extend(referred.filter(|file| !group.files.contains(file)));
         }
-        self.groups.retain(|group| !group.files.iter().any(|file| is_dropped[*file]));
+        self.groups.retain(|group| !group.files.iter().any(|file| dropped.contains(file)));
     }
 }
 

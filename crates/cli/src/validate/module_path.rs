@@ -15,7 +15,7 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
             report.unchecked("remote or inline code");
             continue;
         };
-        if set.files[group.holder(&instance.path, line)].beside(&module).is_some() {
+        if set.files.get(group.holder(&instance.path, line)).and_then(|file| file.beside(&module)).is_some() {
             continue;
         }
         let (at, message) =

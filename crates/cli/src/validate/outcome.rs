@@ -55,14 +55,14 @@ impl Outcome {
         for (file, cause) in &set.unreadable {
             let message = format!("it can't be read, so it is not checked: {cause}");
             let finding = Finding::new(Severity::Warning, "unread-file", ("", 0), message, String::new());
-            outcome.files[*file].findings.push(finding);
+            outcome.edit(*file, |file| file.findings.push(finding));
             outcome.unchecked.insert("files that can't be read".to_owned());
         }
         outcome.allow(allowed);
         for group in &set.groups {
             let files = || group.files.iter().copied().chain(group.referred.iter().filter_map(|it| it.file));
-            if files().any(|file| outcome.files[file].has_doubt()) {
-                files().for_each(|file| outcome.files[file].is_in_doubt = true);
+            if files().any(|file| outcome.files.get(file).is_some_and(FileOutcome::has_doubt)) {
+                files().for_each(|file| outcome.edit(file, |file| file.is_in_doubt = true));
             }
         }
         outcome
@@ -72,25 +72,31 @@ impl Outcome {
         self.files.iter().map(|file| file.count(severity)).sum()
     }
 
+    fn edit(&mut self, file: usize, change: impl FnOnce(&mut FileOutcome)) {
+        if let Some(file) = self.files.get_mut(file) {
+            change(file);
+        }
+    }
+
     /// An instance in an xDS file counts for the file that refers to it, and a filter also for its own.
     fn take_instances(&mut self, set: &Set, index: usize, group: &Group, filters: Vec<Found>) {
         let home = |path: &str| Some(group.holder(path, 0)).filter(|file| set.is_home(index, *file));
         for found in filters {
             let Some(file) = home(&found.path) else { continue };
             let origin = group.origin(&found.path, 0);
-            let own = &mut self.files[origin.file].filters;
+            let Some(FileOutcome { filters: own, .. }) = self.files.get_mut(origin.file) else { continue };
             if origin.file == file || own.iter().all(|known| known.path != origin.path) {
                 own.push(Found { path: origin.path.to_owned(), ..found.clone() });
             }
             if origin.file != file {
-                self.files[file].filters.push(found);
+                self.edit(file, |file| file.filters.push(found));
             }
         }
         for file in group.manifest.link_filters.iter().filter_map(|filter| home(&filter.path)) {
-            self.files[file].link_filters += 1;
+            self.edit(file, |file| file.link_filters += 1);
         }
         for file in group.manifest.readers.iter().filter_map(|reader| home(&reader.path)) {
-            self.files[file].body_readers += 1;
+            self.edit(file, |file| file.body_readers += 1);
         }
     }
 
@@ -111,11 +117,11 @@ impl Outcome {
                     name: resource.identity().0.to_owned(),
                 });
             let origin = group.origin(&finding.path, line);
-            let file = &mut self.files[origin.file];
+            let Some(file) = self.files.get_mut(origin.file) else { continue };
             (finding.line, finding.path) = ((origin.line > 0).then_some(origin.line), origin.path.to_owned());
             let comments = comments.entry(holder).or_insert_with(|| {
-                let texts = [&set.files[holder].bytes, &of_referred];
-                texts.into_iter().flat_map(|text| Allowance::in_comments(text)).collect::<Vec<_>>()
+                let texts = set.files.get(holder).map(|file| &file.bytes).into_iter().chain([&of_referred]);
+                texts.flat_map(|text| Allowance::in_comments(text)).collect::<Vec<_>>()
             });
             // A file can't hide its own errors.
             if finding.severity == Severity::Error

@@ -29,7 +29,12 @@ impl Outline {
         match regex.kind() {
             HirKind::Capture(group) => Self::of_regex(&group.sub),
             HirKind::Alternation(parts) => parts.iter().flat_map(Self::of_regex).collect(),
-            _ => {
+            HirKind::Empty
+            | HirKind::Literal(_)
+            | HirKind::Class(_)
+            | HirKind::Look(_)
+            | HirKind::Repetition(_)
+            | HirKind::Concat(_) => {
                 let mut outline = Self::default();
                 outline.extend(regex);
                 vec![outline.finish()]
@@ -46,7 +51,7 @@ impl Outline {
             HirKind::Class(class) if letter_of(class).is_some() => {
                 letter_of(class).into_iter().for_each(|it| self.push(it))
             }
-            _ => {
+            HirKind::Class(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => {
                 let may_vanish = self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
                 self.push(if may_vanish || has_slash(regex) { REST } else { SEGMENT });
             }
@@ -102,7 +107,12 @@ fn has_slash(regex: &Hir) -> bool {
     match regex.kind() {
         HirKind::Literal(text) => text.0.contains(&b'/'),
         HirKind::Class(class) => has_byte(class, b'/'),
-        other => other.subs().iter().any(has_slash),
+        HirKind::Empty
+        | HirKind::Look(_)
+        | HirKind::Repetition(_)
+        | HirKind::Capture(_)
+        | HirKind::Concat(_)
+        | HirKind::Alternation(_) => regex.kind().subs().iter().any(has_slash),
     }
 }
 

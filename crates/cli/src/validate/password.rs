@@ -7,7 +7,7 @@ use crate::manifest::{File, Group, Node, Set, limits};
 
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in &group.manifest.clusters {
-        let file = &set.files[group.holder(&cluster.path, 0)];
+        let Some(file) = set.files.get(group.holder(&cluster.path, 0)) else { continue };
         let path = ["typed_extension_protocol_options", "envoy.filters.network.redis_proxy"];
         let Some((_, options)) = cluster.node.at(&path).and_then(Node::typed) else { continue };
         for holder in std::iter::once(options).chain(options.list("credentials")) {

@@ -27,11 +27,6 @@ pub fn path_bytes() -> impl Iterator<Item = u8> {
 pub struct Paths(dense::DFA<Vec<u32>>);
 
 impl Paths {
-    /// `None` for an expression that is too large.
-    pub fn new(matcher: &PathMatcher) -> Option<Self> {
-        Self::of_pattern(&Self::pattern(matcher))
-    }
-
     /// A regular expression for the plain paths that a rule covers.
     pub fn pattern(matcher: &PathMatcher) -> String {
         match matcher {
@@ -91,12 +86,28 @@ impl Paths {
 
     /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
     pub fn has_path_without(&self, other: Option<&Self>) -> bool {
-        self.has_path(other, false)
-    }
-
-    /// Whether some path matches both. Returns `true` if the search hits its limit.
-    pub fn shares_path_with(&self, other: &Self) -> bool {
-        self.has_path(Some(other), true)
+        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
+        let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);
+        while let Some((own, theirs)) = open.pop() {
+            let is_theirs = other.zip(theirs).is_some_and(|(other, state)| other.is_match(state));
+            if self.is_match(own) && !is_theirs {
+                return true;
+            }
+            if self.is_dead(own) {
+                continue;
+            }
+            if seen.len() > MOST_STATES {
+                return true;
+            }
+            for byte in path_bytes() {
+                let next =
+                    (self.next(own, byte), other.zip(theirs).map(|(other, state)| other.next(state, byte)));
+                if seen.insert(next) {
+                    open.push(next);
+                }
+            }
+        }
+        false
     }
 
     /// A shortest path of `self` that is also one of `other`. With `is_decoded`, `other` gets it without escapes, parameters
@@ -135,30 +146,5 @@ impl Paths {
             }
         }
         Ok(None)
-    }
-
-    fn has_path(&self, other: Option<&Self>, is_shared: bool) -> bool {
-        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
-        let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);
-        while let Some((own, theirs)) = open.pop() {
-            let is_theirs = other.zip(theirs).is_some_and(|(other, state)| other.is_match(state));
-            if self.is_match(own) && is_theirs == is_shared {
-                return true;
-            }
-            if self.is_dead(own) {
-                continue;
-            }
-            if seen.len() > MOST_STATES {
-                return true;
-            }
-            for byte in path_bytes() {
-                let next =
-                    (self.next(own, byte), other.zip(theirs).map(|(other, state)| other.next(state, byte)));
-                if seen.insert(next) {
-                    open.push(next);
-                }
-            }
-        }
-        false
     }
 }

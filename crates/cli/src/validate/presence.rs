@@ -44,7 +44,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
                 first.insert(identity, (index, file));
                 continue;
             };
-            let other = &set.files[other_file].name;
+            let other = set.name_of(other_file);
             let how =
                 if other_group == index { "both are checked" } else { "each is checked with its own filter" };
             report.note(

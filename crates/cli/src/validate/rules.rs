@@ -6,7 +6,6 @@ use idempotency::config::{Config, HostPattern, Matcher, PathMatcher};
 
 use super::Report;
 use super::path_set::PathSet;
-pub use super::paths::Paths;
 use super::paths::TooComplex;
 use super::route_table::Destinations;
 use super::trie::{Hosts, Trie};
