@@ -151,7 +151,7 @@ e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind 
 lint: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
 # Nothing that is linted runs, so the command gets an empty module, and this step doesn't wait for `build`.
 lint: export IDEMPOTENCY_MODULE := $(TARGET_DIR)/lint/empty.wasm
-lint: ## run clippy, rustdoc, shellcheck and ruff
+lint: ## run clippy, rustdoc, shellcheck, ruff and mypy
 	@scripts/setup-rust.sh
 	@mkdir -p "$$CARGO_TARGET_DIR"; [ -f "$$IDEMPOTENCY_MODULE" ] || printf '\0asm\1\0\0\0' >"$$IDEMPOTENCY_MODULE"
 	cargo clippy --locked --workspace --all-targets -- -D warnings
@@ -163,6 +163,7 @@ lint: ## run clippy, rustdoc, shellcheck and ruff
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
 	"$$(scripts/install-from-pypi.sh ruff 0.17.8)/bin/ruff" check --no-cache crates deploy scripts tests
+	PYTHONPATH=$$(scripts/install-from-pypi.sh mypy 2.5.0) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py
 
 .PHONY: cli-test
 cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, and the fixtures of the releases
