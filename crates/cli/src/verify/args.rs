@@ -19,7 +19,8 @@ use super::outcome::Check;
     Exit code 0: a retry is replayed, and no check failed; 1: a check failed, or nothing was shown; 2: wrong usage; \
     3: the server didn't respond; 5: not confirmed.")]
 pub struct Args {
-    /// The request as a curl command line, or @FILE with one. Its own key is never sent.
+    /// The request as a curl command line, or @FILE with one. Its key is replaced; name an unusual place of it
+    /// with --key-header or --key-field.
     #[arg(
         long,
         value_name = "COMMAND",
@@ -28,7 +29,7 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     pub curl: String,
-    /// The header that carries the key [default: Idempotency-Key, or what the request has with "idempoten" in its name].
+    /// The header that carries the key [default: Idempotency-Key, or one of the request such as X-Idempotency-Token].
     #[arg(long, value_name = "NAME")]
     pub key_header: Option<HeaderName>,
     /// The query parameter, form field or JSON member that carries the key.
@@ -73,7 +74,7 @@ pub struct Args {
     /// The limit for each request, and for the wait for one that is in flight.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub timeout: Duration,
-    /// Exit with 1 if a check is not testable.
+    /// Exit with 1 if a check is not testable, or the retry after a hang-up gets no result.
     #[arg(long)]
     pub strict: bool,
     /// Write the verdicts to this file as JUnit XML.

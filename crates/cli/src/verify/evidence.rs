@@ -108,9 +108,11 @@ impl Evidence {
         match (counted, differs, self.is_marked(later)) {
             (Some(more @ 1..), _, _) => other(&format!("--count rose by {more}")),
             (_, Some(true), _) => other("--distinct differs"),
-            (Some(0), _, _) | (_, Some(false), _) | (_, _, Some(true)) => Source::SameExecution,
+            (Some(0), _, _) | (_, Some(false), _) => Source::SameExecution,
+            (None, None, Some(true)) if earlier.body == later.body => Source::SameExecution,
             (None, None, Some(false)) => other("the response has no replay marker"),
-            (None, None, None) => Source::Unknown,
+            // Another body belies the marker.
+            (None, None, Some(true) | None) => Source::Unknown,
         }
     }
 }

@@ -12,6 +12,7 @@ mod exchange;
 mod fields;
 mod key;
 mod outcome;
+mod places;
 mod plan;
 mod preview;
 mod redact;

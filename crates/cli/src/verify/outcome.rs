@@ -56,6 +56,8 @@ pub struct Outcome {
     pub cause: Option<&'static str>,
     pub note: Option<String>,
     pub is_double_execution: bool,
+    /// A pass that is safe, but not all that the check asks for.
+    pub is_weak: bool,
     pub exchanges: Vec<Exchange>,
 }
 
@@ -67,12 +69,17 @@ impl Outcome {
             cause: None,
             note: None,
             is_double_execution: false,
+            is_weak: false,
             exchanges: Vec::new(),
         }
     }
 
     pub fn pass(detail: impl Into<String>) -> Self {
         Self::new(Verdict::Pass, detail)
+    }
+
+    pub fn weak_pass(detail: impl Into<String>) -> Self {
+        Self { is_weak: true, ..Self::pass(detail) }
     }
 
     pub fn fail(detail: impl Into<String>, cause: &'static str, proof: &[&Exchange]) -> Self {
@@ -142,7 +149,8 @@ impl Findings {
         match checked.outcome.verdict {
             Verdict::Fail => true,
             Verdict::NotTestable => is_strict || checked.check == Check::Retry,
-            Verdict::Pass | Verdict::Skipped => false,
+            Verdict::Pass => is_strict && checked.outcome.is_weak,
+            Verdict::Skipped => false,
         }
     }
 

@@ -14,6 +14,10 @@ pub struct Plan {
     pub new_key: Step,
     /// The checks after `retry` and `new-key`.
     pub later: Vec<(Check, Task)>,
+    /// Where the fresh keys go, in words.
+    pub key_places: String,
+    /// The same for `--failing`.
+    pub failing_key_places: String,
 }
 
 /// What a check sends.
@@ -91,8 +95,10 @@ impl Plan {
         let malformed = template.with_key(template.key_format.malformed()?)?;
         let hang_up = Task::HangUp {
             abandoned: once("request whose client hangs up", abandoned.clone()),
-            retry: once("retry after the hang-up", abandoned),
+            retry: Step { times: 3, ..once("retry after the hang-up", abandoned) },
         };
+        let failing = args.failing.as_deref().map(|command| Template::new(command, args)).transpose();
+        let failing = failing.map_err(|why| format!("--failing: {why}"))?;
         let mut later = vec![
             (Check::OtherBody, other_body),
             (Check::OtherQuery, other_query),
@@ -111,7 +117,7 @@ impl Plan {
                 Check::Race,
                 Task::Race(Step { times: args.concurrency.into(), ..once("request of the race", fresh()?) }),
             ),
-            (Check::ServerError, server_error(args).map_err(|why| format!("--failing: {why}"))?),
+            (Check::ServerError, server_error(failing.as_ref())?),
         ];
         for (_, task) in later.iter_mut().filter(|(check, _)| args.skip.contains(check)) {
             *task = skipped("left out by --skip");
@@ -122,6 +128,8 @@ impl Plan {
             first: once("first request", first),
             new_key,
             later,
+            key_places: template.places.in_words(),
+            failing_key_places: failing.map(|failing| failing.places.in_words()).unwrap_or_default(),
         })
     }
 
@@ -187,7 +195,7 @@ fn second_proxy(template: &Template, first: &Request, args: &Args) -> Result<Tas
     args.also.iter().map(step).collect::<Result<_, _>>().map(Task::SecondProxy)
 }
 
-fn server_error(args: &Args) -> Result<Task, String> {
-    let Some(command) = &args.failing else { return Ok(skipped("needs --failing and --count")) };
-    Ok(Task::ServerError(once("failing request", Template::new(command, args)?.with_fresh_key()?)))
+fn server_error(failing: Option<&Template>) -> Result<Task, String> {
+    let Some(template) = failing else { return Ok(skipped("needs --failing and --count")) };
+    Ok(Task::ServerError(once("failing request", template.with_fresh_key()?)))
 }

@@ -22,6 +22,7 @@ pub fn statement(plan: &Plan) -> String {
              first double execution.",
             plan.most_executions()
         ),
+        plan.key_places.clone(),
     ];
     for (_, task) in &plan.later {
         if let Task::SecondProxy(steps) = task {
@@ -31,6 +32,7 @@ pub fn statement(plan: &Plan) -> String {
             );
         } else if let Task::ServerError(step) = task {
             lines.push(format!("The failing request is {}", headline(step)));
+            lines.push(plan.failing_key_places.clone());
         }
     }
     lines.join("\n")

@@ -8,11 +8,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use percent_encoding::percent_decode_str;
 use reqwest::header::HeaderValue;
 use serde::Serialize;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::evidence::Distinct;
 use super::exchange::{Exchange, Response};
-use super::fields::{self, PROBE};
+use super::fields::{self, PROBE, Syntax};
 use super::request::Request;
 
 const HIDDEN: &str = "***";
@@ -33,7 +34,7 @@ const HARMLESS: [&str; 12] = [
 const SENSITIVE: [&str; 9] =
     ["secret", "token", "pass", "key", "auth", "cookie", "session", "signature", "card"];
 /// Shorter texts occur everywhere by chance.
-const SHORTEST_SECRET: usize = 4;
+const SHORTEST_SECRET: usize = 3;
 const LONGEST_SHOWN: usize = 240;
 
 #[derive(Serialize)]
@@ -64,6 +65,8 @@ pub struct ShownExchange {
 pub struct Redactor {
     /// What a server must not get into the output by repeating it. The longest come first.
     secrets: Vec<String>,
+    /// A request has a body whose values are unknown, so they could not be found in an error.
+    has_opaque_body: bool,
     markers: Vec<String>,
     distinct: Option<Distinct>,
 }
@@ -74,11 +77,13 @@ impl Redactor {
         markers: &[String],
         distinct: Option<&Distinct>,
     ) -> Self {
-        let mut secrets: Vec<_> = requests.flat_map(secrets_of).collect();
+        let requests: Vec<_> = requests.collect();
+        let has_opaque_body = requests.iter().any(|request| body_values(request).is_none());
+        let mut secrets: Vec<_> = requests.into_iter().flat_map(secrets_of).collect();
         secrets.retain(|secret| secret.len() >= SHORTEST_SECRET);
         secrets.sort_by(|one, other| (Reverse(one.len()), one).cmp(&(Reverse(other.len()), other)));
         secrets.dedup();
-        Self { secrets, markers: markers.to_vec(), distinct: distinct.cloned() }
+        Self { secrets, has_opaque_body, markers: markers.to_vec(), distinct: distinct.cloned() }
     }
 
     /// Text from a server: without secrets, without control characters, and short.
@@ -110,7 +115,7 @@ impl Redactor {
         });
         // A result may hold new credentials, such as a client secret.
         let is_error = response.status.as_u16() >= 400 && !response.body.is_empty();
-        let body = if is_error {
+        let body = if is_error && !self.has_opaque_body {
             self.clean(&String::from_utf8_lossy(&response.body))
         } else {
             digest(&response.body)
@@ -159,18 +164,39 @@ fn secrets_of(request: &Request) -> Vec<String> {
     let mut values: Vec<_> = headers.map(|(_, value)| text(value)).collect();
     let query = request.url.query().unwrap_or_default().split('&');
     values.extend(query.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value).to_owned()));
-    let in_body =
-        request.syntax().fields(&request.body).into_iter().filter(|field| is_sensitive(&field.name));
-    values.extend(in_body.map(|field| fields::text_at(&request.body, &field.value)));
+    values.extend(body_values(request).unwrap_or_default());
     values.retain(|value| Some(value) != request.key.as_ref());
     let basic = values.iter().filter_map(|value| BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok());
     values.extend(basic.map(|user| String::from_utf8_lossy(&user).into_owned()).collect::<Vec<_>>());
-    let parts =
-        values.iter().flat_map(|value| value.split([' ', ';', ',', '=', ':', '"']).chain([value.as_str()]));
+    let parts = values
+        .iter()
+        .flat_map(|value| value.split([' ', ';', ',', '=', ':', '"', '+']).chain([value.as_str()]));
     let spellings = |part: &str| {
         [part.to_owned(), percent_decode_str(part).decode_utf8_lossy().into_owned(), part.replace('/', "\\/")]
     };
     parts.flat_map(spellings).collect()
+}
+
+/// Every value of the body, as it is written and as it is meant. `None` if the body can't be taken apart.
+fn body_values(request: &Request) -> Option<Vec<String>> {
+    let (syntax, body) = (request.syntax(), &request.body);
+    let mut values: Vec<_> =
+        syntax.fields(body).iter().map(|field| fields::text_at(body, &field.value)).collect();
+    let mut open: Vec<Value> = match syntax {
+        Syntax::Json => vec![serde_json::from_slice(body).ok()?],
+        Syntax::Opaque if !body.is_empty() => return None,
+        Syntax::Form | Syntax::Opaque => Vec::new(),
+    };
+    while let Some(value) = open.pop() {
+        match value {
+            Value::Array(items) => open.extend(items),
+            Value::Object(members) => open.extend(members.into_iter().map(|(_, member)| member)),
+            Value::String(text) => values.push(text),
+            Value::Number(number) => values.push(number.to_string()),
+            Value::Bool(_) | Value::Null => {}
+        }
+    }
+    Some(values)
 }
 
 fn is_sensitive(name: &str) -> bool {

@@ -109,15 +109,15 @@ impl Report {
         })
     }
 
-    /// A check that is not testable is an `error` if it decides the exit code, and otherwise `skipped`.
+    /// A check that decides the exit code without failing is an `error`.
     pub fn to_junit(&self) -> String {
         let element = |checked: &Checked| match (
             checked.outcome.verdict,
             Findings::counts_against(checked, self.is_strict),
         ) {
-            (Verdict::Pass, _) => None,
+            (Verdict::Pass, false) => None,
             (Verdict::Fail, _) => Some("failure"),
-            (Verdict::NotTestable | Verdict::Skipped, true) => Some("error"),
+            (Verdict::Pass | Verdict::NotTestable | Verdict::Skipped, true) => Some("error"),
             (Verdict::NotTestable | Verdict::Skipped, false) => Some("skipped"),
         };
         let checks = &self.findings.checks;

@@ -12,6 +12,7 @@ use super::args::Args;
 use super::client::{client, plain_url};
 use super::fields::{self, Field, PROBE, Syntax};
 use super::key::Format;
+use super::places::Places;
 use crate::curl::{self, Curl, Protocol, Transfer};
 
 /// Headers that belong to one connection or one body; the client sets its own.
@@ -62,41 +63,21 @@ pub struct Template {
     request: Request,
     pub transfer: Transfer,
     pub key_format: Format,
-    key_headers: Vec<HeaderName>,
-    key_in_query: Vec<Field>,
-    key_in_body: Vec<Field>,
+    pub places: Places,
 }
 
 impl Template {
     /// `command` is a curl command line, or `@FILE`.
     pub fn new(command: &str, args: &Args) -> Result<Self, String> {
         let (request, transfer) = parse(command, args.timeout)?;
-        let is_key = |name: &str| name.to_ascii_lowercase().contains("idempoten");
-        let keys_among = |mut fields: Vec<Field>| {
-            fields.retain(|field| is_key(&field.name) || args.key_field.as_ref() == Some(&field.name));
-            fields
-        };
-        let key_in_query = keys_among(fields::of_form(request.query()));
-        let key_in_body = keys_among(request.syntax().fields(&request.body));
-        let has_field = !key_in_query.is_empty() || !key_in_body.is_empty();
-        if args.key_field.is_some() && !has_field {
-            return Err(
-                "the request has no query parameter, form field or JSON member that --key-field names"
-                    .to_owned(),
-            );
-        }
-        let named =
-            request.headers.keys().filter(|name| is_key(name.as_str()) && name.as_str().ends_with("key"));
-        let mut key_headers: Vec<_> = args.key_header.iter().chain(named).cloned().collect();
-        if key_headers.is_empty() && !has_field {
-            key_headers.push(HeaderName::from_static("idempotency-key"));
-        }
-        let in_header = key_headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
-        let own = (key_in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
-            .or_else(|| key_in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
+        let (in_query, in_body) = (fields::of_form(request.query()), request.syntax().fields(&request.body));
+        let places = Places::find(&request.headers, in_query, in_body, args)?;
+        let in_header = places.headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
+        let own = (places.in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
+            .or_else(|| places.in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
             .or(in_header.map(str::to_owned));
         let key_format = Format::of(&own.unwrap_or_default());
-        Ok(Self { request, transfer, key_format, key_headers, key_in_query, key_in_body })
+        Ok(Self { request, transfer, key_format, places })
     }
 
     pub fn with_fresh_key(&self) -> Result<Request, String> {
@@ -105,7 +86,7 @@ impl Template {
 
     pub fn with_key(&self, key: String) -> Result<Request, String> {
         let mut request = self.request.clone();
-        for name in &self.key_headers {
+        for name in &self.places.headers {
             request
                 .headers
                 .insert(name, HeaderValue::from_str(&key).map_err(|_| "the key is no header value")?);
@@ -117,9 +98,9 @@ impl Template {
             }
             bytes
         };
-        request.body = replaced(&request.body, &self.key_in_body).into();
-        if !self.key_in_query.is_empty() {
-            let query = replaced(request.query(), &self.key_in_query);
+        request.body = replaced(&request.body, &self.places.in_body).into();
+        if !self.places.in_query.is_empty() {
+            let query = replaced(request.query(), &self.places.in_query);
             request.url.set_query(Some(&String::from_utf8_lossy(&query)));
         }
         Ok(Request { key: Some(key), ..request })
@@ -128,10 +109,10 @@ impl Template {
     /// `None` if the key is in a field.
     pub fn without_key(&self) -> Option<Request> {
         let mut request = self.request.clone();
-        for name in &self.key_headers {
+        for name in &self.places.headers {
             request.headers.remove(name);
         }
-        (self.key_in_query.is_empty() && self.key_in_body.is_empty()).then_some(request)
+        (self.places.in_query.is_empty() && self.places.in_body.is_empty()).then_some(request)
     }
 
     /// `request` for the proxy at `address`. It keeps its host, which routes and fingerprints depend on.

@@ -40,11 +40,12 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     let also = format!("--also=http://localhost:{}", envoy.addr().port());
     let all = ["--distinct=/execution", "COUNT", bob, &also, "--failing", &at("/good/fail"), "--strict"];
     let good = service.verify_timed(&at("/good/slow"), &all);
-    good.has("hang-up", "pass", "detached execution").ended(0, 6);
+    good.has("hang-up", "pass", "counts against --strict").ended(1, 6);
     assert_eq!(good.report["summary"]["pass"], 11);
     assert_eq!(good.report["evidence"], json!(["distinct", "count", "marker"]));
 
-    let detached = service.verify_timed(&format!("{} --http2-prior-knowledge", at("/detached")), &[]);
+    let detached =
+        service.verify_timed(&format!("{} --http2-prior-knowledge", at("/detached")), &["--strict"]);
     detached.has("hang-up", "pass", "got the result").has("race", "pass", "overlapped").ended(0, 4);
     assert!(detached.report["notes"][0].as_str().unwrap().contains("Only the replay marker"));
 

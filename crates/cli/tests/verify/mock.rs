@@ -38,16 +38,43 @@ async fn respond(seen: Seen, records: Arc<Records>, service: Origin) -> Reply {
     if has("validating") && String::from_utf8_lossy(&seen.body).contains("verify_probe") {
         return Reply::status(422);
     }
-    let key = match seen.key().filter(|key| key.len() < 256) {
+    let is_long = seen.key().is_some_and(|key| key.len() >= 256);
+    if has("doubling") && (is_long || seen.key().is_none() || seen.header("x-account-id") == Some("bob")) {
+        execute().await;
+        let reply = execute().await;
+        return if is_long { Reply::status(400) } else { reply };
+    }
+    if has("leaking") && is_long {
+        execute().await;
+        return Reply::status(400);
+    }
+    let key = match seen.key().filter(|_| !is_long || has("careless")) {
         Some(_) if has("keyless") => seen.body.clone(),
         Some(key) => key.to_vec(),
         None if has("optional") => return execute().await,
         None => return Reply::status(400),
     };
+    let (is_known, keys) = {
+        let records = records.lock().unwrap();
+        (records.contains_key(&key), records.len())
+    };
+    if has("single") && !is_known && keys > 0 {
+        return Reply::status(422);
+    }
     let (first, response) =
         records.lock().unwrap().entry(key).or_insert_with(|| (seen.clone(), Arc::default())).clone();
     if first.body != seen.body || (first.path != seen.path && !has("queryless")) {
         return if has("rerunning") { execute().await } else { Reply::status(400) };
+    }
+    // The third key is that of `hang-up`, if the checks before it are left out.
+    match (is_known, keys) {
+        (false, 2) if has("dropping") => return std::future::pending().await,
+        (true, 3) if has("unknown") => return Reply::status(424),
+        (true, 3) if has("conflicting") => {
+            execute().await;
+            return Reply::status(409);
+        }
+        _ => {}
     }
     if has("racy") && !response.initialized() {
         let reply = execute().await;
@@ -60,6 +87,12 @@ async fn respond(seen: Seen, records: Arc<Records>, service: Origin) -> Reply {
         execute().await
     };
     let mut reply = response.get_or_init(run).await.clone();
+    if is_replay && (has("lying") || (has("careless") && is_long)) {
+        reply = execute().await;
+    }
+    if has("traced") {
+        reply = reply.header("x-trace", testkit::unique_key());
+    }
     if is_replay && has("lossy") {
         reply.status = 200;
         reply.headers.clear();

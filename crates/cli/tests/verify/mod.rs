@@ -3,6 +3,7 @@
 mod envoys;
 mod mock;
 mod requests;
+mod restraint;
 mod service;
 mod transport;
 mod verdicts;

@@ -10,7 +10,7 @@ use crate::records::command::{ask, run, run_watched, run_with};
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
-    run(&["verify", "--curl", &request]).expect(5, "at most 33 executions");
+    run(&["verify", "--curl", &request]).expect(5, "at most 35 executions");
     ask(&["verify", "--curl", &request]).answer("no").expect(5, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
     for (more, says) in [

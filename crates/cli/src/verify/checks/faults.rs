@@ -18,19 +18,27 @@ use crate::verify::outcome::Outcome;
 const SHORTEST_WORK: Duration = Duration::from_millis(10);
 
 pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Step, retry: &Step) -> Outcome {
+    if !baseline.takes_new_keys {
+        return Outcome::not_testable("needs a new key that gets a result");
+    }
     if baseline.work < SHORTEST_WORK {
         return Outcome::not_testable("the service responds too fast to hang up on it");
     }
     let first = session.send(abandoned, Timing::HangUp(baseline.work / 2)).await;
     if !first.response.as_ref().is_err_and(|error| error == HUNG_UP) {
-        session.count(&first, first.result().is_some().into()).await;
+        if let Some(runs @ 2..) = session.count(&first, first.result().is_some().into()).await {
+            return ran_repeatedly(runs, &first);
+        }
         return Outcome::not_testable(format!("the request got {} before the hang-up", first.answer()));
     }
     // The server must notice the hang-up before the retry comes.
     sleep(baseline.work).await;
-    // This server has been seen to replay, so its 409 is no execution.
-    let retry = session.retry(retry, usize::MAX).await;
-    let counted = session.count(&retry, retry.result().is_some().into()).await;
+    let before = session.rise(0).await;
+    if let Some(runs @ 2..) = before {
+        return ran_repeatedly(runs, &first);
+    }
+    let (retry, after) = session.retry(retry, retry.times, (before == Some(0)).into()).await;
+    let counted = before.zip(after).map(|(before, after)| before.saturating_add(after));
     let proof = [&first, &retry];
     if let Some(runs @ 2..) = counted {
         return Outcome::double(
@@ -39,8 +47,12 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
             &proof,
         );
     }
-    if let Some(result) = retry.result() {
-        if counted == Some(1) || session.evidence.is_marked(result) == Some(true) {
+    let is_marked = retry.result().and_then(|result| session.evidence.is_marked(result));
+    if before == Some(0) && is_marked != Some(true) && (retry.result().is_some() || counted == Some(0)) {
+        return Outcome::not_testable("the request was not seen to run before its retry").showing(&proof);
+    }
+    if retry.result().is_some() {
+        if counted == Some(1) || is_marked == Some(true) {
             return Outcome::pass("the retry got the result, and the request ran once");
         }
         let detail = "the retry got a result without a replay marker; only --count can tell whether the request had run before";
@@ -49,9 +61,9 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
     if retry.is(|response| {
         response.status == StatusCode::FAILED_DEPENDENCY || response.refusal() == Some("failed")
     }) {
-        return Outcome::pass(format!("the retry is refused with {}, so nothing runs twice", retry.answer())).noting(
+        return Outcome::weak_pass(format!("the retry is refused with {}, so nothing runs twice", retry.answer())).noting(
             "That is safe, but the client gets no result: the outcome is unknown to the proxy. With detached execution, \
-             the request finishes and the retry gets its response.",
+             the request finishes and the retry gets its response. This counts against --strict.",
         );
     }
     if retry.is(Response::is_refusal) {
@@ -62,6 +74,10 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
         );
     }
     Outcome::inconclusive(&retry)
+}
+
+fn ran_repeatedly(runs: u64, exchange: &Exchange) -> Outcome {
+    Outcome::double(format!("one request ran {runs} times"), causes::PROXY_RETRIES, &[exchange])
 }
 
 pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {

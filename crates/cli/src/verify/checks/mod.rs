@@ -32,8 +32,14 @@ pub struct Means {
 
 pub async fn run(plan: &Plan, means: Means, timeout: Duration) -> Result<Findings, Failure> {
     let evidence = Evidence { distinct: means.distinct, marker: None };
-    let mut session =
-        Session { evidence, counter: means.counter, timeout, notes: Vec::new(), requests_sent: 0 };
+    let mut session = Session {
+        evidence,
+        counter: means.counter,
+        timeout,
+        notes: Vec::new(),
+        requests_sent: 0,
+        repeated: None,
+    };
     if let Some(counter) = &mut session.counter {
         counter
             .begin()
@@ -87,20 +93,21 @@ fn not_sent(earlier: &[Checked]) -> Outcome {
 }
 
 async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task: &Task) -> Outcome {
-    match task {
+    let outcome = match task {
         Task::Mismatch { changed, control } => {
             let cause = if check == Check::OtherBody { causes::BODY_IGNORED } else { causes::QUERY_IGNORED };
             refusals::mismatch(session, baseline, changed, control, cause).await
         }
         Task::MissingKey(step) => refusals::missing_key(session, baseline, step).await,
-        Task::MalformedKey(step) => refusals::malformed_key(session, step).await,
+        Task::MalformedKey(step) => refusals::malformed_key(session, baseline, step).await,
         Task::OtherCaller(step) => sharing::other_caller(session, baseline, step).await,
         Task::SecondProxy(steps) => sharing::second_proxy(session, baseline, steps).await,
         Task::HangUp { abandoned, retry } => faults::hang_up(session, baseline, abandoned, retry).await,
         Task::Race(step) => faults::race(session, baseline, step).await,
         Task::ServerError(step) => faults::server_error(session, step).await,
         Task::Nothing(outcome) => outcome.clone(),
-    }
+    };
+    session.repeated.take().filter(|_| !outcome.is_double_execution).unwrap_or(outcome)
 }
 
 /// Awaits a check, and shows progress meanwhile.

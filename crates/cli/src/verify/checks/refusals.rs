@@ -1,10 +1,11 @@
 //! `other-body`, `other-query`, `missing-key` and `malformed-key`: requests that should be refused.
 
 use super::causes;
+use super::replay::{compare, seeming_rerun};
 use super::session::{Baseline, Session};
 use crate::verify::evidence::Source;
 use crate::verify::exchange::{Exchange, Response, Step};
-use crate::verify::outcome::Outcome;
+use crate::verify::outcome::{Outcome, Verdict};
 
 /// `cause` explains a replay of the first response.
 pub async fn mismatch(
@@ -59,6 +60,16 @@ fn refused(exchange: &Exchange) -> Outcome {
     }
 }
 
+/// A refusal is about the key only if the filter says so, or if the same request gets a result with a good key.
+fn refused_for_key(baseline: &Baseline, exchange: &Exchange) -> Outcome {
+    if baseline.takes_new_keys || exchange.is(|response| response.refusal().is_some()) {
+        refused(exchange)
+    } else {
+        let detail = "a good new key gets no result either, so a refusal says nothing about keys";
+        Outcome::not_testable(detail).showing(&[exchange])
+    }
+}
+
 pub async fn missing_key(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_new(step).await;
     if exchange.result().is_some() || counted > Some(0) {
@@ -68,27 +79,41 @@ pub async fn missing_key(session: &mut Session, baseline: &Baseline, step: &Step
             &[&baseline.first, &exchange],
         );
     }
-    refused(&exchange)
+    refused_for_key(baseline, &exchange)
 }
 
 /// Servers differ in what they call malformed, so one that accepts the key must honour it.
-pub async fn malformed_key(session: &mut Session, step: &Step) -> Outcome {
-    let (first, _) = session.send_new(step).await;
-    let Some(result) = first.result() else { return refused(&first) };
-    let retry = session.retry(step, 1).await;
-    let counted = session.count(&retry, 0).await;
-    let source = match retry.result() {
-        Some(replay) => session.evidence.source(result, replay, counted),
-        None if counted > Some(0) => Source::OtherExecution("--count rose".to_owned()),
-        None => return Outcome::inconclusive(&retry),
+pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
+    let (first, counted) = session.send_new(step).await;
+    if let Some(double) = session.repeated.take() {
+        return double;
+    }
+    let Some(result) = first.result() else {
+        if counted > Some(0) {
+            let detail = format!("a request with an overlong key got {}, but it ran", first.answer());
+            return Outcome::fail(detail, causes::BAD_KEY_IGNORED, &[&baseline.first, &first]);
+        }
+        return refused_for_key(baseline, &first);
     };
-    match source {
-        Source::SameExecution => Outcome::pass("an overlong key is accepted, and its retry does not run"),
-        Source::OtherExecution(sign) => Outcome::double(
+    let (retry, counted) = session.retry(step, 1, 0).await;
+    let proof = [&first, &retry];
+    let ran = |sign: &str| {
+        Outcome::double(
             format!("an overlong key is accepted, and runs twice: {sign}"),
             causes::BAD_KEY_IGNORED,
-            &[&first, &retry],
-        ),
+            &proof,
+        )
+    };
+    let Some(replay) = retry.result() else {
+        return if counted > Some(0) { ran("--count rose") } else { Outcome::inconclusive(&retry) };
+    };
+    match session.evidence.source(result, replay, counted) {
+        Source::SameExecution => match compare(result, replay, &proof, &[]) {
+            altered if altered.verdict == Verdict::Fail => altered,
+            _ => Outcome::pass("an overlong key is accepted, and its retry does not run"),
+        },
+        Source::OtherExecution(sign) => ran(&sign),
+        Source::Unknown if replay.body != result.body => seeming_rerun(causes::BAD_KEY_IGNORED, &proof),
         Source::Unknown => Outcome::without_evidence(&retry),
     }
 }

@@ -46,10 +46,9 @@ impl From<Outcome> for Opening {
 }
 
 pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Opening {
-    let (first, counted) = session.send_new(&plan.first).await;
-    if let Some(runs @ 2..) = counted {
-        return Outcome::double(format!("one request ran {runs} times"), causes::PROXY_RETRIES, &[&first])
-            .into();
+    let (first, _) = session.send_new(&plan.first).await;
+    if let Some(double) = session.repeated.take() {
+        return double.into();
     }
     let Some(result) = first.result().cloned() else {
         let is_redirect = first.is(|response| response.status.is_redirection());
@@ -63,11 +62,20 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
     if let Some(distinct) = session.evidence.distinct.take_if(|distinct| distinct.of(&result).is_none()) {
         session.notes.push(format!("--distinct was given up: the response has no {}.", distinct.name()));
     }
-    let retry = session.retry(&plan.retry, plan.retry.times).await;
-    let counted = session.count(&retry, 0).await;
+    let (retry, counted) = session.retry(&plan.retry, plan.retry.times, 0).await;
     let proof = [&first, &retry];
     let Some(replay) = retry.result() else { return without_result(&first, &retry, counted).into() };
     session.evidence.marker = Marker::find(markers, &result, replay);
+    // The count alone may be late, so it takes a second sign to overrule `--distinct`.
+    if counted == Some(0)
+        && (session.evidence.marker.is_some() || replay.body == result.body)
+        && let Some(distinct) =
+            session.evidence.distinct.take_if(|distinct| distinct.differs(&result, replay) == Some(true))
+    {
+        session
+            .notes
+            .push(format!("--distinct was given up: {} also differs without an execution.", distinct.name()));
+    }
     let source = session.evidence.source(&result, replay, counted);
     if let Source::OtherExecution(sign) = &source {
         return Outcome::double(
@@ -77,12 +85,12 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         )
         .into();
     }
+    // `--distinct` is not proven yet, and to prove it would cost another execution.
+    if replay.body != result.body && counted.is_none() {
+        return seeming_rerun(cause_of_rerun(session, replay), &proof).into();
+    }
     if source == Source::Unknown {
-        if replay.body == result.body {
-            return Outcome::without_evidence(&retry).showing(&proof).into();
-        }
-        let detail = "the retry ran again, as it seems: it got another body, and no replay marker";
-        return Outcome::double(detail, cause_of_rerun(session, replay), &proof).into();
+        return Outcome::without_evidence(&retry).showing(&proof).into();
     }
 
     let (other, other_counted) = session.send_new(&plan.new_key).await;
@@ -97,8 +105,19 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
     let execution =
         if other.result().is_some() { first.latency().min(other.latency()) } else { first.latency() };
     let outcome = compare(&result, replay, &proof, markers);
-    let baseline = Baseline { work: execution.saturating_sub(retry.latency()), first, result };
+    let baseline = Baseline {
+        work: execution.saturating_sub(retry.latency()),
+        first,
+        result,
+        takes_new_keys: other.result().is_some(),
+    };
     Opening { retry: outcome, new_key: Some(new_key), baseline: Some(baseline) }
+}
+
+/// For a retry that got another body, while nothing reliable shows that it did not run.
+pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
+    Outcome::double("the retry ran again, as it seems: it got another body", cause, proof)
+        .noting("If the body changes without an execution, --count can show that.")
 }
 
 fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> Outcome {
@@ -143,8 +162,8 @@ fn judge_new_key(
             distinct.name()
         ));
     }
-    if let Some(runs @ 2..) = counted {
-        return Outcome::double(format!("one request ran {runs} times"), causes::PROXY_RETRIES, &[other]);
+    if let Some(double) = session.repeated.take() {
+        return double;
     }
     let Some(new) = other.result() else { return Outcome::inconclusive(other) };
     match session.evidence.source(result, new, counted) {

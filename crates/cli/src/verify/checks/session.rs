@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::causes;
 use crate::verify::counter::Counter;
 use crate::verify::evidence::Evidence;
 use crate::verify::exchange::{self, Exchange, Response, Step, Timing};
+use crate::verify::outcome::Outcome;
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
@@ -17,6 +19,8 @@ pub struct Session {
     pub timeout: Duration,
     pub notes: Vec<String>,
     pub requests_sent: usize,
+    /// Set when a single request was counted more than once. It overrules the verdict of the check that sent it.
+    pub repeated: Option<Outcome>,
 }
 
 /// What the first checks learned about a request that succeeded and did not run twice.
@@ -25,6 +29,8 @@ pub struct Baseline {
     pub result: Response,
     /// How much longer an execution takes than a replay.
     pub work: Duration,
+    /// Whether a new key got a result. If not, the service may refuse the request whatever its key.
+    pub takes_new_keys: bool,
 }
 
 impl Session {
@@ -35,14 +41,24 @@ impl Session {
 
     /// Sends a retry, and again for as long as the server refuses it because the first request is in flight.
     ///
-    /// A bare 409 may also come from a service that ran, so it ends the wait when it has come `most_bare` times.
-    pub async fn retry(&mut self, step: &Step, mut most_bare: usize) -> Exchange {
+    /// A bare 409 may also come from a service that ran, so it ends the wait when it has come `most_bare` times, or when the
+    /// count rises by more than `due`, the executions of this key that have yet to be counted.
+    pub async fn retry(&mut self, step: &Step, mut most_bare: usize, due: u64) -> (Exchange, Option<u64>) {
         let (deadline, mut pause) = (Instant::now() + self.timeout, Duration::from_millis(100));
+        let mut total = 0;
         loop {
             let exchange = self.send(step, Timing::Plain).await;
-            most_bare = most_bare.saturating_sub(exchange.is(|response| response.refusal().is_none()).into());
-            if !exchange.is(Response::is_in_flight) || most_bare == 0 || Instant::now() + pause > deadline {
-                return exchange;
+            let is_bare = exchange.is(|response| response.refusal().is_none());
+            most_bare = most_bare.saturating_sub(is_bare.into());
+            let is_last =
+                !exchange.is(Response::is_in_flight) || most_bare == 0 || Instant::now() + pause > deadline;
+            if is_bare || is_last {
+                let expected = exchange.result().map_or(0, |_| due.saturating_sub(total));
+                let counted = self.count(&exchange, expected).await.map(|rise| rise.saturating_add(total));
+                if is_last || counted > Some(due) {
+                    return (exchange, counted);
+                }
+                total = counted.unwrap_or(total);
             }
             sleep(pause).await;
             pause = LONGEST_PAUSE.min(pause * 2);
@@ -51,25 +67,35 @@ impl Session {
 
     /// Sends a request whose key is new, so that a result is an execution, and counts.
     pub async fn send_new(&mut self, step: &Step) -> (Exchange, Option<u64>) {
-        let exchange = self.send(step, Timing::Plain).await;
-        let counted = self.count(&exchange, exchange.result().is_some().into()).await;
-        (exchange, counted)
+        self.send_counted(step, true).await
     }
 
     /// Sends a request whose key is known, and counts.
     pub async fn send_known(&mut self, step: &Step) -> (Exchange, Option<u64>) {
+        self.send_counted(step, false).await
+    }
+
+    async fn send_counted(&mut self, step: &Step, is_new: bool) -> (Exchange, Option<u64>) {
         let exchange = self.send(step, Timing::Plain).await;
-        let counted = self.count(&exchange, 0).await;
+        let counted = self.count(&exchange, (is_new && exchange.result().is_some()).into()).await;
+        if let Some(runs @ 2..) = counted {
+            let detail = format!("the {} ran {runs} times", step.label);
+            self.repeated = Some(Outcome::double(detail, causes::PROXY_RETRIES, &[&exchange]));
+        }
         (exchange, counted)
     }
 
     /// The executions since the last call, up to the end of `last`.
     pub async fn count(&mut self, last: &Exchange, expected: u64) -> Option<u64> {
-        let counter = self.counter.as_mut()?;
-        let rise = match last.response {
-            Ok(_) => counter.rise(expected).await,
-            Err(_) => Err("a request without a response may still run".to_owned()),
-        };
+        if self.counter.is_some() && last.response.is_err() {
+            self.distrust_counter("a request without a response may still run");
+        }
+        self.rise(expected).await
+    }
+
+    /// The executions since the last call.
+    pub async fn rise(&mut self, expected: u64) -> Option<u64> {
+        let rise = self.counter.as_mut()?.rise(expected).await;
         rise.inspect_err(|why| self.distrust_counter(why)).ok()
     }
 

@@ -1,7 +1,7 @@
 //! `other-caller` and `second-proxy`: a record is shared by all proxies, and by no other caller.
 
 use super::causes;
-use super::replay::compare;
+use super::replay::{compare, seeming_rerun};
 use super::session::{Baseline, Session};
 use crate::verify::evidence::Source;
 use crate::verify::exchange::{Response, Step};
@@ -56,6 +56,9 @@ async fn one_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> O
         Some(replay) => match session.evidence.source(&baseline.result, replay, counted) {
             Source::SameExecution => compare(&baseline.result, replay, &proof, &[]),
             Source::OtherExecution(sign) => ran(&sign),
+            Source::Unknown if replay.body != baseline.result.body => {
+                seeming_rerun(causes::OWN_STORES, &proof)
+            }
             Source::Unknown => Outcome::without_evidence(&exchange),
         },
         None if counted > Some(0) => ran("--count rose"),
