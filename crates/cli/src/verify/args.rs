@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use reqwest::header::HeaderName;
 
-use super::outcome::Check;
+use super::check::Check;
 
 /// Test a running endpoint from outside, with a request of your own.
 ///

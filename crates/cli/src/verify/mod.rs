@@ -4,6 +4,7 @@
 //! and responses reach the output only through `redact`.
 
 mod args;
+mod check;
 mod checks;
 mod client;
 mod counter;

@@ -3,8 +3,9 @@
 use reqwest::header::HeaderMap;
 
 use super::args::Args;
+use super::check::Check;
 use super::exchange::Step;
-use super::outcome::{Check, Outcome};
+use super::outcome::Outcome;
 use super::request::{Request, Template, header_map};
 use crate::curl::{self, Given};
 

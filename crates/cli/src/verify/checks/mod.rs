@@ -13,9 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use self::replay::Opening;
 use self::session::{Baseline, Session};
+use super::check::Check;
 use super::counter::Counter;
 use super::evidence::{Distinct, Evidence};
-use super::outcome::{Check, Checked, Findings, Outcome, Verdict};
+use super::outcome::{Checked, Findings, Outcome, Verdict};
 use super::plan::{Plan, Task};
 use crate::exit::Failure;
 use crate::progress::Progress;
