@@ -34,6 +34,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
         changes.extend(fingerprint(old, new));
     }
     changes.extend(limits(old, new));
+    changes.extend(added_source(old, new));
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
             Kind::Policy,
@@ -129,6 +130,22 @@ fn fingerprint(old: &Rule, new: &Rule) -> Option<Change> {
                 old.name
             ),
             format!("keep it in rule {} until {} after it was last the fingerprint", new.name, life(old)),
+        )
+    })
+}
+
+fn added_source(old: &Rule, new: &Rule) -> Option<Change> {
+    let (before, after) = (sources(old), sources(new));
+    (before.is_subset(&after) && before != after).then(|| {
+        Change::possible(
+            Kind::Limit,
+            "key.from",
+            format!(
+                "rule {}: key.from has a new source, so retries of earlier requests with different keys in two sources get 400, \
+                 and not their response",
+                old.name
+            ),
+            format!("if clients send such requests, change the clients first, and the setting {} later", life(old)),
         )
     })
 }

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use super::alternatives::{self, Claim};
+use super::documents::is_bootstrap;
 use super::folder::{Listed, Listing, Skipped};
 use super::node::Node;
 use super::{Content, Documents, File, Filter, Manifest, unrelated};
@@ -21,6 +22,8 @@ pub struct Set {
     pub unreadable: Vec<(usize, String)>,
     /// The first group that has each file.
     homes: HashMap<usize, usize>,
+    /// The bootstraps that the user has named.
+    named_bootstraps: HashSet<usize>,
 }
 
 /// Files that are checked together: Kubernetes resources, or one other file with those that it refers to.
@@ -117,6 +120,11 @@ impl Set {
         self.files.get(file).map_or("", |file| &file.name)
     }
 
+    /// Whether the user has named the group's file, and no other file can give it a filter.
+    pub fn needs_own_filter(&self, group: &Group) -> bool {
+        group.files.iter().all(|file| self.named_bootstraps.contains(file))
+    }
+
     /// Whether this is the first group that has the file.
     pub fn is_home(&self, group: usize, file: usize) -> bool {
         self.homes.get(&file) == Some(&group)
@@ -140,6 +148,9 @@ impl Set {
             if !is_named && let Some(reason) = unrelated::reason(&file, content.as_ref().ok()) {
                 listing.skip(&path, reason);
                 continue;
+            }
+            if is_named && matches!(&content, Ok(Content::Documents(it)) if it.own.iter().any(is_bootstrap)) {
+                self.named_bootstraps.insert(self.files.len());
             }
             contents.push((self.files.len(), content?));
             self.files.push(file);

@@ -49,13 +49,17 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
     })
 }
 
-/// Whether a file is empty, or is JSON with none of the filter's settings. Alone, it counts as a wrong configuration.
+/// Whether a file is JSON with members, of which none resembles the filter's. Alone, it counts as a wrong configuration.
 pub fn is_foreign(content: &Content) -> bool {
     let Content::Plugin(plugin) = content else { return false };
     let text = super::without_mark(&plugin.json);
-    let members = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text);
-    text.trim_ascii().is_empty()
-        || members.is_ok_and(|members| !super::OWN.iter().any(|name| members.contains_key(*name)))
+    let is_ours = |(name, value): (&String, &serde_json::Value)| {
+        let name = name.to_ascii_lowercase();
+        super::OWN.iter().any(|own| strsim::damerau_levenshtein(own, &name) <= 1)
+            || ["store", "rules"].iter().all(|own| value.get(*own).is_some())
+    };
+    serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text)
+        .is_ok_and(|members| !members.is_empty() && !members.iter().any(is_ours))
 }
 
 /// Other tools have settings called `rules` or `store` too. One mistake must not make a configuration unrelated.

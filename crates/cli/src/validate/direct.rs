@@ -2,6 +2,7 @@
 
 use idempotency::config::{Config, Mode};
 
+use super::neighbours::{http_rule_may_take, istio_route_may_take};
 use super::overlap::{Overlap, RuleSet};
 use super::route_table::{self, entry_of};
 use super::{Report, http_options, reroute};
@@ -276,6 +277,9 @@ impl Check<'_> {
 
     fn virtual_service(&mut self, document: &Node, path: &str) {
         for (index, route) in document.list_at(&["spec", "http"]).iter().enumerate() {
+            if !istio_route_may_take(self.rules, route) {
+                continue;
+            }
             let path = format!("{path}spec.http[{index}]");
             for node in route.list("route").iter().chain([route]) {
                 self.skipped(node, &["rewrite", "headers"], &path);
@@ -285,6 +289,9 @@ impl Check<'_> {
 
     fn http_route(&mut self, document: &Node, path: &str) {
         for (index, rule) in document.list_at(&["spec", "rules"]).iter().enumerate() {
+            if !http_rule_may_take(self.rules, rule) {
+                continue;
+            }
             let path = format!("{path}spec.rules[{index}]");
             for filter in rule.list("backendRefs").iter().chain([rule]).flat_map(|node| node.list("filters"))
             {

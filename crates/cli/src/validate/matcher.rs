@@ -53,12 +53,13 @@ pub fn conditions(extension: &Node) -> Option<&Node> {
     extension.get("xds_matcher").or_else(|| extension.get("matcher"))
 }
 
-/// The line of an instance's matcher, and a rule whose requests it may skip.
-pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, &'c str)> {
+/// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.
+pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, Result<&'c str, TooComplex>)> {
     let matcher = conditions(instance.matcher.as_ref()?)?;
     let mut search = Search::new(matcher);
-    let rule = active(config).find(|rule| !matches!(search.skipped_request(rule), Ok(None)))?;
-    Some((matcher.line, &rule.name))
+    let rule = active(config)
+        .find_map(|rule| Some(search.skipped_request(rule).transpose()?.map(|_| rule.name.as_str())))?;
+    Some((matcher.line, rule))
 }
 
 /// A request that may skip the filter although a rule covers it.

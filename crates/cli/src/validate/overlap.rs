@@ -3,15 +3,19 @@
 //! Case, escapes, parameters and empty segments count as spellings of a rule's path. Dot segments and escaped slashes don't: they lead
 //! from every prefix to every other, and `path-normalization` reports them.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 
-use idempotency::config::{Config, Mode, Rule};
+use idempotency::config::{Config, HostPattern, Mode, Rule};
 
 use super::Report;
 pub use super::path_set::RoutePath;
 use super::path_set::{PathSet, Shared};
 use super::paths::TooComplex;
 use super::trie::{Hosts, Trie};
+
+/// How often the paths that earlier routes leave are searched with automata, which are slow to build.
+const MOST_SEARCHES: usize = 100;
 
 /// The conditions of a route that a rule has too. A client can meet all others.
 #[derive(Debug, Default, Clone)]
@@ -57,9 +61,23 @@ pub struct Requests<'a> {
     pub methods: Option<Vec<&'a str>>,
     /// A condition that isn't read, so that the route may take fewer requests.
     pub unread: Option<&'a str>,
+    /// Its conditions on the host: the host, if one asks for exactly that.
+    pub authorities: Vec<Option<String>>,
 }
 
 impl Requests<'_> {
+    /// The condition that leaves open whether the route takes requests of this rule.
+    fn doubt(&self, rule: &Rule) -> Option<&str> {
+        let hosts = &rule.matcher.hosts;
+        let is_rules = |host: &Option<String>| {
+            host.as_ref().is_some_and(|host| {
+                hosts.iter().any(|it| matches!(it, HostPattern::Exact(own) if own.eq_ignore_ascii_case(host)))
+            })
+        };
+        let is_met = hosts.is_empty() || self.authorities.iter().all(is_rules);
+        self.unread.or((!is_met).then_some("condition on the host"))
+    }
+
     pub fn has_method(&self, method: &str) -> bool {
         self.methods.as_ref().is_none_or(|methods| methods.iter().any(|it| it.eq_ignore_ascii_case(method)))
     }
@@ -85,6 +103,7 @@ pub struct RuleSet<'c> {
     others: Trie,
     /// Whether each rule is wanted.
     by_name: HashMap<&'c str, (&'c Rule, bool)>,
+    searches: Cell<usize>,
 }
 
 struct Indexed<'c> {
@@ -106,6 +125,7 @@ impl<'c> RuleSet<'c> {
             wanted: Trie::default(),
             others: Trie::default(),
             by_name: HashMap::new(),
+            searches: Cell::new(0),
         };
         for (position, rule) in config.rules.iter().map(|rule| &**rule).enumerate() {
             let (is_off, path) = (rule.mode == Mode::Off, &rule.matcher.path);
@@ -130,6 +150,7 @@ impl<'c> RuleSet<'c> {
             paths: PathSet::of_route(route.path, route.ignores_case),
             methods: Some(route.methods.clone()).filter(|methods| !methods.is_empty()),
             unread: if let RoutePath::Unknown(kind) = route.path { Some(kind) } else { None },
+            authorities: Vec::new(),
         };
         self.find(&requests, &Hosts::new(route.hosts.iter().copied()), &(), |_| true).0
     }
@@ -182,7 +203,11 @@ impl<'c> RuleSet<'c> {
                 .iter()
                 .any(|it| is_shared(it) && is_left(it))
         };
-        Overlap::Maybe(match (route.paths.shared_with(&own.paths, &self.wanted), route.unread) {
+        let has_other = || {
+            self.searches.replace(self.searches.get() + 1) < MOST_SEARCHES
+                && route.paths.shares_written_path(&own.rule.matcher.path, is_left)
+        };
+        Overlap::Maybe(match (route.paths.shared_with(&own.paths, &self.wanted), route.doubt(own.rule)) {
             (Ok(Shared::Nothing), _) => return Overlap::No,
             (_, Some(kind)) => {
                 format!("the route may take requests of rule {name}: its {kind} is not checked")
@@ -198,7 +223,9 @@ impl<'c> RuleSet<'c> {
                     "another virtual host has the hosts of rule {name}, but this one may get them with a port"
                 )
             }
-            (Ok(Shared::Path(path)), _) if is_left(&path) || has_longer(&path) => return Overlap::Yes,
+            (Ok(Shared::Path(path)), _) if is_left(&path) || has_longer(&path) || has_other() => {
+                return Overlap::Yes;
+            }
             (Ok(Shared::Path(path)), _) => format!(
                 "an earlier route takes {path}, but this one may get other paths of rule {name}, or other spellings of them"
             ),

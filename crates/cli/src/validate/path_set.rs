@@ -70,9 +70,7 @@ impl<'a> PathSet<'a> {
             PathMatcher::Exact(path) => Self::of_route(RoutePath::Exact(path), false),
             PathMatcher::Prefix(path) => Self::of_route(RoutePath::Prefix(path), false),
             PathMatcher::Regex(regex) => {
-                let pattern = regex.as_str();
-                let written = pattern.strip_prefix("^(?i:").and_then(|rest| rest.strip_suffix(")/?$"));
-                Self::of_regex(pattern, written.unwrap_or(pattern), Some(matcher))
+                Self::of_regex(regex.as_str(), as_written(regex.as_str()), Some(matcher))
             }
         }
     }
@@ -179,6 +177,18 @@ impl<'a> PathSet<'a> {
         }
     }
 
+    /// Whether it has a path of the rule, in the rule's own spelling, that passes the test; `false` if that is not certain.
+    pub fn shares_written_path(&self, rule: &PathMatcher, test: impl Fn(&str) -> bool) -> bool {
+        let written = match rule {
+            PathMatcher::Regex(regex) => {
+                PathSet::of_route(RoutePath::Regex(as_written(regex.as_str())), false)
+            }
+            PathMatcher::Any | PathMatcher::Exact(_) | PathMatcher::Prefix(_) => PathSet::of_exemption(rule),
+        };
+        let both = self.automaton().zip(written.automaton());
+        both.is_some_and(|(own, theirs)| matches!(own.shared_path_where(theirs, false, test), Ok(Some(_))))
+    }
+
     /// Compares the paths of a route with those of a rule, within the limit of the index that has found one of them.
     pub fn shared_with(&self, rule: &Self, index: &Trie) -> Result<Shared, TooComplex> {
         let is_shared =
@@ -204,4 +214,9 @@ impl<'a> PathSet<'a> {
             (Some(path), Form::Regex { .. }) => Shared::Spelling(path),
         })
     }
+}
+
+/// A rule's expression without what the loader adds for case and the last slash.
+fn as_written(pattern: &str) -> &str {
+    pattern.strip_prefix("^(?i:").and_then(|rest| rest.strip_suffix(")/?$")).unwrap_or(pattern)
 }

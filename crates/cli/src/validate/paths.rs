@@ -13,6 +13,8 @@ use regex_syntax::escape;
 const LARGEST: usize = 4 * 1024 * 1024;
 /// The state limit when comparing two automata.
 pub const MOST_STATES: usize = 50_000;
+/// How many shared paths a search tests.
+const MOST_TESTS: usize = 1_000;
 
 /// A search has reached its limit, and has no result.
 #[derive(Debug, Clone, Copy)]
@@ -113,22 +115,43 @@ impl Paths {
     /// A shortest path of `self` that is also one of `other`. With `is_decoded`, `other` gets it without escapes, parameters
     /// and empty segments.
     pub fn shared_path(&self, other: &Self, is_decoded: bool) -> Result<Option<String>, TooComplex> {
+        self.shared_path_where(other, is_decoded, |_| true)
+    }
+
+    /// Like [`Self::shared_path`], for a path that passes the test. It tries each last step into a match, not each path.
+    pub fn shared_path_where(
+        &self,
+        other: &Self,
+        is_decoded: bool,
+        test: impl Fn(&str) -> bool,
+    ) -> Result<Option<String>, TooComplex> {
         // The flags say that `other` has just read a slash, and that a parameter has begun.
         let begin = (self.begin().ok_or(TooComplex)?, other.begin().ok_or(TooComplex)?, true, false);
-        let (mut seen, mut open) = (BTreeSet::from([begin]), VecDeque::from([(begin, "/".to_owned())]));
-        while let Some(((own, theirs, after_slash, in_parameter), path)) = open.pop_front() {
-            if self.is_match(own) && other.is_match(theirs) {
-                return Ok(Some(path));
+        let (mut seen, mut open) = (BTreeSet::from([begin]), VecDeque::from([(begin, "/".to_owned(), true)]));
+        let (is_shared, mut tests) = (|own, theirs| self.is_match(own) && other.is_match(theirs), 0);
+        while let Some(((own, theirs, after_slash, in_parameter), path, is_new)) = open.pop_front() {
+            if is_shared(own, theirs) {
+                if test(&path) {
+                    return Ok(Some(path));
+                }
+                tests += 1;
             }
-            if seen.len() > MOST_STATES {
+            if seen.len() > MOST_STATES || tests > MOST_TESTS {
                 return Err(TooComplex);
+            }
+            if !is_new {
+                continue;
             }
             let mut step = |sent: &[u8], read: Option<u8>, in_parameter: bool| {
                 let own = sent.iter().fold(own, |state, byte| self.next(state, *byte));
                 let theirs = read.map_or(theirs, |byte| other.next(theirs, byte));
                 let next = (own, theirs, read.map_or(after_slash, |byte| byte == b'/'), in_parameter);
-                if !self.is_dead(own) && !other.is_dead(theirs) && seen.insert(next) {
-                    open.push_back((next, format!("{path}{}", String::from_utf8_lossy(sent))));
+                if self.is_dead(own) || other.is_dead(theirs) {
+                    return;
+                }
+                let is_new = seen.insert(next);
+                if is_new || is_shared(own, theirs) {
+                    open.push_back((next, format!("{path}{}", String::from_utf8_lossy(sent)), is_new));
                 }
             };
             for byte in path_bytes() {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::Report;
 use crate::manifest::{Filter, Group, Host, Manifest, Set, namespace};
 
-/// `is_elsewhere` says that another group of the set has a filter.
+/// `is_elsewhere` says that the filter of another group is enough.
 pub fn check_filter(group: &Group, is_elsewhere: bool, report: &mut Report) {
     const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
                           root_id or module; give a file of routes together with the file that loads the filter";

@@ -52,6 +52,7 @@ impl<'a> MatchReader<'a> {
             paths: PathSet::of_route(path.unwrap_or_default(), ignores_case),
             methods: condition.get("connect_matcher").map(|_| Vec::new()),
             unread: path.is_none().then_some("path"),
+            authorities: Vec::new(),
         };
         let mut takes_all = CONDITIONS.iter().all(|name| condition.get(name).is_none());
         for header in condition.list("headers") {
@@ -64,7 +65,12 @@ impl<'a> MatchReader<'a> {
                     None => requests.unread = Some("condition on :method"),
                 },
                 ":path" => requests.unread = Some("condition on :path"),
-                ":authority" | "host" => requests.unread = Some("condition on the host"),
+                ":authority" | "host" => {
+                    let exact = header.at(&["string_match", "exact"]).or_else(|| header.get("exact_match"));
+                    let exact = exact.and_then(Node::text).filter(|_| !header.flag("invert_match"));
+                    requests.authorities.push(exact.map(str::to_owned));
+                    takes_all = false;
+                }
                 _ => takes_all = false,
             }
         }

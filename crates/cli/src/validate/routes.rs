@@ -51,7 +51,9 @@ impl Check<'_> {
         let value = table.at(&["patch", "value"]).unwrap_or(table);
         self.table(value, path, report);
         if ["routes", "virtual_hosts", "match"].iter().all(|name| value.get(name).is_none()) {
-            let overlap = match table.at(&["match", "route_configuration", "vhost"]) {
+            let host = table.at(&["match", "route_configuration", "vhost"]).unwrap_or(&Node::NULL);
+            let names = [host.get("name"), host.get("domain_name"), host.at(&["route", "name"])];
+            let overlap = match names.into_iter().flatten().filter_map(Node::text).find(|it| !it.is_empty()) {
                 Some(_) => Overlap::Maybe(
                     "the patch selects its routes by name, so it is unknown whether a rule covers them"
                         .to_owned(),

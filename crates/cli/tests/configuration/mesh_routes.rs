@@ -1,9 +1,11 @@
 //! Of all routes of a cluster, only those that take covered requests behind the filter get a finding.
 
-use super::cases::{Cases, edit, resource};
+use super::Scratch;
+use super::cases::{Cases, edit, plugin, resource};
 use super::unprotected::{
     INGRESS, ON_GATEWAY, ON_ROUTE, SERVICE, deployment, envoy_gateway, istio, route, with_hosts,
 };
+use crate::records::command::run;
 
 const RETRIES: &[&str] = &["error/route-retries"];
 const MAYBE: &[&str] = &["warning/route-retries can't tell"];
@@ -85,4 +87,72 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
     cases.add(wide + &on_cart + &route("cart", "eg", "/cart", ""), &[]);
     cases.add(in_istio + &traffic("g", ON_GATEWAY, 2), &[]);
     cases.check();
+}
+
+/// A filter on the Gateway `eg`, with a rule for each prefix.
+fn with_rules(prefixes: &[&str], more: &str) -> String {
+    let rules = prefixes
+        .iter()
+        .enumerate()
+        .map(|(at, it)| format!("{{ name: r{at}, match: {{ path: {{ prefix: {it} }} }} }}"));
+    let defaults = "scope: [{ header: a }], on_abandoned: retain, fingerprint: { body: false, headers: [content-digest] }";
+    let rules = rules.collect::<Vec<_>>().join(", ");
+    let configuration =
+        format!("{{ store: {{ shared_data: {{}} }}, defaults: {{ {defaults}{more} }}, rules: [{rules}] }}");
+    plugin("WasmPlugin", "idempotency", &format!("phase: STATS\n{ON_GATEWAY}"), &configuration)
+}
+
+/// Whether the command reports this, such as `error[route-retries]`.
+fn reports(text: &str, finding: &str) -> bool {
+    let scratch = Scratch::new();
+    run(&["validate", &scratch.put("a.yaml", text)]).out.contains(finding)
+}
+
+#[test]
+fn a_path_prefix_takes_whole_segments_from_a_catch_all() {
+    let rules = "parentRefs: [{ name: eg }]\nrules: [{ matches: [{ path: { value: /pay } }] }, { retry: { attempts: 2 } }]";
+    for (prefixes, finding) in [
+        (&["/payments"][..], "error[route-retries]"),
+        (&["/payments", "/payouts"], "error[route-retries]"),
+        (&["/pay/a", "/pay"], "warning[route-retries]"),
+    ] {
+        assert!(
+            reports(&(with_rules(prefixes, "") + &resource("HTTPRoute", "r", rules)), finding),
+            "{prefixes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_patch_of_routes_is_in_doubt_only_if_it_names_them() {
+    for (host, finding) in [
+        ("route: { action: ANY }", "error[route-retries]"),
+        ("name: ''", "error[route-retries]"),
+        ("route: { name: a }", "warning[route-retries]"),
+        ("domainName: a", "warning[route-retries]"),
+    ] {
+        let patch = "patch: { operation: MERGE, value: { route: { retry_policy: { retry_on: 5xx } } } }";
+        let spec = format!(
+            "configPatches: [{{ applyTo: HTTP_ROUTE, match: {{ routeConfiguration: {{ vhost: {{ {host} }} }} }}, {patch} }}]"
+        );
+        assert!(
+            reports(&(with_rules(&["/pay"], "") + &resource("EnvoyFilter", "e", &spec)), finding),
+            "{host}"
+        );
+    }
+}
+
+#[test]
+fn a_rewrite_matters_only_where_direct_executions_pass() {
+    let direct = with_rules(&["/pay"], ", execution: detached_direct, execute_timeout: 30s");
+    let filter = edit(&direct, "body: false", "body: true");
+    for (prefix, is_skipped) in [("/pay", true), ("/cart", false)] {
+        let http = format!("http: [{{ match: [{{ uri: {{ prefix: {prefix} }} }}], rewrite: {{ uri: / }} }}]");
+        for routes in [
+            resource("VirtualService", "v", &http),
+            route("r", "eg", prefix, "filters: [{ type: URLRewrite }]"),
+        ] {
+            assert_eq!(reports(&(filter.clone() + &routes), "error[direct-skips]"), is_skipped, "{routes}");
+        }
+    }
 }

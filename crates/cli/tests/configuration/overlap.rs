@@ -56,6 +56,10 @@ fn method(condition: Value) -> Value {
     json!({"prefix": "/", "headers": [with(json!({"name": ":method"}), condition)]})
 }
 
+fn authority(host: &str) -> Value {
+    json!({"prefix": "/", "headers": [{"name": ":authority", "string_match": {"exact": host}}]})
+}
+
 #[test]
 fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
     let (rest, pay, versioned) =
@@ -88,6 +92,7 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         (&rest, method(json!({"exact_match": "GET", "invert_match": true})), YES),
         (&rest, method(json!({"range_match": {}})), &["warning/route-retries :method"]),
         (&rest, json!({"prefix": "/", "headers": [{"name": "x-canary"}]}), YES),
+        (&rest, authority("a.test"), YES),
         (&pay, prefix("/pay/"), YES),
         (&pay, prefix("/pay/x"), NO),
         (&pay, regex(r".*\.png"), &["warning/route-retries /pay;.png"]),
@@ -118,6 +123,9 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         (vec![plain(json!({"prefix": "/", "headers": [{"name": "x-canary"}]})), all()], YES),
         (vec![plain(method(json!({"exact_match": "POST"}))), all()], YES),
         (vec![plain(json!({"path": "/rest/"})), all()], YES),
+        (vec![plain(authority("a.test")), all()], YES),
+        (vec![plain(json!({"path": "/rest"})), retrying(regex("/rest(/[0-9]+/capture)?"))], YES),
+        (vec![plain(regex("/rest/[a-x]")), retrying(regex("/rest/[a-y]"))], YES),
         (vec![plain(prefix("/rest/")), all()], &["warning/route-retries other spellings"]),
         (vec![with(all(), metadata(json!({"off": true})))], NO),
         (vec![with(all(), disabled)], NO),
@@ -145,6 +153,10 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     ] {
         let hosts = [host("api.example.com", &[plain(prefix("/"))]), host(domain, &[all()])];
         cases.add(file(&[rule(json!({"hosts": ["api.example.com"]}))], &hosts), findings);
+    }
+    for (name, findings) in [("a.test", YES), ("b.test", &["warning/route-retries on the host"])] {
+        let routes = [retrying(authority(name)), plain(prefix("/"))];
+        cases.add(file(&[rule(json!({"hosts": ["a.test"]}))], &[host("*", &routes)]), findings);
     }
     let chosen = json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
     cases.add(file(&[rest()], &[chosen]), &["warning/route-retries matcher"]);

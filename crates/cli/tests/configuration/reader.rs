@@ -86,6 +86,8 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
     };
     cases.add(skipping("GET"), &[]);
     cases.add(skipping("PATCH"), &["error/reader-selection matcher may skip"]);
+    let custom = edit(&skipping("GET"), "exact_match_map", "custom_match");
+    cases.add(custom, &["warning/reader-selection too complex"]);
     cases.check();
 }
 

@@ -134,6 +134,21 @@ fn the_files_of_unrelated_installations_have_together_the_findings_that_they_hav
 }
 
 #[test]
+fn a_named_configuration_or_bootstrap_keeps_its_error_beside_a_good_file() {
+    for (name, text, error) in [
+        ("a.json", "", "error[config]"),
+        ("a.yaml", "", "error[config]"),
+        ("a.json", "{}", "error[config]"),
+        ("a.json", r#"{ "Store": {}, "rule": [] }"#, "error[config]"),
+        ("a.json", r#"{ "config": { "store": {}, "rules": [] } }"#, "error[config]"),
+        ("a.yaml", "static_resources: { listeners: [] }", "error[no-filter]"),
+    ] {
+        let scratch = folder(&[("filter.yaml", &filter()), (name, text)]);
+        validate(&scratch, &format!("filter.yaml {name}")).expect(1, error);
+    }
+}
+
+#[test]
 fn alternatives_are_each_checked_with_the_other_files() {
     let other = edit(&filter(), "FAIL_RELOAD", "FAIL_OPEN");
     let scratch = folder(&[("a.yaml", &filter()), ("b.yaml", &other), ("c.yaml", &routes("pay"))]);

@@ -25,6 +25,7 @@ use self::envoy_proxy::Settings;
 use self::index::Index;
 use self::proxies::Proxies;
 use self::reach::Reach;
+pub use self::routes::{http_rule_may_take, istio_route_may_take};
 use super::Report;
 use crate::manifest::{Filter, Host, Manifest, Placed};
 

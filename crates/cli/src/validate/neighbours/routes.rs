@@ -25,6 +25,8 @@ struct Walk<'a, 'm> {
     rules: RuleSet<'a>,
     /// How the paths of all rules begin.
     beginning: &'a str,
+    /// Whether a segment ends there in all of them.
+    ends_segment: bool,
     /// `None` until a route takes covered requests.
     longest: Option<Duration>,
 }
@@ -38,7 +40,8 @@ pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, repo
         return Duration::ZERO;
     }
     let (rules, beginning) = (RuleSet::new(config), beginning(config));
-    let mut walk = Walk { index, reach, config, rules, beginning, longest: None };
+    let ends_segment = ends_segment(config, beginning.len());
+    let mut walk = Walk { index, reach, config, rules, beginning, ends_segment, longest: None };
     let roots: ById<'m, &Placed> = index.of_kind("VirtualService").flat_map(delegates).collect();
     for service in index.of_kind("VirtualService") {
         let roots: Vec<&Placed> = roots.get(id_of(service)).copied().collect();
@@ -129,7 +132,15 @@ impl<'m> Walk<'_, 'm> {
         let is_path =
             |(name, _): &(String, Node)| ["uri", "path", "name", "ignoreUriCase"].contains(&name.as_str());
         let plain = conditions.iter().zip(matches).filter(|(it, _)| it.members().iter().all(is_path));
-        plain.filter_map(|(_, it)| prefix(it)).filter(|it| self.beginning.starts_with(it)).map(str::len).max()
+        plain.filter(|(_, it)| self.is_cover(it)).filter_map(|(_, it)| prefix(it)).map(str::len).max()
+    }
+
+    fn is_cover(&self, route: &RouteMatch<'_>) -> bool {
+        let RoutePath::Segments(path) = route.path else {
+            return prefix(route).is_some_and(|it| self.beginning.starts_with(it));
+        };
+        let rest = self.beginning.strip_prefix(path.trim_end_matches('/'));
+        path == "/" || rest.is_some_and(|it| it.starts_with('/') || (it.is_empty() && self.ends_segment))
     }
 
     /// Notes the timeout of a route that takes covered requests, and looks for a host by which a client can leave the rules.
@@ -168,6 +179,16 @@ pub fn overlap_of_target<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Tar
     let named = all.iter().filter(|rule| target.section.is_none() || target.section == rule.text_of("name"));
     let overlaps = named.map(|rule| overlap(rules, &matches(rule.list("matches"), &hosts, of_gateway_api)));
     overlaps.max().unwrap_or(if all.is_empty() { Overlap::Yes } else { Overlap::No })
+}
+
+/// Whether a route of a `VirtualService` may take requests of the rules, on any host.
+pub fn istio_route_may_take(rules: &RuleSet<'_>, route: &Node) -> bool {
+    overlap(rules, &matches(route.list("match"), &[], of_istio)) != Overlap::No
+}
+
+/// The same for a rule of an `HTTPRoute`.
+pub fn http_rule_may_take(rules: &RuleSet<'_>, rule: &Node) -> bool {
+    overlap(rules, &matches(rule.list("matches"), &[], of_gateway_api)) != Overlap::No
 }
 
 fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, report: &mut Report) {
@@ -239,6 +260,17 @@ fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
         RoutePath::Prefix(prefix) | RoutePath::Segments(prefix) => Some(prefix),
         RoutePath::Exact(_) | RoutePath::Regex(_) | RoutePath::Unknown(_) => None,
     }
+}
+
+fn ends_segment(config: &Config, at: usize) -> bool {
+    active(config).all(|rule| match &rule.matcher.path {
+        PathMatcher::Exact(path) | PathMatcher::Prefix(path) => {
+            path.as_bytes().get(at).is_none_or(|it| *it == b'/')
+        }
+        other @ (PathMatcher::Any | PathMatcher::Regex(_)) => {
+            other.beginning().as_bytes().get(at) == Some(&b'/')
+        }
+    })
 }
 
 fn beginning(config: &Config) -> &str {

@@ -24,9 +24,9 @@ pub fn standing(
         return Some(Standing::Behind(readers.line, "put the reader right before the filter"));
     }
     let conditions = |it: &Filter| it.matcher.as_ref().and_then(matcher::conditions).map(Node::to_json);
-    if conditions(reader) != conditions(filter)
-        && let Some((line, rule)) = matcher::skips_rule(reader, config)
-    {
+    let skipped =
+        if conditions(reader) == conditions(filter) { None } else { matcher::skips_rule(reader, config) };
+    if let Some((line, Ok(rule))) = skipped {
         return Some(Standing::OtherTraffic(line, format!("its matcher may skip requests of rule {rule}")));
     }
     let table = manifest.routes_of(chain);
@@ -49,7 +49,10 @@ pub fn standing(
             Between { effect: Effect::None, ..between }
         }
     });
-    Some(Standing::InFront(between.collect()))
+    Some(match skipped {
+        Some((line, _)) => Standing::ComplexMatcher(line, between.collect()),
+        None => Standing::InFront(between.collect()),
+    })
 }
 
 /// Why a reader may be in front of the filter although the file shows none.

@@ -39,7 +39,7 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     }
     let all = needs.iter().flat_map(|need| &need.standings);
     let serving: BTreeSet<usize> = all
-        .filter(|(_, standing)| matches!(standing, Standing::InFront(_)))
+        .filter(|(_, standing)| matches!(standing, Standing::InFront(_) | Standing::ComplexMatcher(..)))
         .map(|(index, _)| *index)
         .collect();
     let mut used = serving.clone();
@@ -97,6 +97,15 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
     let path = reader.path.as_str();
     match standing {
         Standing::InFront(between) => between.iter().for_each(|other| other.report(report)),
+        Standing::ComplexMatcher(line, between) => {
+            report.warn(
+                "reader-selection",
+                (path, *line),
+                format!("the reader's matcher is too complex to check: if it skips requests of the filter, {REFUSED}"),
+                "give the reader the same matcher as the filter, or none",
+            );
+            between.iter().for_each(|other| other.report(report));
+        }
         Standing::Unknown(reason) => report.warn(
             "reader-order",
             (path, reader.plugin.line_at("role")),

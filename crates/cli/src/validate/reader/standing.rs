@@ -4,6 +4,8 @@ use super::between::Between;
 
 pub enum Standing {
     InFront(Vec<Between>),
+    /// In front, with a matcher on this line that is too complex to check.
+    ComplexMatcher(usize, Vec<Between>),
     /// The file doesn't show it, for this reason.
     Unknown(&'static str),
     /// The line to change, and the remedy.
@@ -18,7 +20,7 @@ impl Standing {
     /// The reader with the lowest rank is the one that is meant for the filter.
     pub fn rank(&self) -> (u8, usize) {
         match self {
-            Self::InFront(between) => (0, between.len()),
+            Self::InFront(between) | Self::ComplexMatcher(_, between) => (0, between.len()),
             Self::Unknown(_) => (1, 0),
             Self::Undefined(..) => (2, 0),
             Self::Behind(..) => (3, 0),

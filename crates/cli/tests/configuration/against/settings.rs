@@ -55,7 +55,7 @@ fn request_cases() -> Vec<Case> {
     let keys = json!([
         [{}, { "header": "x-b" }, source],
         [{}, from(json!([key])), ""],
-        [{}, from(json!([{ "header": "x-new" }, { "query": "q" }, { "form": "f" }, key])), ""],
+        [{}, from(json!([b, { "query": "q" }, { "form": "f" }, key])), limit],
         [from(json!([key, { "query": "q" }])), from(json!([{ "query": "q" }, key])), ""],
         [from(json!([{ "body": "/id" }])), from(json!([{ "property": ["filter_state", "key"] }])), source],
         [from(json!([{ "all": [b, { "body": "/id" }] }])), from(json!([{ "all": [{ "body": "/id" }, b] }])), source],
