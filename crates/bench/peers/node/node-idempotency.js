@@ -24,13 +24,15 @@ serve(async (request, response, next) => {
     return next(error);
   }
   if (found) {
-    return response.set('idempotency-replayed', 'true').status(found.additional.status).send(found.body);
+    const { status, type } = found.additional;
+    return response.set('idempotency-replayed', 'true').type(type).status(status).send(found.body);
   }
   const send = response.send.bind(response);
   response.send = (body) => {
     response.send = send;
+    const additional = { status: response.statusCode, type: response.get('content-type') };
     // The record is there before the answer goes.
-    idempotency.onResponse(asked, { body, additional: { status: response.statusCode } }).then(() => send(body), next);
+    idempotency.onResponse(asked, { body, additional }).then(() => send(body), next);
     return response;
   };
   next();
