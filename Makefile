@@ -241,11 +241,14 @@ dist-test: setup ## check that dist/ is reproducible, and that its archive, imag
 
 ##@ Measure
 
-# Only the section `mesh` needs the command, and it needs neither Webdis nor the native module.
-BENCH_NEEDS = $(if $(findstring mesh,$(or $(SECTIONS),mesh)),cli) $(if $(subst mesh,,$(or $(SECTIONS),all)),setup-webdis native)
+# Only the sections `mesh` and `verdicts` need the command, and they don't need the native module.
+comma := ,
+BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
+BENCH_NEEDS = $(if $(filter mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out mesh,$(BENCH_SECTIONS)),setup-webdis) \
+    $(if $(filter-out mesh verdicts,$(BENCH_SECTIONS)),native)
 
 .PHONY: bench
-bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,mesh,body,grid,shards,peers,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE
+bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,mesh,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE
 	@cargo build --quiet --locked --release --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" crates/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds

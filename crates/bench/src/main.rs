@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `envoy` | Envoy and the variants |
 //! | `upstream` | the service behind it, which answers at once |
+//! | `peer` | other implementations, and how they start |
 //! | `load` | load generation and validation |
 //! | `turns` | rounds and medians |
 //! | `section` | the sections, one file each |
@@ -19,6 +20,7 @@
 
 mod envoy;
 mod load;
+mod peer;
 mod plot;
 mod report;
 mod section;

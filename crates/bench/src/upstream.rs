@@ -1,5 +1,5 @@
 //! The benchmark's upstream. It counts requests and returns the same 200 bytes, immediately unless a header asks for a
-//! delay.
+//! delay. `/count` tells the number.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -72,6 +72,9 @@ pub fn start() -> Fallible<SocketAddr> {
 
 async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     static BODY: [u8; ANSWER] = [b'a'; ANSWER];
+    if request.uri().path() == "/count" {
+        return Ok(Response::new(executed().to_string().into()));
+    }
     EXECUTED.fetch_add(1, Ordering::SeqCst);
     let waits = request.headers().contains_key(HOLD);
     let work = request.headers().get(WORK).and_then(|value| value.to_str().ok()?.parse().ok());

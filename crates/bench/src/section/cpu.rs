@@ -5,8 +5,7 @@ use serde_json::{Value, json};
 
 use testkit::{RedisServer, Webdis};
 
-use super::peers::WEBDIS;
-use crate::envoy::{Around, Filter, Proxy, Variant, embedded, on_redis, plugin};
+use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
 use crate::load::{Keys, Setting};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, wait};
@@ -34,7 +33,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let mut sealed = plugin(embedded(), short());
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
-    let lua = Variant { name: "lua_webdis", filter: Filter::Lua(WEBDIS.to_owned()), ..Variant::plain() };
+    let lua = Variant { name: "lua_webdis", ..crate::peer::lua() };
     let mut variants = vec![
         Variant { name: "plain_get", against: "plain_get", ..Variant::plain().get() },
         Variant::plain(),

@@ -10,6 +10,7 @@ mod mesh;
 mod peers;
 mod shards;
 mod training;
+mod verdicts;
 
 use serde_json::Value;
 
@@ -28,6 +29,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("grid", grid::measure),
     ("shards", shards::measure),
     ("peers", peers::measure),
+    ("verdicts", verdicts::measure),
     ("growth", growth::measure),
     ("memory", memory::measure),
     ("callgrind", callgrind::measure),

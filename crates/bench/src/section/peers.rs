@@ -3,106 +3,22 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Barrier;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use testkit::envoy::config::repository;
-use testkit::{Client, Port, Process, Protocol, RedisServer, Request, Response, Webdis};
+use testkit::{Client, Protocol, RedisServer, Response};
 
-use crate::envoy::{Action, Around, Filter, Proxy, Variant, embedded, on_redis, plugin};
-use crate::load::{Content, Counter, Expected, Keys, Setting, Subject, send};
+use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
+use crate::load::{Expected, Keys, Setting, Subject, send};
+use crate::peer::{self, PEERS, Setup};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, upstream, wait};
 
-/// A minimal implementation: it sets the key if absent, stores the response under it, and replays that to retries.
-pub const WEBDIS: &str = r#"
-local function redis(handle, command)
-  local headers, answer = handle:httpCall("webdis",
-    {[":method"] = "POST", [":path"] = "/", [":authority"] = "webdis"}, command, 2000)
-  return headers[":status"], answer
-end
-function envoy_on_request(handle)
-  local given = handle:headers():get("idempotency-key")
-  if given == nil then return handle:respond({[":status"] = "400"}, "no key") end
-  local key = "lua-" .. handle:headers():get("x-account-id") .. "-" .. given
-  local status, answer = redis(handle, "SET/" .. key .. "/in-flight/NX/EX/3600")
-  if status ~= "200" then return handle:respond({[":status"] = "503"}, "no store") end
-  if string.find(answer, "OK", 1, true) then
-    handle:streamInfo():dynamicMetadata():set("bench", "key", key)
-    return
-  end
-  status, answer = redis(handle, "GET/" .. key)
-  local kept = string.match(answer or "", '^{"GET":"(.*)"}$')
-  if kept == "in-flight" then return handle:respond({[":status"] = "409"}, "in flight") end
-  if kept == nil then return handle:respond({[":status"] = "503"}, "no store") end
-  handle:respond({[":status"] = "200", ["content-type"] = "text/plain", ["idempotent-replayed"] = "true"}, kept)
-end
-function envoy_on_response(handle)
-  local mark = handle:streamInfo():dynamicMetadata():get("bench")
-  if mark == nil then return end
-  local body = handle:body()
-  redis(handle, "SET/" .. mark["key"] .. "/" .. body:getBytes(0, body:length()) .. "/XX/EX/3600")
-end
-"#;
-
-/// Another idempotency implementation.
-struct Peer {
-    name: &'static str,
-    /// Which of this project's subjects has the same store.
-    like: &'static str,
-    lacks: &'static str,
-    start: fn(&Bench, SocketAddr) -> Fallible<Running>,
-}
-
-struct Running {
-    /// First executions.
-    first: Subject,
-    /// The same program without idempotency, if it supports that.
-    bare: Option<Subject>,
-    _process: Process,
-    _port: Port,
-}
-
-const PEERS: [Peer; 5] = [
-    Peer {
-        name: "express-idempotency",
-        like: "redis_first",
-        lacks: "reads and then writes, so that duplicates that come together may all execute; no lease, no scope; keeps the content type only; stores after it has answered",
-        start: |_, redis| node(redis, "express-idempotency", None),
-    },
-    Peer {
-        name: "node-idempotency",
-        like: "redis_first",
-        lacks: "one time to live for claim and record, so a crash wedges the key; no owner, no scope; an error of the handler leaves the claim",
-        start: |_, redis| node(redis, "node-idempotency", Some("idempotency-replayed")),
-    },
-    Peer {
-        name: "axum-idempotent-memory",
-        like: "embedded_first",
-        lacks: "no claim, so that duplicates that come together all execute; no fingerprint with a key; needs a session of the caller; this process only",
-        start: |_, redis| axum(redis, "memory"),
-    },
-    Peer {
-        name: "axum-idempotent-redis",
-        like: "redis_first",
-        lacks: "as in memory, but for the store",
-        start: |_, redis| axum(redis, "redis"),
-    },
-    Peer {
-        name: "idempotent-proxy-server",
-        like: "redis_first",
-        lacks: "no fingerprint, no owner; one time to live (REQUEST_TIMEOUT) for claim and record; duplicates poll, each on one of 10 connections to Redis: 10 of them leave the execution none to store its answer by",
-        start: idempotent_proxy,
-    },
-];
-
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let redis = RedisServer::start();
-    let webdis = install("webdis").map(|_| wait(Webdis::start(redis.addr())));
+    let webdis = peer::webdis(redis.addr());
     let clusters: Vec<(&str, SocketAddr)> =
         webdis.as_ref().map(|webdis| ("webdis", webdis.addr())).into_iter().collect();
     let ours = [
@@ -110,12 +26,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::first("embedded_first", plugin(embedded(), json!({}))),
         Variant::first("redis_first", plugin(on_redis("bench:"), json!({}))),
     ];
-    let lua = Variant {
-        name: "lua-webdis",
-        filter: Filter::Lua(WEBDIS.to_owned()),
-        action: Action::Forward,
-        ..Variant::plain()
-    };
+    let lua = peer::lua();
     let all: Vec<Variant> = ours.iter().chain([&lua]).cloned().collect();
     let around = Around { upstream: bench.upstream, redis: &redis };
     let envoy = Proxy::start_with(1, around, &all, &clusters);
@@ -144,10 +55,11 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Err(error) => report.push(json!({"name": "lua-webdis", "error": error.to_string()})),
     }
     let mut running = Vec::new();
+    let setup = Setup { upstream: bench.upstream, redis: redis.addr(), is_for_load: true };
     for peer in &PEERS {
         // Use a separate instance, so that leftovers of the duplicates do not skew the measurement.
-        let together = (peer.start)(bench, redis.addr()).and_then(|started| at_once(&started.first));
-        match together.and_then(|together| Ok((together, (peer.start)(bench, redis.addr())?))) {
+        let together = (peer.start)(setup).and_then(|started| at_once(&started.first));
+        match together.and_then(|together| Ok((together, (peer.start)(setup)?))) {
             Ok((together, started)) => {
                 let first = started.first.clone();
                 let outcome =
@@ -256,105 +168,4 @@ fn at_once(first: &Subject) -> Fallible<Value> {
         }
     });
     Ok(json!({"executions": first.counter.read()? - before, "answers": statuses}))
-}
-
-/// Installs a peer and returns the path of its program.
-fn install(name: &str) -> Fallible<PathBuf> {
-    let output = Command::new(repository().join("crates/bench/peers/install.sh")).arg(name).output()?;
-    if output.status.success() {
-        return Ok(PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()));
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    let last: Vec<&str> = text.lines().rev().take(5).collect();
-    Err(format!("not installed: {}", last.into_iter().rev().collect::<Vec<_>>().join(" / ")).into())
-}
-
-/// Starts a program that listens on this port, with these environment variables.
-fn start(name: &str, port: &Port, mut command: Command, environment: &[(&str, &str)]) -> Fallible<Process> {
-    let folder = repository().join("target/peers");
-    std::fs::create_dir_all(&folder)?;
-    command.envs(environment.iter().copied());
-    Ok(wait(Process::serving(command, folder.join(name).with_extension("log"), port.addr()))?)
-}
-
-fn service(name: &str, against: &str, port: &Port, path: &str, process: &Process) -> Subject {
-    Subject {
-        name: name.to_owned(),
-        against: against.to_owned(),
-        port: port.number(),
-        path: path.to_owned(),
-        method: "POST",
-        keys: Keys::New,
-        expected: Expected::Executions,
-        counter: Counter::Own(port.number()),
-        headers: String::new(),
-        content: Content::Text,
-        replay_mark: None,
-        processes: vec![process.pid()],
-        servers: Vec::new(),
-    }
-}
-
-fn node(redis: SocketAddr, name: &str, replay_mark: Option<&'static str>) -> Fallible<Running> {
-    let folder = install("node")?;
-    let port = Port::new();
-    let mut command = Command::new("node");
-    command.arg(folder.join(format!("{name}.js")));
-    let (number, url) = (port.number().to_string(), format!("redis://{redis}"));
-    let environment = [("NODE_ENV", "production"), ("PORT", &number), ("REDIS_URL", &url)];
-    let process = start(name, &port, command, &environment)?;
-    let bare_name = format!("{name}:bare");
-    let bare = service(&bare_name, &bare_name, &port, "/bare", &process);
-    let first = Subject { replay_mark, ..service(name, &bare_name, &port, "/pay", &process) };
-    Ok(Running { first, bare: Some(bare), _process: process, _port: port })
-}
-
-fn axum(redis: SocketAddr, store: &str) -> Fallible<Running> {
-    let program = install("axum")?;
-    let port = Port::new();
-    let name = format!("axum-idempotent-{store}");
-    let (number, url) = (port.number().to_string(), format!("redis://{redis}"));
-    let environment = [("PORT", number.as_str()), ("STORE", store), ("REDIS_URL", &url)];
-    let process = start(&name, &port, Command::new(program), &environment)?;
-    let begun = send(port.number(), &Request::post("/session"))?;
-    let cookie = begun.header("set-cookie").and_then(|cookie| cookie.split(';').next());
-    let cookie = cookie.ok_or_else(|| {
-        let detail = if store == "redis" { " (its store needs Redis 7.4 or newer, for HEXPIRE)" } else { "" };
-        format!("it begins no session: {}{detail}", begun.text())
-    })?;
-    let bare_name = format!("{name}:bare");
-    let bare = service(&bare_name, &bare_name, &port, "/bare", &process);
-    let first = Subject {
-        headers: format!("cookie: {cookie}\r\n"),
-        replay_mark: Some("idempotency-replayed"),
-        ..service(&name, &bare_name, &port, "/pay", &process)
-    };
-    Ok(Running { first, bare: Some(bare), _process: process, _port: port })
-}
-
-fn idempotent_proxy(bench: &Bench, redis: SocketAddr) -> Fallible<Running> {
-    let program = install("idempotent-proxy-server")?;
-    let port = Port::new();
-    let folder = repository().join("target/peers/idempotent-proxy");
-    std::fs::create_dir_all(&folder)?;
-    // The peer requires this file.
-    std::fs::write(folder.join(".env"), "")?;
-    let mut command = Command::new(program);
-    command.current_dir(&folder);
-    let (address, url) = (port.addr().to_string(), format!("redis://{redis}"));
-    let upstream = format!("http://{}/pay", bench.upstream);
-    let environment = [
-        ("SERVER_ADDR", address.as_str()),
-        ("REDIS_URL", &url),
-        ("REQUEST_TIMEOUT", "600000"),
-        ("LOG_LEVEL", "error"),
-        ("TOKIO_WORKER_THREADS", "1"),
-        ("URL_PAY", &upstream),
-    ];
-    let process = start("idempotent-proxy-server", &port, command, &environment)?;
-    let first = Subject {
-        counter: Counter::Upstream,
-        ..service("idempotent-proxy-server", "plain", &port, "/URL_PAY", &process)
-    };
-    Ok(Running { first, bare: None, _process: process, _port: port })
 }
