@@ -76,6 +76,8 @@ pub enum Event<'a> {
     ResponseTrailers {
         /// `None` if the host could not return them.
         trailers: Option<&'a HeaderBlock>,
+        /// `upstream.request_attempt_count`, if it matters and was not read with the head.
+        attempts: Option<u64>,
     },
     Ticked,
     /// The stream is gone.

@@ -34,9 +34,8 @@ enum LastFrame {
 }
 
 impl Forwarded {
-    /// Whether an upstream's response with this status is kept, however many attempts there were.
-    pub fn keeps(&self, status: u16) -> bool {
-        Verdict::is_always_kept(&self.lease.rule, status)
+    pub fn keeps(&self, status: u16, headers: &HeaderBlock, end: bool) -> bool {
+        Verdict::is_always_kept(&self.lease.rule, status, headers, end)
     }
 
     pub fn on_response_head(
@@ -117,7 +116,13 @@ impl Responding {
         State::Responding(self)
     }
 
-    pub fn on_trailers(mut self, trailers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) -> State {
+    pub fn on_trailers(
+        mut self,
+        trailers: Option<&HeaderBlock>,
+        attempts: Option<u64>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        self.lease.note_attempts(attempts);
         self.capture.on_trailers(trailers, &self.lease.rule);
         self.finish(cx)
     }

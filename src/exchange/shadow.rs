@@ -131,7 +131,7 @@ impl Shadow {
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
             Event::ResponseHead { facts, headers, end } => self.on_response_head(&facts, headers, end, cx),
             Event::ResponseBody { chunk, skipped, end } => self.on_response_body(chunk, skipped, end, cx),
-            Event::ResponseTrailers { trailers } => {
+            Event::ResponseTrailers { trailers, .. } => {
                 if let Some(capture) = &mut self.response {
                     capture.on_trailers(trailers, &self.rule);
                 }

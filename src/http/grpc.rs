@@ -7,6 +7,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use super::headers::HeaderBlock;
 use super::protocol::{is_grpc, is_grpc_web};
 
+pub const STATUS: &str = "grpc-status";
+
 /// The ASCII characters that `grpc-message` escapes.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
@@ -14,6 +16,12 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 #[must_use]
 pub fn ends_in_trailers(headers: &HeaderBlock) -> bool {
     is_grpc(headers) && !is_grpc_web(headers)
+}
+
+/// Whether these trailers have the status OK, and no other.
+#[must_use]
+pub fn is_ok(trailers: &HeaderBlock) -> bool {
+    trailers.lines(STATUS).eq([b"0"])
 }
 
 /// Returns the `grpc-message` for a text. HTTP/2 allows no space at either end of a value.

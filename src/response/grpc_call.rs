@@ -1,6 +1,6 @@
 //! What the answer to a gRPC call depends on.
 
-use super::grpc_status::STATUS;
+use crate::http::grpc::STATUS;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::{is_grpc, is_grpc_web};
 

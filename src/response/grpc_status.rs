@@ -6,20 +6,19 @@ use super::intermediary::{TELLTALE_BYTES, is_envoy, is_never_processed};
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::encoding::digits::parse_decimal;
-use crate::http::grpc::Code;
+use crate::http::grpc::{Code, STATUS};
 use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::record::Reason;
 
-pub(super) const STATUS: &str = "grpc-status";
 const MESSAGE: &str = "grpc-message";
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// What the head of a gRPC response contributes to its verdict.
 #[derive(Debug)]
 pub(super) struct GrpcHead {
-    /// The lines in which the service speaks about its record. `None` if the response is not the service's.
+    /// The lines in which the service speaks about its record. `None` if the response is not the service's, or the rule reads none.
     directives: Option<HeaderBlock>,
     /// It is another hop's refusal of this request's key.
     is_refusal_of_key: bool,
@@ -69,8 +68,9 @@ impl<'a> Ending<'a> {
 
 impl GrpcHead {
     pub fn new(headers: &HeaderBlock, rule: &Rule, is_services: bool, is_refusal_of_key: bool) -> Self {
+        let is_heard = is_services && (rule.control.is_some() || rule.not_processed.is_some());
         Self {
-            directives: is_services.then(|| HeaderBlock::from_pairs(directives(headers, rule))),
+            directives: is_heard.then(|| HeaderBlock::from_pairs(directives(headers, rule))),
             is_refusal_of_key,
         }
     }
@@ -94,10 +94,8 @@ impl GrpcHead {
                 Ending::Trailers { trailers, .. } => Some(directives(trailers, rule)),
                 Ending::TrailersOnly(_) | Ending::Missing(_) => None,
             };
-            if rule.control.is_some() || rule.not_processed.is_some() {
-                let lines = of_head.iter().chain(of_trailers.into_iter().flatten());
-                verdict.hear_service(rule, &HeaderBlock::from_pairs(lines));
-            }
+            let lines = of_head.iter().chain(of_trailers.into_iter().flatten());
+            verdict.hear_service(rule, &HeaderBlock::from_pairs(lines));
         }
         verdict.may_be_proxy_error =
             !may_be_success && (meaning != StatusMeaning::Replay || verdict.meaning != StatusMeaning::Replay);

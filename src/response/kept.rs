@@ -1,11 +1,12 @@
 //! What is kept of a response: all of it, encoded as it arrives and within its budget, or a tombstone.
 
-use super::grpc_status::{STATUS, is_protected_grpc};
+use super::grpc_status::is_protected_grpc;
 use super::replay::{
     FIRST_TIME, FIRST_TRACE, are_remarks, has_cors, is_kept_by_tombstones, kept_fields, tombstone_headers,
 };
 use super::reply::fit_a_reply;
 use crate::config::Rule;
+use crate::http::grpc::STATUS;
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Reservation;
 use crate::record::Provenance;

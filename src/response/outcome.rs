@@ -1,7 +1,7 @@
 //! How an execution ended, and what that means for its claim.
 
 pub use super::code_details::VIA_UPSTREAM;
-use super::grpc_status::{Ending, GrpcHead, STATUS};
+use super::grpc_status::{Ending, GrpcHead};
 use super::intermediary::is_intermediary_failure;
 pub use super::intermediary::{
     TELLTALE_BYTES, UNREADABLE, is_unreadable_text, may_be_intermediary, may_become_intermediary,
@@ -14,6 +14,7 @@ pub use super::source::{
 use super::verdict::{RecordTerms, Verdict};
 use crate::config::{OnFailure, Rule, StatusMeaning};
 use crate::http::grpc::Code;
+use crate::http::grpc::STATUS;
 use crate::http::headers::HeaderBlock;
 use crate::record::Reason;
 

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use super::control::{Directives, Malformed};
 use crate::config::{Control, NotProcessed, Rule, StatusMeaning};
+use crate::http::grpc::Code;
 use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::{HeaderBlock, trim_ows};
+use crate::http::protocol::is_grpc;
 use crate::record::Reason;
 
 /// The meaning of a response's status. Its body or an early end can still show that the outcome is unknown.
@@ -106,12 +108,23 @@ impl Verdict {
         }
     }
 
-    /// Whether the status alone shows that a response is kept, however many attempts there were.
+    /// Whether the head shows that a claim is not released, however many attempts there were. Of a gRPC response, only trailers with
+    /// another status than OK can change that.
     #[must_use]
-    pub fn is_always_kept(rule: &Rule, status: u16) -> bool {
-        let verdict = Self::of_status(rule, status);
-        let status_decides = rule.control.is_none() && rule.grpc_calls.is_none();
-        status_decides && verdict.is_success && verdict.meaning == StatusMeaning::Replay
+    pub fn is_always_kept(rule: &Rule, status: u16, headers: &HeaderBlock, end: bool) -> bool {
+        let is_kept = match &rule.grpc_calls {
+            Some(calls) => {
+                let awaits_status = status == 200 && !end && is_grpc(headers);
+                awaits_status
+                    && headers.first(REFUSAL_HEADER).is_none()
+                    && calls.meaning(Code::Ok.number()) == StatusMeaning::Replay
+            }
+            None => {
+                let verdict = Self::of_status(rule, status);
+                verdict.is_success && verdict.meaning == StatusMeaning::Replay
+            }
+        };
+        is_kept && rule.control.is_none()
     }
 
     fn obey(&mut self, directives: Directives, control: &Control, rule: &Rule) {

@@ -30,6 +30,8 @@ pub struct Entry {
     /// Bytes of the held body that the exchange has seen.
     pub request_seen: usize,
     pub response_seen: usize,
+    /// The head of a gRPC response was taken for the upstream's, which any status but OK has yet to prove.
+    pub owes_source: bool,
     /// The size of the body that a reader reported, until it is compared with `request_shown`.
     reported: Option<usize>,
     /// The size of the body that Envoy last showed to the filter itself.
@@ -50,6 +52,7 @@ impl Entry {
             out: 0,
             request_seen: 0,
             response_seen: 0,
+            owes_source: false,
             reported: None,
             request_shown: 0,
             upload: None,

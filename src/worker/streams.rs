@@ -6,8 +6,10 @@ use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
 use crate::encoding::digits::parse_decimal;
 use crate::exchange::{Body, Event, Head, Warning};
+use crate::http::grpc::is_ok;
 use crate::http::header_names::NEEDS_BODY;
 use crate::http::headers::HeaderBlock;
+use crate::http::protocol::is_grpc;
 use crate::metrics::Counter;
 use crate::response::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
 use crate::response::replay::are_remarks;
@@ -111,7 +113,11 @@ impl<H: Host> Worker<H> {
             let status = if needs == Head::Source { status(host, stream, headers.as_ref()) } else { 0 };
             let (code_details, attempts) = if needs != Head::Source {
                 Default::default()
-            } else if entry.exchange.keeps(status) && headers.as_ref().is_some_and(is_marked_by_router) {
+            } else if let Some(headers) = &headers
+                && is_marked_by_router(headers)
+                && entry.exchange.keeps(status, headers, end)
+            {
+                entry.owes_source = is_grpc(headers);
                 (VIA_UPSTREAM.to_vec(), None)
             } else {
                 source(host, stream)
@@ -160,8 +166,15 @@ impl<H: Host> Worker<H> {
             if entry.exchange.needs().response != Body::Unseen {
                 let host = &refs.shared.host;
                 let now = host.now();
-                let trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
-                entry.feed(Event::ResponseTrailers { trailers: trailers.as_ref() }, now, refs);
+                let mut trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
+                let mut attempts = None;
+                if entry.owes_source && !trailers.as_ref().is_some_and(is_ok) {
+                    let code_details;
+                    (code_details, attempts) = source(host, stream);
+                    // Only the service's status can release a claim.
+                    trailers = trailers.filter(|_| code_details == VIA_UPSTREAM);
+                }
+                entry.feed(Event::ResponseTrailers { trailers: trailers.as_ref(), attempts }, now, refs);
             }
             entry.response_action()
         })

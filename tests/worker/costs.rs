@@ -2,7 +2,7 @@
 //! as ten calls that return none.
 
 use serde_json::json;
-use simulation::proxy::{Proxy, Request};
+use simulation::proxy::{Proxy, Request, grpc_frame};
 
 use super::{configuration, with_rule};
 use crate::redis::on_redis;
@@ -30,6 +30,22 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
     let lean =
         configuration(&json!({"route_metadata": false}), &json!({"match": {"path": {"prefix": "/pay"}}}));
     assert_eq!(self::cost(&mut Proxy::new(&proxy.memory, &lean), &uncovered, Some(200), |_| {}), [1, 1]);
+}
+
+#[test]
+fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
+    let mut proxy = with_rule(json!({"grpc": "protect"}));
+    let mut cost = |key| {
+        let before = proxy.host_calls();
+        let id = proxy.send(&Request::grpc(key, "pay"));
+        let head = [("content-type", "application/grpc"), ("x-envoy-upstream-service-time", "1")];
+        proxy.response_head(id, 200, &head, false);
+        proxy.response_body(id, grpc_frame("paid"), false);
+        proxy.response_trailers(id, &[("grpc-status", "0")]);
+        proxy.host_calls()[1] - before[1]
+    };
+    cost("warm");
+    assert_eq!(cost("k"), 6);
 }
 
 #[test]

@@ -30,8 +30,11 @@ pub(crate) struct OpenMessage<'a> {
 
 impl MessageFormat {
     pub fn of(headers: &HeaderBlock) -> Self {
-        let (media_type, _) = split_parameters(headers.first("content-type").unwrap_or_default());
-        let is_protobuf = matches!(&*media_type, b"application/grpc" | b"application/grpc+proto");
+        let content_type = headers.first("content-type").unwrap_or_default();
+        let is_protobuf =
+            |media_type: &[u8]| matches!(media_type, b"application/grpc" | b"application/grpc+proto");
+        // Clients rarely send anything that needs to be parsed.
+        let is_protobuf = is_protobuf(content_type) || is_protobuf(&split_parameters(content_type).0);
         Self { compression: Compression::of(headers), is_protobuf }
     }
 

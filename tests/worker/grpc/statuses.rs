@@ -8,7 +8,7 @@ use crate::both_stores::Scenario;
 
 type Lines<'a> = [(&'a str, &'a str)];
 
-/// With the router's mark, which spares the filter a look at the attempts of an HTTP success.
+/// With the router's mark, which spares the filter a look at the attempts of a success.
 const HEAD: [(&str, &str); 2] =
     [("content-type", "application/grpc"), ("x-envoy-upstream-service-time", "3")];
 const CONTROL: &str = "x-idempotency-control";
@@ -149,6 +149,32 @@ fn a_call_that_another_envoy_lost_is_never_released() {
 }
 
 #[test]
+fn the_routers_mark_releases_nothing() {
+    let not_processed = json!({"not_processed": {"header": "x-not-processed", "value": "1"}});
+    for (rule, made, trailers, expected) in [
+        (&json!({}), ("lua_response", Some(1)), &[("grpc-status", "12")][..], "failed.truncated"),
+        (
+            &not_processed,
+            ("via_upstream", Some(1)),
+            &[("grpc-status", "13"), ("x-not-processed", "1")],
+            "runs",
+        ),
+        (
+            &not_processed,
+            ("via_upstream", Some(2)),
+            &[("grpc-status", "13"), ("x-not-processed", "1")],
+            "failed.intermediary",
+        ),
+    ] {
+        for mut call in calls(rule.clone()) {
+            call.proxy.begin_response(call.first, made, 200, &HEAD, false);
+            call.proxy.response_trailers(call.first, trailers);
+            call.assert_retry(expected, &format!("{made:?} {trailers:?}"));
+        }
+    }
+}
+
+#[test]
 fn envoys_report_and_the_http_status_come_first() {
     for (made, status, code, expected) in [
         (("response_timeout", Some(1)), 200, "14", "failed.timeout"),
@@ -162,13 +188,9 @@ fn envoys_report_and_the_http_status_come_first() {
         (("via_upstream", Some(1)), 502, "12", "failed.status"),
     ] {
         for mut call in calls(json!({})) {
-            call.proxy.begin_response(
-                call.first,
-                made,
-                status,
-                &[HEAD[0], HEAD[1], ("grpc-status", code)],
-                false,
-            );
+            let mark = (made.0 == "via_upstream").then_some(HEAD[1]);
+            let head: Vec<_> = [HEAD[0], ("grpc-status", code)].into_iter().chain(mark).collect();
+            call.proxy.begin_response(call.first, made, status, &head, false);
             call.proxy.response_trailers(call.first, &[("grpc-status", code)]);
             call.assert_retry(expected, &format!("{made:?} {status} {code}"));
         }
