@@ -252,10 +252,10 @@ BENCH_NEEDS = $(if $(filter mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-
     $(if $(filter-out mesh verdicts,$(BENCH_SECTIONS)),native)
 
 .PHONY: bench
-bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE
+bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE SUBJECTS=a,b
 	@cargo build --quiet --locked --release --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" crates/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
-	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds
+	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds; floor filter_that_reads --cfg reads
 	@rustc --edition 2024 --crate-type cdylib -O crates/bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
 	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/release/core_costs" "$(TARGET_DIR)/release/bench"
 

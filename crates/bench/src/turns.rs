@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::Fallible;
 use crate::load::{Load, Sample, Setting, Subject};
+use crate::{Fallible, text};
 
 /// The number and length of rounds.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +28,7 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
         "\n{:?}: {} worker(s), {} connection(s), bodies of {} B",
         setting.protocol, setting.workers, setting.connections, setting.body
     );
+    let subjects = &chosen(subjects);
     let mut samples: Vec<Vec<Sample>> = subjects.iter().map(|_| Vec::new()).collect();
     subjects.iter().try_for_each(|subject| subject.prepare(setting.body))?;
     let mut loads: Vec<Load> = subjects.iter().map(|subject| Load::connect(subject, setting)).collect();
@@ -49,6 +50,15 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
     let measured = Measured { setting, rows, samples };
     print!("{}", measured.table());
     Ok(measured)
+}
+
+/// `SUBJECTS` leaves out all others, so that a profiler sees one kind of request.
+fn chosen(subjects: &[Subject]) -> Vec<Subject> {
+    let names = text("SUBJECTS");
+    let is_named = |subject: &&Subject| {
+        names.as_ref().is_none_or(|names| names.split(',').any(|name| name == subject.name))
+    };
+    subjects.iter().filter(is_named).cloned().collect()
 }
 
 /// Returns the median of each figure.

@@ -19,7 +19,7 @@ const PAIRS: [(&str, &str); 4] = [
     ("native_grpc_first", "native_first"),
 ];
 
-fn variants() -> [Variant; 8] {
+pub fn variants() -> [Variant; 10] {
     let plain = Variant { action: Action::ForwardHttp2, ..Variant::plain() };
     let first = |name, rule| Variant {
         action: Action::ForwardHttp2,
@@ -29,9 +29,12 @@ fn variants() -> [Variant; 8] {
     let call = first("grpc_first_without_lua", json!({"record_ttl": "20s", "grpc": "protect"}));
     let call = call.of(Content::Grpc).against("plain_grpc");
     let plain_call = Variant { name: "plain_grpc", ..plain.clone().of(Content::Grpc).against("plain_grpc") };
+    let reads = Variant { action: Action::ForwardHttp2, ..Variant::floor("filter_that_reads") };
     [
         plain,
         http.native("native_first"),
+        Variant { name: "grpc_filter_that_reads", ..reads.clone().of(Content::Grpc).against("plain_grpc") },
+        reads,
         http,
         Variant { name: "lua_alone", has_grpc_lua: true, ..plain_call.clone() },
         plain_call,
@@ -52,7 +55,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         check_replay(subject, setting)?;
     }
     let measured = take_turns(&subjects, setting, bench.effort)?;
-    Ok(json!({"settings": [measured.json()], "added": compare(&measured)}))
+    Ok(json!({"settings": [measured.json()], "added": compare(&measured), "floor": floor(&measured)}))
 }
 
 /// A filter that kept no response would look cheap.
@@ -80,4 +83,15 @@ fn compare(measured: &Measured) -> Map<String, Value> {
         (call.to_owned(), row)
     });
     rows.into_iter().collect()
+}
+
+/// The ratio that the Wasm module would have if a call cost it no more than a request: what remains is the Lua filter behind it, and what
+/// trailers cost a filter that only reads.
+fn floor(measured: &Measured) -> Value {
+    let more = |one, other| measured.added_cpu(one) - measured.added_cpu(other);
+    let lua = more("grpc_first", "grpc_first_without_lua");
+    let trailers = more("grpc_filter_that_reads", "filter_that_reads");
+    let times = 1.0 + (lua + trailers) / measured.added_cpu("first");
+    println!("  the floor is {times:.2}: Lua adds {lua:.1} µs, and trailers {trailers:.1} µs");
+    json!({"lua_cpu_us": round(lua, 1), "trailers_cpu_us": round(trailers, 1), "times": round(times, 2)})
 }

@@ -2,21 +2,29 @@
 
 use serde_json::{Value, json};
 
-use testkit::{RedisServer, eventually};
+use testkit::envoy::config::cluster;
+use testkit::{Protocol, RedisServer, eventually};
 
 use super::cpu::requests;
-use crate::envoy::{Around, Proxy, Variant};
+use super::grpc;
+use crate::envoy::{Around, HTTP2_CLUSTER, Proxy, Variant};
 use crate::load::Setting;
 use crate::turns::take_turns;
-use crate::{Bench, Fallible, wait};
+use crate::{Bench, Fallible, upstream, wait};
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let variants =
         requests().map(|variant| Variant { against: variant.name, ..variant.native(variant.name) });
     let redis = RedisServer::start();
-    let mut proxy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
+    let calls: Vec<Variant> = grpc::variants().into_iter().filter(|variant| variant.is_native).collect();
+    let service = cluster(HTTP2_CLUSTER, upstream::start_http2()?, true);
+    let around = Around { upstream: bench.upstream, redis: &redis };
+    let mut proxy =
+        Proxy::start_with_clusters(1, around, &[variants.as_slice(), &calls].concat(), vec![service]);
     for connections in [1, 32] {
-        take_turns(&proxy.subjects(&variants), Setting { connections, ..Setting::USUAL }, bench.effort)?;
+        let setting = Setting { connections, ..Setting::USUAL };
+        take_turns(&proxy.subjects(&variants), setting, bench.effort)?;
+        take_turns(&proxy.subjects(&calls), Setting { protocol: Protocol::Http2, ..setting }, bench.effort)?;
     }
     // The module writes its counters when Envoy exits.
     proxy.envoy.expect_death();
