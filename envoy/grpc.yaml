@@ -96,10 +96,29 @@ static_resources:
             # Envoy gives a filter's own answer to a gRPC call no body. This gives it an empty one, which the Wasm module fills with the
             # stored messages. Keep it right behind the filter.
             typed_config:
-              "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
-              default_source_code:
-                inline_string: |
-                  function envoy_on_response(h) if h:headers():get("x-idempotency-needs-body") then h:body(true) end end
+              "@type": type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher
+              extension_config:
+                name: lua
+                typed_config:
+                  "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+                  default_source_code:
+                    inline_string: |
+                      function envoy_on_response(h) if h:headers():get("x-idempotency-needs-body") then h:body(true) end end
+              # Other responses don't enter Lua, which saves CPU time.
+              xds_matcher:
+                matcher_list:
+                  matchers:
+                  - predicate:
+                      not_matcher:
+                        single_predicate:
+                          input:
+                            name: needs-body
+                            typed_config:
+                              "@type": type.googleapis.com/envoy.type.matcher.v3.HttpResponseHeaderMatchInput
+                              header_name: x-idempotency-needs-body
+                          value_match: { exact: "1" }
+                    on_match:
+                      action: { name: skip, typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.common.matcher.action.v3.SkipFilter } }
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

@@ -38,7 +38,7 @@ fn entry(package: &str, kind: &str) -> Value {
 fn skipping(filters: &mut [Value], header: &str, value: &str) {
     let mut wrapped = filters[0].clone();
     wrapped["name"] = json!("lua");
-    wrapped["typed_config"]["extension_config"] = filters[1].take();
+    wrapped["typed_config"]["extension_config"] = filters[1]["typed_config"]["extension_config"].take();
     let tree = &mut wrapped["typed_config"]["xds_matcher"]["matcher_tree"];
     tree["input"]["typed_config"]["header_name"] = json!(header);
     tree["exact_match_map"]["map"] = json!({value: tree["exact_match_map"]["map"]["GET"]});
@@ -76,7 +76,10 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
         cases.add(with_chain(base, |filters| skipping(filters, "content-type", "text/html")), &[doubt]);
         let from_file = json!({"filename": "grpc.lua"});
         cases.add(
-            with_chain(base, |filters| filters[1]["typed_config"]["default_source_code"] = from_file),
+            with_chain(base, |filters| {
+                filters[1]["typed_config"]["extension_config"]["typed_config"]["default_source_code"] =
+                    from_file
+            }),
             &[doubt],
         );
     }

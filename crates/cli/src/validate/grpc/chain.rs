@@ -98,6 +98,9 @@ fn disabled(
 
 fn skipped(chain: &Chain, entry: &Node, config: &Config, rules: Rules<'_>) -> Option<Fault> {
     let conditions = matcher::conditions(entry.get("typed_config")?.typed()?.1)?;
+    if lua::skips_only_unmarked(conditions) {
+        return None;
+    }
     let mut results =
         active(config).filter(|rule| rules(rule)).map(|rule| matcher::may_skip_post(conditions, rule));
     let is_read = results.find(|result| !matches!(result, Ok(false)))?.is_ok();

@@ -1,13 +1,14 @@
 //! Recognises the Lua filter that the Wasm module needs for the replay of a gRPC call, and reports its lack.
 
 use idempotency::config::{Config, Mode, Rule};
+use idempotency::http::header_names::NEEDS_BODY;
 
 use crate::manifest::{Filter, Node};
 use crate::validate::execution::timeout_of;
 use crate::validate::{Report, active};
 
 /// What its code has, however it is laid out.
-const MARKS: [&str; 3] = ["envoy_on_response", "x-idempotency-needs-body", ":body(true)"];
+const MARKS: [&str; 3] = ["envoy_on_response", NEEDS_BODY, ":body(true)"];
 
 /// Selects the rules that a search is about.
 pub type Rules<'a> = &'a dyn Fn(&Rule) -> bool;
@@ -51,6 +52,18 @@ impl Fault {
 pub fn is_in(node: &Node) -> bool {
     let has_marks = |code: &str| MARKS.iter().all(|mark| code.contains(mark));
     node.any(&|node| node.text().is_some_and(|code| has_marks(code) && has_marks(&without_comments(code))))
+}
+
+/// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
+pub fn skips_only_unmarked(conditions: &Node) -> bool {
+    let [only] = conditions.list_at(&["matcher_list", "matchers"]) else { return false };
+    let Some(test) = only.at(&["predicate", "not_matcher", "single_predicate"]) else { return false };
+    let is_mark = |input: &Node| {
+        input.has_type(".HttpResponseHeaderMatchInput") && input.text_of("header_name") == Some(NEEDS_BODY)
+    };
+    test.at(&["input", "typed_config"]).is_some_and(is_mark)
+        && test.at(&["value_match", "exact"]).and_then(Node::text) == Some("1")
+        && conditions.get("on_no_match").is_none()
 }
 
 /// A comment begins with `--` and ends with its line, or it is in long brackets: `--[[ … ]]`, `--[=[ … ]=]`.
