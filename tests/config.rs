@@ -14,8 +14,8 @@ use std::time::Duration;
 use idempotency::config::{
     AuthorityPart, BodyFrom, BodyPart, Commit, Config, Dialect, Execution, FingerprintSpec, GatewayConfig,
     HostPattern, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError,
-    PathMatcher, RedisConfig, Rule, Scope, ScopePart, ServerConfig, ServiceConfig, SharedDataConfig,
-    StatusMeaning, Statuses, StoreConfig, Unprotectable, WhenFull, is_body_reader, load,
+    PathMatcher, RecordFormat, RedisConfig, Rule, Scope, ScopePart, ServerConfig, ServiceConfig,
+    SharedDataConfig, StatusMeaning, Statuses, StoreConfig, Unprotectable, WhenFull, is_body_reader, load,
 };
 use testkit::config_cases;
 
@@ -248,6 +248,7 @@ fn what_is_left_out_of_redis_has_the_documented_default() {
         server: None,
         timeout: Duration::from_millis(250),
         key_prefix: "idem:".to_owned(),
+        format: RecordFormat::Hash,
         max_records: None,
         max_bytes: None,
         streams: 1,
@@ -264,6 +265,7 @@ fn every_setting_of_redis_arrives_where_it_belongs() {
         server: None,
         timeout: Duration::from_millis(500),
         key_prefix: "payments:".to_owned(),
+        format: RecordFormat::Compact,
         max_records: Some(1_000_000),
         max_bytes: Some(1 << 30),
         streams: 4,

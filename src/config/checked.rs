@@ -13,7 +13,7 @@ use super::refusals::{Refusals, Statuses};
 use super::scope::Scope;
 use super::settings::{
     BodyFrom, Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned, OnFailure,
-    OnStoreError, SealKey, Unprotectable, WhenFull,
+    OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
 };
 use super::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
@@ -81,6 +81,8 @@ pub struct RedisConfig {
     pub timeout: Duration,
     /// Has no hash tag.
     pub key_prefix: String,
+    /// The format of new records.
+    pub format: RecordFormat,
     /// `None`: not counted.
     pub max_records: Option<u32>,
     /// `None`: not counted.

@@ -41,7 +41,7 @@ pub use refusals::{RefusalFormat, Refusals, Statuses};
 pub use scope::{CertificateField, Scope, ScopePart};
 pub use settings::{
     BodyFrom, Commit, Dialect, InFlight, KeyFormat, KeyPolicy, KeySyntax, Limits, MissingKey, Mode,
-    OnAbandoned, OnFailure, OnStoreError, SealKey, Unprotectable, WhenFull,
+    OnAbandoned, OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
 };
 pub use statuses::{StatusMeaning, StatusRules};
 pub use template::RefusalValues;

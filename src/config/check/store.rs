@@ -36,6 +36,7 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
         server,
         timeout: redis.timeout.value()?,
         key_prefix: redis.key_prefix.value()?,
+        format: redis.format.value()?,
         max_records: redis.max_records.value(),
         max_bytes: redis.max_bytes.value(),
         streams: redis.streams.value()?,

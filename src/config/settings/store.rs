@@ -21,6 +21,15 @@ words! {
         EvictCompleted = "evict_completed",
     }
 
+    /// How new records are written. Both formats are always read. A running installation changes it in
+    /// [two steps](operations.md#change-the-record-format).
+    pub enum RecordFormat {
+        /// A Redis hash, which every version reads.
+        Hash = "hash",
+        /// A Redis string with a compressed response, in less memory. Versions 0.1.0 and 0.2.0 refuse its retries with 503.
+        Compact = "compact",
+    }
+
     /// The protocol of the gateway.
     pub enum Dialect {
         /// Webdis with `.raw`; one callout carries one operation.
@@ -86,6 +95,7 @@ settings! {
         timeout: Duration [Span("10ms", "30s", "250ms")] = "250ms";
         /// The prefix of every key in Redis.
         key_prefix: String [Text::KeyPrefix] = "idem:";
+        format: RecordFormat = "hash";
         /// How many records this Envoy may have in Redis at the same time. If it is set, no caller can take all of these records: one that
         /// has too many gets 429 `over-share`, and the others are served. Redis needs memory for as many records of each Envoy.
         max_records: u32 [1..=16_777_216];
