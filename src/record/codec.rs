@@ -11,6 +11,8 @@
 //!
 //! Version 2 is for responses with trailers and for gRPC responses, which a reader of version 1 would replay wrongly. It has no flags: a
 //! tombstone is of version 1, and so is a seal, whatever it contains.
+//!
+//! Version 3 is either of them, [compressed](super::compression), and is inflated before it is decoded.
 
 use std::ops::Range;
 

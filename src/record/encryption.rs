@@ -17,6 +17,7 @@ use crate::record::codec::{
     DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, is_sealed, seal_in_place,
     status_and_origin,
 };
+use crate::record::compression::compressed_status;
 use crate::request::fingerprint::{Fingerprint, Plain};
 use crate::request::key::{StoreKey, parse_hex};
 
@@ -96,7 +97,8 @@ impl Protection {
         if response.len() <= EMPTY {
             return response;
         }
-        let status = StoredResponse::decode(&response).map_or(0, |stored| stored.status);
+        let status = compressed_status(&response)
+            .unwrap_or_else(|| StoredResponse::decode(&response).map_or(0, |stored| stored.status));
         let mut nonce = [0; NONCE];
         let (owner, time) = nonce.split_at_mut(claim.owner.bytes().len());
         owner.copy_from_slice(claim.owner.bytes());

@@ -14,6 +14,7 @@
 
 mod claim_ref;
 pub mod codec;
+pub mod compression;
 pub mod encryption;
 mod provenance;
 

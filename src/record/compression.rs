@@ -1,0 +1,92 @@
+//! Version 3 of the encoding of stored responses: an encoding of version 1 or 2, compressed. Inflating never panics.
+//!
+//! ```text
+//! version u8 = 3 | flags u8 = 0 | status u16 | inflated length u32 | one LZ4 block
+//! ```
+//! Numbers are little-endian. A tombstone is never compressed, and a response is compressed before it is sealed.
+
+use std::borrow::Cow;
+
+use super::codec::{DecodeError, FORMAT_VERSION, TRAILERS_VERSION};
+
+/// The format that [`compress`] writes.
+pub const COMPRESSED_VERSION: u8 = 3;
+/// The longest encoding that is compressed or inflated. It bounds the memory and the time that a small record can take.
+pub const MAX_INFLATED_BYTES: usize = 256 << 10;
+/// A shorter encoding has too few repeats to be worth the time.
+const MIN_INFLATED_BYTES: usize = 512;
+const HEAD: usize = 8;
+
+/// Compresses an encoded response if that saves at least an eighth. Otherwise returns it unchanged.
+#[must_use]
+pub fn compress(encoded: Vec<u8>) -> Vec<u8> {
+    compressed(&encoded).unwrap_or(encoded)
+}
+
+fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
+    if !(MIN_INFLATED_BYTES..=MAX_INFLATED_BYTES).contains(&encoded.len()) {
+        return None;
+    }
+    let [s0, s1] = whole_status(encoded)?.to_le_bytes();
+    let [l0, l1, l2, l3] = u32::try_from(encoded.len()).ok()?.to_le_bytes();
+    let head: [u8; HEAD] = [COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3];
+    let block = lz4_flex::block::compress(encoded);
+    (HEAD + block.len() <= encoded.len() - encoded.len() / 8).then(|| [head.as_slice(), &block].concat())
+}
+
+/// Returns what [`compress`] was given. An encoding of another version is returned unchanged.
+///
+/// # Errors
+/// [`DecodeError::Malformed`] if the encoding is damaged, or longer than [`MAX_INFLATED_BYTES`] when inflated.
+pub fn inflate(encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
+    if is_compressed(&encoded) { decompressed(&encoded).ok_or(DecodeError::Malformed) } else { Ok(encoded) }
+}
+
+/// Like [`inflate`], for borrowed bytes.
+///
+/// # Errors
+/// As [`inflate`].
+pub fn inflated(encoded: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
+    if is_compressed(encoded) {
+        decompressed(encoded).map(Cow::Owned).ok_or(DecodeError::Malformed)
+    } else {
+        Ok(Cow::Borrowed(encoded))
+    }
+}
+
+fn decompressed(encoded: &[u8]) -> Option<Vec<u8>> {
+    let (status, length, block) = parts(encoded)?;
+    // The library adds up lengths unchecked, which a block of many MiB could overflow in 32 bits.
+    if length > MAX_INFLATED_BYTES || block.len() > length {
+        return None;
+    }
+    let mut bytes = vec![0; length];
+    let written = lz4_flex::block::decompress_into(block, &mut bytes).ok()?;
+    (written == length && whole_status(&bytes) == Some(status)).then_some(bytes)
+}
+
+/// Whether the version is 3. Does not validate the encoding.
+#[must_use]
+pub fn is_compressed(encoded: &[u8]) -> bool {
+    encoded.first() == Some(&COMPRESSED_VERSION)
+}
+
+/// The status of a compressed response, without inflating it.
+pub(crate) fn compressed_status(encoded: &[u8]) -> Option<u16> {
+    parts(encoded).map(|(status, ..)| status)
+}
+
+/// Splits a compressed response into its status, its inflated length and its block.
+fn parts(encoded: &[u8]) -> Option<(u16, usize, &[u8])> {
+    let (&[COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3], block) = encoded.split_first_chunk::<HEAD>()?
+    else {
+        return None;
+    };
+    Some((u16::from_le_bytes([s0, s1]), u32::from_le_bytes([l0, l1, l2, l3]) as usize, block))
+}
+
+/// The status of an encoding of version 1 or 2 that is neither a tombstone nor sealed.
+fn whole_status(encoded: &[u8]) -> Option<u16> {
+    let &[FORMAT_VERSION | TRAILERS_VERSION, 0, s0, s1, ..] = encoded else { return None };
+    Some(u16::from_le_bytes([s0, s1]))
+}
