@@ -29,6 +29,7 @@
 
 pub mod clock;
 pub mod command;
+pub mod compact;
 pub mod context;
 pub mod eviction;
 pub mod fault;

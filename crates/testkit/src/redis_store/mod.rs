@@ -35,6 +35,7 @@ macro_rules! cases {
     };
 }
 
+pub mod compact;
 pub mod contract;
 pub mod faults;
 pub mod fixture;

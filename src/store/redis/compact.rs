@@ -1,0 +1,119 @@
+//! Reads a compact record: a Redis string that holds what a hash holds in fields. `scripts/compact.lua` writes it.
+//!
+//! | bytes | hold, with numbers big-endian and moments as doubles |
+//! |---|---|
+//! | 2 | [`MAGIC`] |
+//! | 1 | the state: `i` in flight, `c` completed, `f` failed, `u` completed while its response is uploaded |
+//! | 16, 32, 1 | `owner`, `fingerprint`, `fingerprint_version` |
+//! | 4, 8 | `attempt`, `created` |
+//! | 4, 2 | the lengths of the response and of the texts |
+//! | | the [`TEXTS`], each ended by a zero byte, up to the last one that the record has |
+//! | 8, 8, 8, 4 | only in `i` and `u`: `lease_until` or `response_until`, `grace_lease`, `grace_until`, `part:total`; 0 for none |
+//! | | `response`; in `u`, the parts so far follow it |
+
+use crate::request::key::hex;
+
+/// What a compact record begins with: a byte that no text has, and the format.
+pub const MAGIC: [u8; 2] = [0xff, 2];
+/// The most bytes in front of a response.
+pub const HEAD_BYTES: usize = 4096;
+/// The most bytes that an operator's name and note may have together.
+pub const MAX_NOTE_BYTES: usize = 2048;
+/// The fields that are stored as texts, in their order.
+pub const TEXTS: [&str; 9] = [
+    "rule",
+    "trace",
+    "request",
+    "reason",
+    "status",
+    "resolved_at",
+    "resolved_from",
+    "resolved_by",
+    "resolved_note",
+];
+
+/// Names and values, as in a hash.
+pub type Fields = Vec<(&'static str, Vec<u8>)>;
+
+/// Returns the fields that a hash of this record would have, with `response` last. `None` for a foreign or truncated string.
+#[must_use]
+pub fn fields(value: &[u8]) -> Option<Fields> {
+    let Head { mut fields, state, response_bytes, rest } = Head::read(value)?;
+    let (response, parts) = rest.split_at_checked(response_bytes)?;
+    if !parts.is_empty() {
+        (state == b'u').then(|| fields.push(("part:bytes", text(parts.len()))))?;
+    }
+    if matches!(state, b'c' | b'u') {
+        fields.push(("response", response.to_vec()));
+    }
+    Some(fields)
+}
+
+/// Returns the fields in front of the response, from the first [`HEAD_BYTES`] of a value.
+///
+/// A shorter `prefix` is the whole value, and is checked as such.
+#[must_use]
+pub fn head_fields(prefix: &[u8]) -> Option<Fields> {
+    let head = Head::read(prefix)?;
+    let may_be_whole = prefix.len() >= HEAD_BYTES || head.rest.len() >= head.response_bytes;
+    let has_no_excess = head.state == b'u' || head.rest.len() <= head.response_bytes;
+    (may_be_whole && has_no_excess).then_some(head.fields)
+}
+
+struct Head<'a> {
+    fields: Fields,
+    state: u8,
+    response_bytes: usize,
+    rest: &'a [u8],
+}
+
+impl<'a> Head<'a> {
+    fn read(value: &'a [u8]) -> Option<Self> {
+        let rest = &mut value.strip_prefix(&MAGIC)?;
+        let [state] = take(rest)?;
+        let word = match state {
+            b'i' => "in_flight",
+            b'c' | b'u' => "completed",
+            b'f' => "failed",
+            _ => return None,
+        };
+        let mut fields = vec![
+            ("v", text(2)),
+            ("state", text(word)),
+            ("owner", hex(&take::<16>(rest)?).into_bytes()),
+            ("fingerprint", hex(&take::<32>(rest)?).into_bytes()),
+            ("fingerprint_version", text(u8::from_be_bytes(take(rest)?))),
+            ("attempt", text(u32::from_be_bytes(take(rest)?))),
+            ("created", text(f64::from_be_bytes(take(rest)?))),
+        ];
+        let response_bytes = usize::try_from(u32::from_be_bytes(take(rest)?)).ok()?;
+        let text_bytes = usize::from(u16::from_be_bytes(take(rest)?));
+        let texts = rest.split_off(..text_bytes)?.split_inclusive(|byte| *byte == 0);
+        for (name, ended) in TEXTS.into_iter().zip(texts) {
+            let content = ended.strip_suffix(&[0])?;
+            if !content.is_empty() || !matches!(name, "reason" | "status") {
+                fields.push((name, content.to_vec()));
+            }
+        }
+        if matches!(state, b'i' | b'u') {
+            let deadline = if state == b'i' { "lease_until" } else { "response_until" };
+            fields.push((deadline, text(f64::from_be_bytes(take(rest)?))));
+            let optional = [
+                ("grace_lease", text(f64::from_be_bytes(take(rest)?))),
+                ("grace_until", text(f64::from_be_bytes(take(rest)?))),
+                ("part:total", text(u32::from_be_bytes(take(rest)?))),
+            ];
+            fields.extend(optional.into_iter().filter(|(_, number)| number != b"0"));
+        }
+        let fits = value.len().saturating_sub(rest.len()) <= HEAD_BYTES;
+        fits.then_some(Self { fields, state, response_bytes, rest })
+    }
+}
+
+fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    rest.split_off(..N)?.try_into().ok()
+}
+
+fn text(value: impl std::fmt::Display) -> Vec<u8> {
+    value.to_string().into_bytes()
+}
