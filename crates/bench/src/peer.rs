@@ -42,13 +42,23 @@ function envoy_on_response(handle)
 end
 "#;
 
+/// Where protection runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Wasm,
+    Native,
+    /// Another implementation in or behind Envoy.
+    Proxy,
+    Library,
+}
+
 /// Another idempotency implementation.
 pub struct Peer {
     pub name: &'static str,
     /// A file in `peers`, and the text in front of the version.
     pin: (&'static str, &'static str),
-    /// Which of this project's subjects has the same store.
-    pub like: &'static str,
+    pub kind: Kind,
+    pub has_redis: bool,
     pub lacks: &'static str,
     pub start: fn(Setup) -> Fallible<Running>,
 }
@@ -79,42 +89,48 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "express-idempotency",
         pin: ("node/package.json", "\"express-idempotency\": \""),
-        like: "redis_first",
+        kind: Kind::Library,
+        has_redis: true,
         lacks: "reads and then writes, so that duplicates that come together may all execute; no lease, no scope; keeps the content type only; stores after it has answered",
         start: |setup| node(setup.redis, "express-idempotency", None),
     },
     Peer {
         name: "node-idempotency",
         pin: ("node/package.json", "\"@node-idempotency/core\": \""),
-        like: "redis_first",
+        kind: Kind::Library,
+        has_redis: true,
         lacks: "one time to live for claim and record, so a crash wedges the key; no owner, no scope; an error of the handler leaves the claim",
         start: |setup| node(setup.redis, "node-idempotency", Some("idempotency-replayed")),
     },
     Peer {
         name: "axum-idempotent-memory",
         pin: AXUM,
-        like: "embedded_first",
+        kind: Kind::Library,
+        has_redis: false,
         lacks: "no claim, so that duplicates that come together all execute; no fingerprint with a key; needs a session of the caller; this process only",
         start: |setup| axum(setup.redis, "memory"),
     },
     Peer {
         name: "axum-idempotent-redis",
         pin: AXUM,
-        like: "redis_first",
+        kind: Kind::Library,
+        has_redis: true,
         lacks: "as in memory, but for the store",
         start: |setup| axum(setup.redis, "redis"),
     },
     Peer {
         name: "idempotent-proxy-server",
         pin: PROXY,
-        like: "redis_first",
+        kind: Kind::Proxy,
+        has_redis: true,
         lacks: "no fingerprint, no owner; one time to live (REQUEST_TIMEOUT) for claim and record; duplicates poll, each on one of 10 connections to Redis: 10 of them leave the execution none to store its answer by",
         start: |setup| idempotent_proxy(setup, "idempotent-proxy-server", Some(setup.redis)),
     },
     Peer {
         name: "idempotent-proxy-server-memory",
         pin: PROXY,
-        like: "embedded_first",
+        kind: Kind::Proxy,
+        has_redis: false,
         lacks: "no fingerprint, no owner; one time to live for claim and record; this process only",
         start: |setup| idempotent_proxy(setup, "idempotent-proxy-server-memory", None),
     },

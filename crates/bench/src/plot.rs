@@ -1,4 +1,4 @@
-//! Line charts as SVG, both axes logarithmic.
+//! Line and bar charts as SVG.
 
 use std::fmt::Write as _;
 
@@ -51,17 +51,23 @@ fn short(value: f64) -> String {
     }
 }
 
+/// Opens a picture with its background and title.
+fn begin(title: &str, height: f64) -> String {
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
+         <title>{title}</title>\n<rect width=\"{WIDTH}\" height=\"{height}\" fill=\"#fff\"/>\n\
+         <text x=\"{LEFT}\" y=\"22\" font-size=\"15\">{title}</text>\n"
+    )
+}
+
+/// Draws lines, with both axes logarithmic.
 pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> String {
     let points = || series.iter().flat_map(|series| series.points.iter());
     let x_axis = Axis::over(points().map(|(x, _)| *x));
     let y_axis = Axis::over(points().map(|(_, y)| *y));
     let x_at = |value| LEFT + x_axis.place(value) * (WIDTH - LEFT - RIGHT);
     let y_at = |value| HEIGHT - BOTTOM - y_axis.place(value) * (HEIGHT - TOP - BOTTOM);
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" font-size=\"12\">\n\
-         <title>{title}</title>\n<rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"#fff\"/>\n\
-         <text x=\"{LEFT}\" y=\"22\" font-size=\"15\">{title}</text>\n"
-    );
+    let mut svg = begin(title, HEIGHT);
     let (bottom, right) = (HEIGHT - BOTTOM, WIDTH - RIGHT);
     for value in x_axis.decades() {
         let x = x_at(value);
@@ -116,6 +122,46 @@ pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> Stri
             series.name
         );
         legend += 20.0;
+    }
+    svg + "</svg>\n"
+}
+
+/// A bar of stacked parts.
+pub struct Bar {
+    pub name: String,
+    pub parts: Vec<f64>,
+}
+
+/// Draws horizontal bars on a linear scale, each with its sum. A negative part has no width.
+pub fn bar_chart(title: &str, part_names: &[&str], bars: &[Bar]) -> String {
+    const NAMES: f64 = 270.0;
+    const ROW: f64 = 24.0;
+    let length = |bar: &Bar| bar.parts.iter().map(|part| part.max(0.0)).sum::<f64>();
+    let scale = (WIDTH - NAMES - 50.0) / bars.iter().map(length).fold(1.0, f64::max);
+    let block = |x: f64, y: f64, width: f64, colour: &str| {
+        format!("<rect x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"16\" fill=\"{colour}\"/>")
+    };
+    let label = |x: f64, y: f64, anchor: &str, text: &str| {
+        format!("<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"{anchor}\">{text}</text>\n", y + 12.0)
+    };
+    let mut svg = begin(title, TOP + ROW * (bars.len() as f64 + 1.5));
+    let mut y = TOP;
+    for bar in bars {
+        let mut x = NAMES;
+        svg += &label(x - 8.0, y, "end", &bar.name);
+        for (part, colour) in bar.parts.iter().zip(COLOURS) {
+            let width = part.max(0.0) * scale;
+            svg += &block(x, y, width, colour);
+            x += width;
+        }
+        svg += &label(x + 6.0, y, "start", &format!("{:.0}", bar.parts.iter().sum::<f64>()));
+        y += ROW;
+    }
+    let mut x = NAMES;
+    for (name, colour) in part_names.iter().zip(COLOURS) {
+        svg += &block(x, y + 8.0, 16.0, colour);
+        svg += &label(x + 22.0, y + 8.0, "start", name);
+        x += 150.0;
     }
     svg + "</svg>\n"
 }

@@ -41,11 +41,14 @@ fn table(settings: &[Value]) -> String {
     let mut text = "| requests/s; p50; processor time each, and as a multiple |".to_owned();
     for setting in settings {
         text += &format!(
-            " {}{} worker(s), {} connection(s), {} B |",
+            " {}{} worker(s), {} connection(s), {} B{} |",
             if setting["protocol"] == "Http2" { "HTTP/2, " } else { "" },
             setting["workers"],
             setting["connections"],
-            setting["body_bytes"]
+            setting["body_bytes"],
+            setting["arrivals_per_second"]
+                .as_u64()
+                .map_or_else(String::new, |rate| format!(", {rate} arrivals/s"))
         );
     }
     text += &format!("\n|---|{}\n", "---|".repeat(settings.len()));

@@ -25,8 +25,12 @@ pub struct Measured {
 /// Measures all subjects under one setting.
 pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fallible<Measured> {
     println!(
-        "\n{:?}: {} worker(s), {} connection(s), bodies of {} B",
-        setting.protocol, setting.workers, setting.connections, setting.body
+        "\n{:?}: {} worker(s), {} connection(s), bodies of {} B{}",
+        setting.protocol,
+        setting.workers,
+        setting.connections,
+        setting.body,
+        setting.rate.map_or_else(String::new, |rate| format!(", {rate} arrivals/s"))
     );
     let subjects = &chosen(subjects);
     let mut samples: Vec<Vec<Sample>> = subjects.iter().map(|_| Vec::new()).collect();
@@ -34,7 +38,8 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
     let mut loads: Vec<Load> = subjects.iter().map(|subject| Load::connect(subject, setting)).collect();
     let mut order: Vec<usize> = (0..loads.len()).collect();
     // The speed of a shared machine changes within a second, so the turns are short. Each connection still sends several requests.
-    let turn = Duration::from_millis(setting.connections.max(32).into());
+    let turn =
+        Duration::from_millis(setting.connections.max(if setting.rate.is_some() { 100 } else { 32 }).into());
     for round in 0..=effort.rounds {
         let end = Instant::now() + effort.time * u32::try_from(loads.len())?;
         while Instant::now() < end {
@@ -89,8 +94,13 @@ impl Measured {
 
     /// Returns the median of the processor time that a subject takes more than its baseline, in microseconds.
     pub fn added_cpu(&self, name: &str) -> f64 {
+        self.added(name, |sample| sample.cpu)
+    }
+
+    /// Returns the median difference between a subject's figure and its baseline's.
+    pub fn added(&self, name: &str, figure: fn(&Sample) -> f64) -> f64 {
         let subjects = self.rows.iter().map(|(subject, _)| subject).filter(|subject| subject.name == name);
-        let rounds = subjects.flat_map(|subject| self.with_baseline(subject, |sample| sample.cpu));
+        let rounds = subjects.flat_map(|subject| self.with_baseline(subject, figure));
         median(rounds.map(|(own, other)| own - other).collect())
     }
 
@@ -152,7 +162,8 @@ impl Measured {
             .collect();
         json!({
             "workers": self.setting.workers, "connections": self.setting.connections, "body_bytes": self.setting.body,
-            "protocol": format!("{:?}", self.setting.protocol), "subjects": rows,
+            "protocol": format!("{:?}", self.setting.protocol), "arrivals_per_second": self.setting.rate,
+            "subjects": rows,
         })
     }
 }

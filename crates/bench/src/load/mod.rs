@@ -2,6 +2,7 @@
 
 mod content;
 mod meter;
+mod paced;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +22,14 @@ pub struct Setting {
     pub connections: u32,
     pub body: usize,
     pub protocol: Protocol,
+    /// Arrivals per second. Without it, each connection sends as soon as it has its response.
+    pub rate: Option<u32>,
 }
 
 impl Setting {
     /// A typical workload.
-    pub const USUAL: Self = Self { workers: 1, connections: 32, body: 200, protocol: Protocol::Http1 };
+    pub const USUAL: Self =
+        Self { workers: 1, connections: 32, body: 200, protocol: Protocol::Http1, rate: None };
 }
 
 /// Which keys a load uses.
@@ -193,6 +197,7 @@ pub struct Load<'a> {
     /// It has no key.
     request: Arc<Request>,
     body: usize,
+    rate: Option<u32>,
     meter: Meter,
 }
 
@@ -204,7 +209,7 @@ impl<'a> Load<'a> {
             _ => subject.request("", setting.body).without("idempotency-key"),
         });
         let meter = Meter::new(&subject.processes, &subject.servers);
-        Self { subject, clients, request, body: setting.body, meter }
+        Self { subject, clients, request, body: setting.body, rate: setting.rate, meter }
     }
 
     /// Runs one turn, and checks how often the service ran.
@@ -224,7 +229,10 @@ impl<'a> Load<'a> {
             }
         };
         let executed_before = counter.read()?;
-        let shots = self.meter.measure(|| wait(shoot(&mut self.clients, time, next)))?;
+        let shots = self.meter.measure(|| match self.rate {
+            Some(rate) => paced::shoot(&mut self.clients, time, rate, next),
+            None => wait(shoot(&mut self.clients, time, next)),
+        })?;
         let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
         let failed = shots.iter().filter(|shot| shot.status != Some(200)).count();
         if failed > 0 || executed != if *expected == Expected::Executions { sent } else { 0 } {
