@@ -19,15 +19,15 @@ impl Request {
         cx: &mut StepContext<'_>,
     ) -> State {
         let encoded = match cx.env.protection.open(&self.key, fingerprint, encoded) {
-            Ok(encoded) => encoded,
+            Ok(encoded) => cx.env.inflate(encoded).unwrap_or_default(),
             Err(OpenError::Sealed { status }) => {
                 cx.push(Effect::Warn(Warning::SealedRecord));
                 cx.count(Counter::Unreadable);
                 return self.answer_not_kept(not_kept(status, &[]), cx);
             }
-            // Decoding fails below, which reports the error.
             Err(OpenError::Unreadable(_)) => Vec::new(),
         };
+        // What could not be opened or inflated is empty, and fails here.
         let Ok(stored) = StoredResponse::decode(&encoded) else {
             cx.push(Effect::Warn(Warning::UnreadableRecord));
             cx.count(Counter::StoreErrors);

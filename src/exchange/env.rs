@@ -7,10 +7,12 @@ use super::Effect;
 use super::records::Records;
 use super::reservation::reserve_for;
 use super::shadow::ShadowTable;
-use crate::config::{BodyFrom, Config, Execution, Rule, StoreConfig};
+use crate::config::{BodyFrom, Config, Execution, RecordFormat, Rule, StoreConfig};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Budget;
 use crate::record::Provenance;
+use crate::record::codec::DecodeError;
+use crate::record::compression::{MAX_INFLATED_BYTES, compress, inflate, is_compressed};
 use crate::record::encryption::Protection;
 use crate::request::scope::have_one_caller;
 
@@ -41,7 +43,7 @@ pub struct ExchangeEnv {
     pub(super) waiters: Rc<Budget>,
     /// A body callback came while its request was held: `allow_on_headers_stop_iteration` is set.
     pub(super) has_seen_body: bool,
-    /// What the last step inflated of a gRPC message, until the worker has counted it as work.
+    /// What the last step inflated of a gRPC message or a stored response, until the worker has counted it as work.
     pub(crate) inflated_bytes: usize,
     /// The time of day at the last tick, for logs only.
     pub unix_seconds: u64,
@@ -91,6 +93,24 @@ impl ExchangeEnv {
         } else {
             Rc::clone(&self.no_provenance)
         }
+    }
+
+    /// Compresses a response for the store, if the record format asks for it.
+    pub(super) fn compress(&self, encoded: Vec<u8>) -> Vec<u8> {
+        let is_compact =
+            matches!(&self.config.store, StoreConfig::Redis(redis) if redis.format == RecordFormat::Compact);
+        if is_compact { compress(encoded) } else { encoded }
+    }
+
+    /// Inflates a stored response if it is compressed, whatever the record format, and notes the work.
+    pub(super) fn inflate(&mut self, encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
+        if !is_compressed(&encoded) {
+            return Ok(encoded);
+        }
+        let inflated = inflate(encoded);
+        let work = inflated.as_ref().map_or(MAX_INFLATED_BYTES, Vec::len);
+        self.inflated_bytes = self.inflated_bytes.saturating_add(work);
+        inflated
     }
 
     /// How long an execution under `rule` usually takes.

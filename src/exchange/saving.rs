@@ -123,6 +123,7 @@ impl Lease {
             ClaimEnd::Complete => {
                 let Captured { encoded, room } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
+                let encoded = cx.env.compress(encoded);
                 let encoded = cx.env.records.fit(&claim, encoded, ttl, cx.now);
                 has_body = !is_tombstone(&encoded);
                 if !has_body {
@@ -156,6 +157,7 @@ impl Lease {
 fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
     if cx.env.records.add(&claim, rule, cx.now).is_ok() {
+        let redirect = cx.env.compress(redirect);
         let redirect = cx.env.records.fit(&claim, redirect, rule.record_ttl, cx.now);
         let write = complete(&claim, redirect, rule.record_ttl, cx);
         cx.env.records.end(&claim, &write, rule, cx.now);
@@ -201,6 +203,8 @@ impl Saving {
                     && !reply.content.is_empty()
                     && !fits_twice;
                 if is_body_in_write {
+                    // A compressed write is smaller than the body that the client will get from it.
+                    held = held.max(reply.body().len() as u64);
                     reply.content = Vec::new();
                 }
                 held = held.saturating_add(reply.content.len() as u64);
@@ -237,7 +241,7 @@ impl Saving {
             Delivery::After { mut reply, is_body_in_write } => {
                 if is_body_in_write && let Write::Complete { response, .. } = &write {
                     let opened = cx.env.protection.open(&claim.key, &claim.fingerprint, response.to_vec());
-                    take_body(&mut reply, opened.unwrap_or_default());
+                    take_body(&mut reply, cx.env.inflate(opened.unwrap_or_default()).unwrap_or_default());
                     if reply.body().is_empty() {
                         reply = not_kept(reply, cx);
                     }

@@ -281,19 +281,21 @@ impl Shadow {
             ) if !taken.all().any(|plain| cx.env.protection.is_of(found, plain)) => Counter::ShadowMismatches,
             Ok(ClaimReply::InFlight { .. }) => Counter::ShadowConflicts,
             Ok(ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. }) => Counter::ShadowFailedReplies,
-            Ok(ClaimReply::Completed { response, .. }) => match StoredResponse::decode(&response) {
-                Ok(stored) => {
-                    if stored.headers.iter().any(|(_, spelling)| *spelling != self.spelling) {
-                        cx.count(Counter::ShadowMismatchByBytesOnly);
+            Ok(ClaimReply::Completed { response, .. }) => {
+                match StoredResponse::decode(&cx.env.inflate(response).unwrap_or_default()) {
+                    Ok(stored) => {
+                        if stored.headers.iter().any(|(_, spelling)| *spelling != self.spelling) {
+                            cx.count(Counter::ShadowMismatchByBytesOnly);
+                        }
+                        if stored.body.is_some() {
+                            Counter::ShadowReplayed
+                        } else {
+                            Counter::ShadowNotKeptReplies
+                        }
                     }
-                    if stored.body.is_some() {
-                        Counter::ShadowReplayed
-                    } else {
-                        Counter::ShadowNotKeptReplies
-                    }
+                    Err(_) => Counter::StoreErrors,
                 }
-                Err(_) => Counter::StoreErrors,
-            },
+            }
             Err(StoreError::Full | StoreError::OverShare) => Counter::ShadowRejected,
             Err(StoreError::Unavailable | StoreError::Unreadable | StoreError::Interrupted) => {
                 Counter::StoreErrors

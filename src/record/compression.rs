@@ -90,3 +90,53 @@ fn whole_status(encoded: &[u8]) -> Option<u16> {
     let &[FORMAT_VERSION | TRAILERS_VERSION, 0, s0, s1, ..] = encoded else { return None };
     Some(u16::from_le_bytes([s0, s1]))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::codec::{EMPTY, ResponseEncoder, seal};
+
+    fn response(body: &[u8]) -> Vec<u8> {
+        let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
+        encoder.push(body);
+        encoder.finish()
+    }
+
+    #[test]
+    fn the_compressed_format_is_frozen() {
+        let head = b"\x03\0\xc9\0\x6a\x02\0\0";
+        let block = b"\xff\x04\x01\0\xc9\0\0\0\0\0\0\0\x58\x02\0\0\0\0\0\0a\x01\0\xff\xff\x40\x60aaaaaa";
+        let whole = response(&[b'a'; 600]);
+        assert_eq!(inflate([&head[..], block].concat()).as_ref(), Ok(&whole));
+        // Which repeats the block uses is the library's choice.
+        assert!(compress(whole).starts_with(head));
+    }
+
+    #[test]
+    fn only_a_whole_response_of_a_middle_size_that_shrinks_is_compressed() {
+        for (length, expected) in [(511, false), (512, true), (256 << 10, true), ((256 << 10) + 1, false)] {
+            let whole = response(&vec![b'a'; length - EMPTY]);
+            let stored = compress(whole.clone());
+            assert_eq!(is_compressed(&stored), expected, "{length}");
+            // Sealing takes anything shorter for a bare status.
+            assert!(stored.len() > EMPTY && inflate(stored) == Ok(whole), "{length}");
+        }
+        let mut random = fastrand::Rng::with_seed(1);
+        let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(2000).collect();
+        let repeats = &[b'a'; 2000][..];
+        let tombstone = ResponseEncoder::tombstone(201, [(&b"location"[..], repeats)]).unwrap();
+        for encoded in [response(&noise), tombstone, seal(201, b"id", repeats).unwrap()] {
+            assert_eq!(compress(encoded.clone()), encoded);
+        }
+    }
+
+    #[test]
+    fn an_intact_block_is_not_inflated_beyond_the_limit() {
+        for (length, is_inflated) in [(MAX_INFLATED_BYTES, true), (MAX_INFLATED_BYTES + 1, false)] {
+            let block = lz4_flex::block::compress(&response(&vec![b'a'; length - EMPTY]));
+            let stored =
+                [&b"\x03\0\xc9\0"[..], &u32::try_from(length).unwrap().to_le_bytes(), &block].concat();
+            assert_eq!(inflate(stored).is_ok(), is_inflated);
+        }
+    }
+}

@@ -9,6 +9,7 @@ use crate::http::headers::HeaderBlock;
 use crate::http::name_set::NameSet;
 use crate::http::protocol::is_grpc;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::record::compression::{compressed_status, inflated};
 
 /// The `code_details` of a replay.
 pub const REPLAYED: &str = "idempotency_replayed";
@@ -67,7 +68,8 @@ pub fn is_kept_by_tombstones(name: &[u8]) -> bool {
 /// Converts an encoded response to a tombstone; `None` if it is unreadable.
 #[must_use]
 pub fn tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
-    let stored = StoredResponse::decode(response).ok()?;
+    let response = inflated(response).ok()?;
+    let stored = StoredResponse::decode(&response).ok()?;
     ResponseEncoder::tombstone(stored.status, tombstone_fields(&stored))
 }
 
@@ -95,7 +97,9 @@ pub fn with_grpc_status(tombstone: &[u8], code: u32) -> Option<Vec<u8>> {
 /// Reduces an encoded response to its status; `None` if it is unreadable.
 #[must_use]
 pub fn status_of(response: &[u8]) -> Option<Vec<u8>> {
-    ResponseEncoder::tombstone(StoredResponse::decode(response).ok()?.status, [])
+    let status =
+        compressed_status(response).or_else(|| Some(StoredResponse::decode(response).ok()?.status))?;
+    ResponseEncoder::tombstone(status, [])
 }
 
 /// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be ignored.

@@ -6,9 +6,11 @@ use std::time::Duration;
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull};
 use idempotency::record::codec::{DecodeError, ResponseEncoder, StoredResponse, seal};
+use idempotency::record::compression::{MAX_INFLATED_BYTES, compress, inflate};
 use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
+use idempotency::response::replay::{status_of, tombstone_of};
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::outbox::Outbox;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
@@ -16,6 +18,36 @@ use simulation::fake_cas::FakeCas;
 
 /// Decodes arbitrary bytes as a stored response.
 pub fn record_codec(data: &[u8]) {
+    compression_loses_nothing(data);
+    let Ok(inflated) = inflate(data.to_vec()) else {
+        return assert_eq!((data[0], tombstone_of(data)), (3, None));
+    };
+    if data.first() == Some(&3) {
+        let announced = u32::from_le_bytes(data[4..8].try_into().unwrap()) as usize;
+        assert!(announced <= MAX_INFLATED_BYTES);
+        assert_eq!([inflated.len(), inflated.capacity()], [announced; 2]);
+        // Neither a tombstone, nor sealed, nor compressed again.
+        assert!(matches!(inflated[..2], [1 | 2, 0]) && inflated[2..4] == data[2..4]);
+    } else {
+        assert_eq!(inflated, data);
+    }
+    decoding_loses_nothing(&inflated);
+}
+
+/// Uses `data` as a body, repeated so that most inputs are worth compressing.
+fn compression_loses_nothing(data: &[u8]) {
+    let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
+    encoder.push(&data.repeat(1 + 600 / data.len().max(1)));
+    for encoded in [encoder.clone().finish(), encoder.finish_with_trailers([(&b"t"[..], data)]).unwrap()] {
+        let stored = compress(encoded.clone());
+        assert!(stored == encoded || stored[0] == 3 && stored.len() < encoded.len());
+        assert_eq!(tombstone_of(&stored), tombstone_of(&encoded));
+        assert_eq!(status_of(&stored), status_of(&encoded));
+        assert_eq!(inflate(stored), Ok(encoded));
+    }
+}
+
+fn decoding_loses_nothing(data: &[u8]) {
     let stored = match StoredResponse::decode(data) {
         Ok(stored) => stored,
         Err(DecodeError::Version(version)) => {

@@ -10,6 +10,7 @@ use crate::cas::{Cas, Seen};
 use crate::clock::Timestamp;
 use crate::config::WhenFull;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::record::compression::inflated;
 use crate::record::{Record, RecordState, WriteDecision, WriteKind, decide_write};
 use crate::request::fingerprint::FINGERPRINT_VERSION;
 use crate::response::replay::tombstone_fields;
@@ -60,6 +61,7 @@ impl<C: Cas> SharedDataStore<C> {
         record_ttl: Duration,
         now: Timestamp,
     ) -> Result<WriteReply, StoreError> {
+        let response: &[u8] = &inflated(response).map_err(|_| StoreError::Unreadable)?;
         let decoded = StoredResponse::decode(response).map_err(|_| StoreError::Unreadable)?;
         let place = self.place_of(&claim.key);
         let is_bare = decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();

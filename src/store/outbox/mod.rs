@@ -188,7 +188,7 @@ impl Outbox {
             };
             (None, place)
         } else {
-            fit(&write, claim.key.caller(), &self.bytes)
+            fit(&write, claim.key.caller(), &self.bytes, tombstone_of)
         };
         let write = smaller.inspect(|_| count(Counter::Tombstones)).unwrap_or(write);
         count(Counter::OutboxQueued);
@@ -280,7 +280,7 @@ impl Outbox {
                 // Redis is up but this write keeps timing out, so drop its body.
                 let length = held_bytes(&entry.write);
                 if entry.rounds >= FAILED_ROUNDS
-                    && let Some(smaller) = degraded(&entry.write, length.saturating_sub(1))
+                    && let Some(smaller) = degraded(&entry.write, length.saturating_sub(1), tombstone_of)
                 {
                     count(Counter::Tombstones);
                     entry.room.shrink_to(held_bytes(&smaller));
@@ -343,23 +343,26 @@ impl Outbox {
     }
 }
 
+/// Makes a tombstone of an encoded response.
+type Reduce = fn(&[u8]) -> Option<Vec<u8>>;
+
 /// Reserves room for a write. Also returns a smaller write if the response exceeds the budget or the caller's share.
-fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>) -> (Option<Write>, Reservation) {
+fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>, reduce: Reduce) -> (Option<Write>, Reservation) {
     if let Ok(room) = budget.reserve(caller, held_bytes(write)) {
         return (None, room);
     }
     // A tombstone may exceed the share, so that the client still learns the status.
-    let smaller = degraded(write, budget.free());
+    let smaller = degraded(write, budget.free(), reduce);
     match budget.reserve_beyond_share(caller, smaller.as_ref().map_or(0, held_bytes)) {
         Ok(room) => (smaller, room),
-        Err(_) => (degraded(write, 0), budget.begin(caller)),
+        Err(_) => (degraded(write, 0, reduce), budget.begin(caller)),
     }
 }
 
 /// Reduces a response to a tombstone, or to a failure if that exceeds `room` bytes. Returns `None` for other writes.
-fn degraded(write: &Write, room: u64) -> Option<Write> {
+fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
     let Write::Complete { response, record_ttl } = write else { return None };
-    let tombstone = tombstone_of(response).unwrap_or_default();
+    let tombstone = reduce(response).unwrap_or_default();
     Some(if tombstone.len() as u64 <= room {
         Write::Complete { response: Rc::from(tombstone), record_ttl: *record_ttl }
     } else {

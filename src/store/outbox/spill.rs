@@ -15,10 +15,12 @@ use crate::clock::Timestamp;
 use crate::encoding::framing::Reader;
 use crate::metrics::Counter;
 use crate::quota::budget::Budget;
+use crate::record::compression::is_compressed;
 use crate::record::{Owner, Reason};
 use crate::request::caller::Caller;
 use crate::request::fingerprint::Fingerprint;
 use crate::request::key::StoreKey;
+use crate::response::replay::{status_of, tombstone_of};
 use crate::store::{ClaimRef, Write};
 
 const VERSION: u8 = 1;
@@ -31,6 +33,8 @@ const FIXED: usize = 118;
 const FRAMING: usize = 16;
 /// The longest timeout of any store operation.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
+/// A spill is one callback. After this many tombstones, it keeps only the status of a response that it would have to inflate.
+const MOST_INFLATED: u64 = 64;
 
 /// An outbox as bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,7 +66,10 @@ impl Outbox {
         }
         for entry in self.entries.values() {
             let caller = entry.claim.key.caller();
-            let (degraded, room) = super::fit(&entry.write, caller, &budget);
+            let is_costly = spill.tombstones >= MOST_INFLATED
+                && matches!(&entry.write, Write::Complete { response, .. } if is_compressed(response));
+            let reduce = if is_costly { status_of } else { tombstone_of };
+            let (degraded, room) = super::fit(&entry.write, caller, &budget, reduce);
             reserved.push(room);
             spill.tombstones = spill.tombstones.saturating_add(u64::from(degraded.is_some()));
             let write = degraded.as_ref().unwrap_or(&entry.write);

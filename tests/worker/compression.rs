@@ -1,0 +1,227 @@
+//! Compressed responses: the compact format writes them, and every worker reads them.
+
+use std::rc::Rc;
+
+use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull, load};
+use idempotency::metrics::{Counter, Gauge};
+use idempotency::record::codec::{ResponseEncoder, StoredResponse};
+use idempotency::record::compression::compress;
+use idempotency::record::{ClaimRef, ClaimTerms, Owner, RecordState};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::StoreKey;
+use idempotency::store::embedded::SharedDataStore;
+use idempotency::store::outbox::Outbox;
+use idempotency::store::redis::Answer;
+use idempotency::store::{Claim, ClaimReply, Store as _, Write, WriteReply};
+use serde_json::{Value, json};
+use simulation::Rng;
+use simulation::fake_cas::FakeCas;
+use simulation::proxy::{Memory, Message, Proxy};
+use simulation::reference::ReferenceStore;
+
+use crate::detached::{Executions, KINDS};
+use crate::{SECOND, configuration};
+
+const LOCATION: (&str, &str) = ("location", "/orders/7");
+const SUM: (&str, &str) = ("x-sum", "1");
+
+fn order() -> String {
+    (0..100).map(|item| format!(r#"{{"item": {item}, "currency": "EUR", "state": "paid"}}"#)).collect()
+}
+
+fn settings(format: &str, is_sealed: bool) -> Value {
+    let mut top = json!({"store": {"redis": {"cluster": "redis", "format": format, "max_bytes": 1 << 20}}});
+    if is_sealed {
+        top["protect"] =
+            json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
+    }
+    top
+}
+
+fn worker(format: &str, is_sealed: bool) -> Proxy {
+    Proxy::with_remote_store(&Memory::default(), &configuration(&settings(format, is_sealed), &json!({})))
+}
+
+/// Sends the request with the key `k`, which must not run.
+#[track_caller]
+fn retry(proxy: &mut Proxy, store: &mut ReferenceStore) -> Message {
+    let before = proxy.executions.len();
+    let id = proxy.claim_from(store, "b");
+    proxy.pass(SECOND);
+    assert_eq!(proxy.executions.len(), before);
+    proxy.received[&id].clone()
+}
+
+fn execute(proxy: &mut Proxy, store: &mut ReferenceStore, key: &str, body: &str) {
+    let id = proxy.post(key, "b");
+    proxy.serve_from(store);
+    proxy.respond_with(id, 201, &[LOCATION], body);
+    proxy.serve_from(store);
+}
+
+fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
+    let record = store.0.values_mut().next().unwrap();
+    let RecordState::Completed { response } = &mut record.state else {
+        panic!("the record is not completed")
+    };
+    response
+}
+
+#[test]
+fn either_format_replays_what_either_format_stored() {
+    for (format, is_sealed) in [("compact", false), ("compact", true), ("hash", false), ("hash", true)] {
+        for has_trailers in [false, true] {
+            let case = format!("{format}, sealed: {is_sealed}, trailers: {has_trailers}");
+            let (mut writer, mut store) = (worker(format, is_sealed), ReferenceStore::default());
+            let id = writer.claim_from(&mut store, "b");
+            if has_trailers {
+                writer.respond_with_trailers(id, 201, &[LOCATION], order(), &[SUM]);
+            } else {
+                writer.respond_with(id, 201, &[LOCATION], order());
+            }
+            writer.serve_from(&mut store);
+            assert_eq!(writer.executions.len(), 1);
+            let stored = response_in(&mut store);
+            assert_eq!(stored.len() < order().len() / 2, format == "compact", "{case}");
+            if is_sealed {
+                let sealed = StoredResponse::decode(stored).unwrap();
+                assert_eq!((sealed.status, sealed.seal.is_some()), (201, true), "{case}");
+            }
+            for reader in ["compact", "hash"] {
+                let replay = retry(&mut worker(reader, is_sealed), &mut store);
+                assert_eq!((replay.status, replay.line(LOCATION.0)), (201, Some(LOCATION.1)), "{case}");
+                assert_eq!(replay.trailer(SUM.0), has_trailers.then_some(SUM.1), "{case}");
+                assert_eq!(replay.body, order().as_bytes(), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_allowed() {
+    let damages: [fn(&mut Vec<u8>); 7] = [
+        |stored| stored.truncate(5),
+        |stored| stored.truncate(stored.len() - 1),
+        |stored| stored.push(0),
+        |stored| stored[1] = 1,
+        |stored| stored[2] ^= 1,
+        |stored| stored[4] ^= 1,
+        |stored| stored[4..8].fill(0xff),
+    ];
+    for (number, damage) in damages.iter().enumerate() {
+        let mut whole = configuration(&settings("compact", false), &json!({}));
+        whole["on_store_error"] = json!("allow");
+        let (mut proxy, mut store) =
+            (Proxy::with_remote_store(&Memory::default(), &whole), ReferenceStore::default());
+        execute(&mut proxy, &mut store, "k", &order());
+        assert_eq!(response_in(&mut store)[0], 3);
+        damage(response_in(&mut store));
+        assert_eq!((retry(&mut proxy, &mut store).status, proxy.executions.len()), (503, 1), "{number}");
+    }
+}
+
+#[test]
+fn max_bytes_counts_what_is_stored() {
+    for (format, has_room) in [("compact", true), ("hash", false)] {
+        let (mut proxy, mut store) = (worker(format, false), ReferenceStore::default());
+        (0..20).for_each(|key| execute(&mut proxy, &mut store, &key.to_string(), &"x".repeat(60_000)));
+        assert_eq!(
+            (proxy.count(Counter::Tombstones) == 0, proxy.executions.len()),
+            (has_room, 20),
+            "{format}"
+        );
+    }
+}
+
+/// The response and its write don't fit the reservation together, so the client gets the body out of the write.
+#[test]
+fn the_first_client_of_a_detached_execution_gets_the_inflated_body() {
+    let body = [vec![b'x'; 100_000], Rng::new(1).bytes(100_000)].concat();
+    for (kind, is_sealed) in KINDS.into_iter().zip([false, true]) {
+        let whole =
+            kind.configuration(&settings("compact", is_sealed), &json!({"max_response_body_bytes": 210_000}));
+        let (mut proxy, mut store) =
+            (Proxy::with_remote_store(&Memory::default(), &whole), ReferenceStore::default());
+        let first = proxy.claim_from(&mut store, "b");
+        proxy.finish_execution("201", &body);
+        proxy.serve_from(&mut store);
+        assert!(response_in(&mut store).len() < 110_000);
+        assert!(proxy.received[&first].body == body && retry(&mut proxy, &mut store).body == body);
+        assert_eq!((proxy.runs(), proxy.gauge(Gauge::DetachedBytes)), (1, 0));
+    }
+}
+
+#[test]
+fn a_spilled_write_is_replayed_by_the_next_worker() {
+    let (mut old, mut store) = (worker("compact", false), ReferenceStore::default());
+    let id = old.claim_from(&mut store, "b");
+    old.respond_with(id, 201, &[LOCATION], order());
+    let write = old.next_request().unwrap();
+    old.answer(write.ticket, Answer::NotSent);
+    old.end();
+    assert_eq!((old.count(Counter::OutboxSpilled), old.executions.len()), (1, 1));
+    let mut new = old.another();
+    new.pass(SECOND);
+    new.serve_from(&mut store);
+    assert_eq!(retry(&mut new, &mut store).body, order().as_bytes());
+}
+
+fn claim_ref(byte: u8) -> ClaimRef {
+    ClaimRef {
+        key: StoreKey::from_bytes([byte; 32]),
+        owner: Owner::from_bytes([byte; 16]),
+        fingerprint: Fingerprint::from_bytes([byte; 32]),
+        attempt: 1,
+    }
+}
+
+/// Returns a response with this body, and its compressed write.
+fn completion(body: &[u8]) -> (Vec<u8>, Write) {
+    let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/7"[..])], None).unwrap();
+    encoder.push(body);
+    let response = encoder.finish();
+    let compressed = compress(response.clone());
+    assert!(compressed.len() < response.len());
+    (response, Write::Complete { response: Rc::from(compressed), record_ttl: 60 * SECOND })
+}
+
+#[test]
+fn an_embedded_store_takes_a_compressed_write() {
+    let config = SharedDataConfig {
+        namespace: None,
+        max_records: 16,
+        max_bytes: 1 << 20,
+        when_full: WhenFull::Reject,
+    };
+    let mut store = SharedDataStore::open(FakeCas::default(), "n", &config, [0; 16]).unwrap();
+    let ((response, write), now) = (completion(order().as_bytes()), Memory::default().now());
+    assert_eq!(store.write(&claim_ref(1), &write, now), Ok(WriteReply::Applied));
+    let ClaimRef { key, fingerprint, .. } = claim_ref(1);
+    let terms = ClaimTerms {
+        owner: claim_ref(2).owner,
+        fingerprint,
+        lock_ttl: SECOND,
+        record_ttl: SECOND,
+        on_abandoned: OnAbandoned::Retain,
+    };
+    let reply = store.claim(&Claim { key, terms, provenance: Rc::default() }, now);
+    assert_eq!(reply, Ok(ClaimReply::Completed { fingerprint, response }));
+}
+
+#[test]
+fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
+    let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
+    let (_, write) = completion(&[vec![b'x'; 20_000], Rng::new(1).bytes(20_000)].concat());
+    let (mut left, mut taken, now) = (Outbox::new(64 << 20), Outbox::new(64 << 20), Memory::default().now());
+    for byte in 0..100 {
+        left.push(claim_ref(byte), write.clone(), &config.rules[0], now, &mut |_| {});
+    }
+    taken.adopt(&left.spill(&[], 10_000, now).bytes, now, &mut |_| {});
+    let mut with_headers = [0; 2];
+    while let Some((_, _, Write::Complete { response, .. })) = taken.take_due(now) {
+        let tombstone = StoredResponse::decode(&response).unwrap();
+        assert_eq!((tombstone.status, tombstone.body), (201, None));
+        with_headers[tombstone.headers.len()] += 1;
+    }
+    assert_eq!(with_headers, [36, 64]);
+}
