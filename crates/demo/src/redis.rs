@@ -60,7 +60,7 @@ async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
     story.count(&slow, 1, Vec::new());
     let keys = redis.ask(&["KEYS", "idem:*"]).await;
     let record = keys.lines().find(|key| !before.contains(key)).expect("the record of the claim");
-    show_record(story, redis, record, "in_flight", "1").await;
+    show_record(story, redis, record, "in_flight", "1");
 
     let second = story.play_after(B, &slow, (409, "in-flight"), 2).await;
     let requests = story.service.origin().requests();
@@ -71,24 +71,21 @@ async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
         .page
         .verdict(&format!("the service received x-idempotency-attempt: {attempt}"), difference.as_slice());
     story.play(B, &slow, Replayed(&second), 2).await;
-    show_record(story, redis, record, "completed", "2").await;
+    show_record(story, redis, record, "completed", "2");
     story.page.event("Envoy A is started again; it knows only what Redis holds");
     envoy_a.restart().await;
     story.envoys[A] = Proxy::from(&*envoy_a);
     story.play(A, &slow, Replayed(&second), 2).await;
 }
 
-/// Shows a record as `redis-cli` does, and that neither the key nor the caller is in it.
-async fn show_record(story: &mut Story, redis: &Redis, record: &str, state: &str, attempt: &str) {
-    println!("    redis> HGETALL {record}");
-    let names = redis.ask(&["HKEYS", record]).await;
-    let mut names: Vec<&str> = names.lines().collect();
-    names.sort_unstable();
+/// Shows the fields of a record, and that neither the key nor the caller is in it.
+fn show_record(story: &mut Story, redis: &Redis, record: &str, state: &str, attempt: &str) {
+    println!("    record {record}");
     let mut fields = Vec::new();
-    for name in names {
-        let value = match name {
-            "response" => format!("({} bytes)", redis.ask(&["HSTRLEN", record, name]).await),
-            _ => redis.ask(&["HGET", record, name]).await,
+    for (name, value) in redis.blocking().fields(record) {
+        let value = match name.as_str() {
+            "response" => format!("({} bytes)", value.len()),
+            _ => String::from_utf8_lossy(&value).into_owned(),
         };
         println!("             {name:<19} {value}");
         fields.push((name, value));

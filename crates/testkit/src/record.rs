@@ -1,9 +1,10 @@
-//! Builds store operations and uses them to create records in Redis.
+//! Builds store operations and uses them to create records in Redis, and reads records back.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use idempotency::config::OnAbandoned;
+use idempotency::config::{OnAbandoned, RecordFormat};
 use idempotency::http::headers::Attributes;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::{ClaimTerms, Owner, Reason};
@@ -12,13 +13,15 @@ use idempotency::request::key::StoreKey;
 use idempotency::store::redis::operation::{read_claim, read_write};
 use idempotency::store::redis::resp::{Value, decode, encode_command};
 use idempotency::store::redis::script::Call;
-use idempotency::store::redis::{Fault, Operation, SCRIPTS};
+use idempotency::store::redis::{Fault, Operation, SCRIPTS, compact};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
 use crate::redis::RedisServer;
+use crate::redis_store::compact::encode;
 use crate::wait::{PATIENCE, wait_until};
 
 pub const PREFIX: &str = "idem:";
+pub const FORMATS: [RecordFormat; 2] = [RecordFormat::Hash, RecordFormat::Compact];
 pub const LEASE: Duration = Duration::from_secs(60);
 pub const LIFE: Duration = Duration::from_secs(3_600);
 
@@ -84,12 +87,66 @@ pub fn failure() -> Write {
 }
 
 impl RedisServer {
-    /// Returns a comparable snapshot of a record, independent of field order.
+    #[must_use]
+    pub fn writing(mut self, format: RecordFormat) -> Self {
+        self.format = format;
+        self
+    }
+
+    /// Starts one server for each format, one after the other.
+    pub fn of_each_format() -> impl Iterator<Item = Self> {
+        FORMATS.into_iter().map(|format| {
+            println!("format: {format:?}");
+            Self::start().writing(format)
+        })
+    }
+
+    /// The fields of a record in either format; none if it is absent. A foreign string is the one field `string`.
+    pub fn fields(&self, key: &str) -> BTreeMap<String, Vec<u8>> {
+        match self.value(&["HGETALL", key]) {
+            Err(error) if error.code() == Some("WRONGTYPE") => {
+                let Some(value) = self.value::<Option<Vec<u8>>>(&["GET", key]).unwrap() else {
+                    return BTreeMap::new();
+                };
+                let fields = compact::fields(&value).unwrap_or_else(|| vec![("string", value)]);
+                fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+            }
+            hash => hash.unwrap(),
+        }
+    }
+
+    /// One field as text; empty if it is absent.
+    pub fn field(&self, key: &str, name: &str) -> String {
+        String::from_utf8_lossy(&self.fields(key).remove(name).unwrap_or_default()).into_owned()
+    }
+
+    /// Returns a comparable snapshot of a record.
     pub fn record(&self, key: &str) -> String {
-        let all = self.command(&["HGETALL", key]);
-        let mut lines: Vec<&str> = all.lines().collect();
-        lines.sort_unstable();
-        lines.join("\n")
+        let line = |(name, value): (String, Vec<u8>)| format!("{name} {}\n", value.escape_ascii());
+        self.fields(key).into_iter().map(line).collect()
+    }
+
+    /// Sets fields of a record, as HSET does. The record keeps its format and its expiry.
+    ///
+    /// A compact record is read and then written, so nobody else may write it meanwhile.
+    pub fn set_fields(&self, key: &str, changes: &[(&str, &str)]) {
+        let mut command = redis::Cmd::new();
+        if self.command(&["TYPE", key]) == "string" {
+            let found = self.fields(key);
+            let kept = found.iter().map(|(name, value)| (name.as_str(), value.clone()));
+            let fields: Vec<_> =
+                kept.chain(changes.iter().map(|(name, value)| (*name, value.as_bytes().to_vec()))).collect();
+            command.arg("SET").arg(key).arg(encode(&fields)).arg("KEEPTTL");
+        } else {
+            command.arg("HSET").arg(key).arg(changes);
+        }
+        let reply = self.call(&command.get_packed_command());
+        assert!(!reply.starts_with(b"-"), "{}", reply.escape_ascii());
+    }
+
+    /// Makes a record in flight an abandoned one.
+    pub fn end_lease(&self, key: &str) {
+        self.set_fields(key, &[("lease_until", "1")]);
     }
 
     fn operate<T>(&self, operation: &Operation, read: fn(&[Value<'_>]) -> T) -> T {
@@ -123,7 +180,7 @@ impl RedisServer {
             let time = self.command(&["TIME"]);
             let (seconds, micros) = time.split_once('\n').unwrap();
             let now = seconds.parse::<u64>().unwrap() * 1000 + micros.parse::<u64>().unwrap() / 1000;
-            let until: u64 = self.command(&["HGET", &name, "lease_until"]).parse().unwrap();
+            let until: u64 = self.field(&name, "lease_until").parse().unwrap();
             (now > until).then_some(())
         });
         name

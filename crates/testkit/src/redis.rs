@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use idempotency::config::RecordFormat;
 use redis::{
     Client, Cmd, ConnectionLike as _, IntoConnectionInfo as _, RedisConnectionInfo, RedisResult, Value,
 };
@@ -20,6 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A `redis-server` with a blocking interface, killed on drop. Persistence is off by default.
 pub struct RedisServer {
+    /// The format of the records that the methods in [`crate::record`] create.
+    pub format: RecordFormat,
     process: Process,
     port: Port,
     arguments: Vec<String>,
@@ -39,7 +42,7 @@ impl RedisServer {
     fn start_owned(arguments: Vec<String>) -> RedisServer {
         let (port, directory) = (Port::new(), tempfile::tempdir().expect("a temporary directory"));
         let process = serve(directory.path().to_owned(), port.addr(), &arguments);
-        RedisServer { process, port, arguments, directory }
+        RedisServer { format: RecordFormat::Hash, process, port, arguments, directory }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -63,6 +66,11 @@ impl RedisServer {
     /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub fn command(&self, argv: &[&str]) -> String {
         command(self.addr(), argv)
+    }
+
+    /// Runs a command and returns the reply with its bytes unchanged.
+    pub(crate) fn value<T: redis::FromRedisValue>(&self, argv: &[&str]) -> RedisResult<T> {
+        Ok(redis::from_redis_value(query(self.addr(), argv, PATIENCE)?.extract_error()?)?)
     }
 
     /// Sends SIGKILL.
