@@ -4,18 +4,21 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
+use idempotency::config::RecordFormat;
 use idempotency::record::Owner;
+use idempotency::record::compression::compress;
 use idempotency::record::encryption::Protection;
 use idempotency::store::ClaimRef;
+use idempotency::store::redis::compact::MAX_NOTE_BYTES;
 use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
 use redis::Value;
 use serde_json::json;
 
 use super::batch::Keys;
 use super::list::table;
-use super::record::{self, Found, State};
+use super::record::{DENIED, Found, State};
 use super::session::{Node, Session, describe};
-use super::{seal, show};
+use super::{fetch, seal, show};
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -24,6 +27,10 @@ use crate::progress::Progress;
 const FENCE: &str = include_str!("scripts/fence.lua");
 const FORGET: &str = include_str!("scripts/forget.lua");
 const RESOLVE: &str = include_str!("scripts/resolve.lua");
+
+const COMPACT_RIGHTS: &str = "to change a compact record, the user needs the rights +getrange +strlen +set";
+/// How versions of Redis say that an ACL refused a script's command.
+const DENIALS: [&str; 2] = ["can't run this command", "no permissions"];
 
 /// Options that all changes share.
 #[derive(Debug, clap::Args)]
@@ -140,9 +147,12 @@ pub fn run(
 
 /// Reads a record and checks that it can be changed.
 fn read(args: &Args, job: &Job<'_>, key: &str, session: &mut Session<'_>) -> Result<Found, Failure> {
-    let Some(found) = record::read_one(session.node_of(key)?, key)? else {
+    let Some(found) = fetch::read_one(session.node_of(key)?, key)? else {
         return Err(Failure::findings(format!("{key}: no record")));
     };
+    if found.is_denied() {
+        return Err(Failure::refused(format!("{key}: unreadable: {DENIED}. Nothing was changed")));
+    }
     if args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {
         return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
     }
@@ -186,7 +196,12 @@ fn apply(node: &mut Node, found: &Found, change: &Change<'_>, args: &Args) -> Re
         let owner = new_owner()?;
         let (key, fingerprint) = seal::identity(found)?;
         let claim_ref = ClaimRef { key, owner: Owner::from_bytes(owner), fingerprint, attempt: 0 };
-        let response = protection.seal(&claim_ref, response.to_vec(), Timestamp::default());
+        // Filters that can't inflate a response still read hashes.
+        let response = match found.form {
+            RecordFormat::Hash => response.to_vec(),
+            RecordFormat::Compact => compress(response.to_vec()),
+        };
+        let response = protection.seal(&claim_ref, response, Timestamp::default());
         let millis = u64::try_from(record_ttl.as_millis()).unwrap_or(u64::MAX);
         command
             .arg(idempotency::request::key::hex(&owner))
@@ -195,19 +210,38 @@ fn apply(node: &mut Node, found: &Found, change: &Change<'_>, args: &Args) -> Re
             .arg(found.state.words());
         command.arg(&args.by).arg(&args.note);
     }
-    let answer: Value = node.query(&command).map_err(|failure| Failure {
-        message: format!("{failure}; the change may have been made: inspect the record again"),
-        ..failure
+    let is_compact = found.form == RecordFormat::Compact;
+    let answer: Value = node.query(&command).map_err(|failure| {
+        let is_denied = DENIALS.iter().any(|words| failure.message.contains(words));
+        let rights = if is_compact && is_denied { format!("; {COMPACT_RIGHTS}") } else { String::new() };
+        let message = format!("{failure}{rights}; the change may have been made: inspect the record again");
+        Failure { message, ..failure }
     })?;
     let why = match word(&answer) {
         Some(b"applied") => return Ok(()),
         Some(b"changed") => "the record is no longer the one that was shown",
         Some(b"gone") => "the record is gone",
         Some(b"alive") => "its lease was renewed, the request is executing",
+        Some(b"too_long") => {
+            return Err(Failure::usage(format!(
+                "--by and --note: a compact record holds {MAX_NOTE_BYTES} bytes of them together. Nothing was changed"
+            )));
+        }
+        // A script calls a record unreadable if it may not read it, too.
+        Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
+            return Err(Failure::store(format!(
+                "Redis at {}: {COMPACT_RIGHTS}. Nothing was changed",
+                node.name()
+            )));
+        }
         Some(b"unreadable") => "the record is unreadable",
         Some(_) | None => return Err(Failure::store(format!("{}: {}", node.name(), describe(&answer)))),
     };
     Err(Failure::changed(format!("changed meanwhile: {why}. Nothing was changed")))
+}
+
+fn is_readable(node: &mut Node, key: &str) -> Result<bool, Failure> {
+    Ok(fetch::read_one(node, key)?.is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
 }
 
 fn word(answer: &Value) -> Option<&[u8]> {

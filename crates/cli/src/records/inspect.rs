@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::session::Session;
-use super::{record, seal, session, show, target};
+use super::{fetch, seal, session, show, target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -29,7 +29,7 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let keys = if args.reveal { Some(seal::keys(args.target.settings()?.as_ref())?) } else { None };
     let redis_key = args.target.key(&args.session)?;
-    let found = record::read_one(Session::open(&args.session)?.node_of(&redis_key)?, &redis_key)?;
+    let found = fetch::read_one(Session::open(&args.session)?.node_of(&redis_key)?, &redis_key)?;
     let Some(mut found) = found else {
         if output.json {
             output.print_json(&json!({ "redis_key": redis_key, "state": "absent" }));

@@ -103,7 +103,9 @@ fn parse_reason(word: &str) -> Result<&'static str, String> {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let prefix = args.prefix()?;
     let (mut found, mut groups, mut listed, mut unreadable) = (Vec::new(), Groups::new(), 0_usize, 0_usize);
+    let mut denied = 0_usize;
     let scanned = scan::scan(Session::open(&args.session)?, &prefix, |record| {
+        denied += usize::from(record.is_denied());
         unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if !args.wants(&record) {
             return;
@@ -122,6 +124,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             args.order(&mut found);
         }
     })?;
+    if denied > 0 {
+        eprintln!(
+            "warning: {denied} may be compact records, which the user needs the right +getrange to read"
+        );
+    }
     args.order(&mut found);
     let left_out = listed.saturating_sub(found.len());
     if args.object {

@@ -6,6 +6,7 @@
 mod answer;
 mod batch;
 mod change;
+mod fetch;
 mod grpc_answer;
 mod record;
 mod response;

@@ -1,36 +1,17 @@
-//! Reads records from Redis. It accepts the same records as the filter's scripts.
+//! Interprets a record's fields. It accepts the same records as the filter's scripts.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use idempotency::config::RecordFormat;
 use idempotency::record::Reason;
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
-use redis::{RedisError, Value};
 
-use super::session::{Node, has_moved};
-use crate::exit::Failure;
-
-/// The supported record format. It must match `record.lua`.
+/// The supported format of a hash. It must match `record.lua`.
 const FORMAT: &str = "1";
 
-const FIELDS: [&str; 17] = [
-    "v",
-    "state",
-    "owner",
-    "attempt",
-    "lease_until",
-    "created",
-    "reason",
-    "fingerprint",
-    "fingerprint_version",
-    "resolved_at",
-    "resolved_from",
-    "resolved_by",
-    "resolved_note",
-    "rule",
-    "trace",
-    "request",
-    "response_until",
-];
+/// Why a string is unreadable for a user who may read only hashes.
+pub const DENIED: &str = "it is not a hash, and the user needs the right +getrange to read compact records";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
@@ -83,6 +64,7 @@ impl State {
 #[derive(Debug, Clone)]
 pub struct Found {
     pub redis_key: String,
+    pub form: RecordFormat,
     pub state: State,
     /// The version of its format; empty if absent.
     pub format: String,
@@ -118,101 +100,38 @@ pub struct Resolved {
     pub note: String,
 }
 
-/// Reads one record, including its response.
-pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Failure> {
-    let mut read = read(node, &[redis_key.to_owned()], true)?;
-    if read.moved > 0 {
-        return Err(Failure::store(format!(
-            "Redis at {}: the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again",
-            node.name()
-        )));
-    }
-    Ok(read.found.pop())
+/// What Redis holds under a key.
+pub struct Stored {
+    pub form: RecordFormat,
+    /// By their names in a hash. `response` is among them only if it was requested.
+    pub fields: BTreeMap<&'static str, Vec<u8>>,
+    pub has_response: bool,
 }
 
-pub struct Read {
-    pub found: Vec<Found>,
-    /// Keys that had moved to another server.
-    pub moved: usize,
+impl Found {
+    /// A key whose value has no fields to show.
+    pub fn unreadable(key: &str, why: &str, expires_in: Option<Duration>) -> Self {
+        let nothing = Stored { form: RecordFormat::Hash, fields: BTreeMap::new(), has_response: false };
+        Self { state: State::Unreadable { why: why.to_owned() }, ..interpret(key, nothing, expires_in, 0) }
+    }
+
+    /// Whether the user's rights hide this record.
+    pub fn is_denied(&self) -> bool {
+        matches!(&self.state, State::Unreadable { why } if why == DENIED)
+    }
 }
 
-/// Reads the records under `keys` in one round trip, skipping missing ones.
-pub fn read(node: &mut Node, keys: &[String], with_response: bool) -> Result<Read, Failure> {
-    let mut commands = redis::pipe();
-    for key in keys {
-        let command = commands.cmd("HMGET").arg(key).arg(&FIELDS);
-        if with_response {
-            command.arg("response");
-        }
-        commands.cmd("HEXISTS").arg(key).arg("response").cmd("PTTL").arg(key);
-    }
-    commands.cmd("TIME");
-    let mut answers = node.query_each(&mut commands)?.into_iter();
-    let mut read = Read { found: Vec::new(), moved: 0 };
-    let mut unread = Vec::new();
-    for key in keys {
-        let (Some(fields), Some(has_response), Some(left)) = (answers.next(), answers.next(), answers.next())
-        else {
-            return Err(Failure::store(format!("Redis at {}: answers are missing", node.name())));
-        };
-        unread.push((key, fields, has_response, left));
-    }
-    let now = answers
-        .next()
-        .and_then(Result::ok)
-        .and_then(|time| redis::from_redis_value::<(u64, u64)>(time).ok())
-        .map(|(seconds, micros)| seconds.saturating_mul(1000).saturating_add(micros / 1000))
-        .ok_or_else(|| Failure::store(format!("Redis at {} gave no valid reply to TIME", node.name())))?;
-    for (key, fields, has_response, left) in unread {
-        let fields = match fields {
-            Ok(Value::Array(fields)) => fields,
-            Err(error) if error.code() == Some("WRONGTYPE") => {
-                let state = State::Unreadable { why: "it is not a hash".to_owned() };
-                read.found.push(Found { state, ..interpret(key, Vec::new(), false, expiry(left.ok()), 0) });
-                continue;
-            }
-            Err(error) if has_moved(&error) => {
-                read.moved = read.moved.saturating_add(1);
-                continue;
-            }
-            Err(error) => return Err(node.failure(&error)),
-            Ok(_) => return Err(Failure::store(format!("Redis at {}: unexpected answer", node.name()))),
-        };
-        let left = left.map_err(|error: RedisError| node.failure(&error))?;
-        if matches!(left, Value::Int(-2)) {
-            continue;
-        }
-        let has_response = matches!(has_response, Ok(Value::Int(1)));
-        read.found.push(interpret(key, fields, has_response, expiry(Some(left)), now));
-    }
-    Ok(read)
-}
-
-fn expiry(left: Option<Value>) -> Option<Duration> {
-    let Some(Value::Int(millis)) = left else { return None };
-    u64::try_from(millis).ok().map(Duration::from_millis)
-}
-
-fn interpret(
-    key: &str,
-    fields: Vec<Value>,
-    has_response: bool,
-    expires_in: Option<Duration>,
-    now: u64,
-) -> Found {
-    let mut fields = fields.into_iter().map(|field| {
-        let Value::BulkString(bytes) = field else { return None };
-        Some(bytes)
-    });
-    let mut next = || fields.next().flatten();
-    let mut text = || next().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let (format, state, owner, attempt) = (text(), text(), text(), text());
-    let (lease_until, created, reason) = (text(), text(), text());
-    let (fingerprint, fingerprint_version, resolved_at) = (text(), text(), text());
-    let mut word = || text().unwrap_or_default();
-    let (from, by, note) = (word(), word(), word());
-    let (rule, trace, request) = (word(), word(), word());
-    let response_until = text();
+pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u64) -> Found {
+    let Stored { form, mut fields, has_response } = stored;
+    let response = fields.remove("response");
+    let text = |name: &str| fields.get(name).map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    let (format, state, owner, attempt) = (text("v"), text("state"), text("owner"), text("attempt"));
+    let (lease_until, created, reason) = (text("lease_until"), text("created"), text("reason"));
+    let (fingerprint, fingerprint_version) = (text("fingerprint"), text("fingerprint_version"));
+    let (resolved_at, response_until) = (text("resolved_at"), text("response_until"));
+    let word = |name: &str| text(name).unwrap_or_default();
+    let (from, by, note) = (word("resolved_from"), word("resolved_by"), word("resolved_note"));
+    let (rule, trace, request) = (word("rule"), word("trace"), word("request"));
     let number = |text: &Option<String>| text.as_deref().and_then(|text| text.parse::<u64>().ok());
     let reason = reason.and_then(|word| Reason::ALL.into_iter().find(|reason| reason.as_str() == word));
     let is_hash =
@@ -220,7 +139,7 @@ fn interpret(
     let unreadable = |why: &str| State::Unreadable { why: why.to_owned() };
     let state = if format.is_none() {
         unreadable("another program wrote this hash")
-    } else if format.as_deref() != Some(FORMAT) {
+    } else if form == RecordFormat::Hash && format.as_deref() != Some(FORMAT) {
         State::Unreadable { why: format!("its format is not {FORMAT}") }
     } else if fingerprint_version != Some(FINGERPRINT_VERSION.to_string()) {
         State::Unreadable { why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}") }
@@ -248,6 +167,7 @@ fn interpret(
         .map(|until| Duration::from_millis(until.saturating_sub(now)));
     Found {
         redis_key: key.to_owned(),
+        form,
         state,
         format: format.unwrap_or_default(),
         fingerprint_version: fingerprint_version.unwrap_or_default(),
@@ -262,6 +182,6 @@ fn interpret(
         trace,
         request,
         response_pending,
-        response: next(),
+        response,
     }
 }

@@ -10,9 +10,9 @@ use serde_json::json;
 use super::answer::{self, Answer};
 use super::batch::Keys;
 use super::change::{self, Change, Job};
-use super::record::{self, Found, State};
+use super::record::{Found, State};
 use super::session::Session;
-use super::{seal, session, show, target};
+use super::{fetch, seal, session, show, target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -129,7 +129,7 @@ fn rule_of_records<'a>(
 ) -> Result<&'a Rc<Rule>, Failure> {
     let mut names = BTreeSet::new();
     for key in &keys.keys {
-        names.extend(record::read_one(session.node_of(key)?, key)?.map(|found| found.rule));
+        names.extend(fetch::read_one(session.node_of(key)?, key)?.map(|found| found.rule));
     }
     let why = match (names.pop_first(), names.is_empty()) {
         (None, _) => return Err(Failure::findings(format!("{}: no record", keys.keys.join(", ")))),

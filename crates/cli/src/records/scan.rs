@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use super::record::{self, Found};
+use super::fetch;
+use super::record::Found;
 use super::session::Session;
 use crate::exit::Failure;
 use crate::progress::Progress;
@@ -67,7 +68,7 @@ fn scan_where(
                 .filter(|key| is_record_key(key) && is_wanted(key) && seen.insert(key.clone()))
                 .collect();
             if !keys.is_empty() {
-                let read = record::read(node, &keys, false)?;
+                let read = fetch::read(node, &keys, false)?;
                 scanned.moved = scanned.moved.saturating_add(read.moved);
                 scanned.records = scanned.records.saturating_add(read.found.len());
                 read.found.into_iter().for_each(&mut take);

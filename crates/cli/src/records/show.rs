@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use idempotency::record::codec::StoredResponse;
+use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
 use serde_json::{Value, json};
 
@@ -91,7 +91,8 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
         }
     }
     if let Some(response) = &found.response {
-        match StoredResponse::decode(response) {
+        let inflated = inflated(response);
+        match show_response::decode(&inflated) {
             Ok(response) if let Some(left) = found.response_pending => {
                 let (status, left) = (response.status, span(left));
                 line(

@@ -1,6 +1,9 @@
 //! Formats a stored response as text or JSON. The body is shown only on request.
 
-use idempotency::record::codec::StoredResponse;
+use std::borrow::Cow;
+
+use idempotency::record::codec::{DecodeError, StoredResponse};
+use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
 use idempotency::request::grpc::Message;
 use idempotency::request::key::hex;
@@ -26,9 +29,17 @@ fn messages<'a>(response: &StoredResponse<'a>) -> Option<Vec<Message<'a>>> {
     grpc::messages(response.body.filter(|_| field(response, "content-type").is_some_and(grpc::is_grpc))?)
 }
 
-pub fn to_json(encoded: &[u8], show_body: bool) -> Value {
-    let format = encoded.first();
-    let response = match StoredResponse::decode(encoded) {
+/// Decodes the result of [`inflated`].
+pub fn decode<'a>(
+    inflated: &'a Result<Cow<'_, [u8]>, DecodeError>,
+) -> Result<StoredResponse<'a>, DecodeError> {
+    StoredResponse::decode(inflated.as_ref().map_err(|error| *error)?)
+}
+
+pub fn to_json(stored: &[u8], show_body: bool) -> Value {
+    let inflated = inflated(stored);
+    let format = inflated.as_deref().unwrap_or(stored).first();
+    let response = match decode(&inflated) {
         Ok(response) => response,
         Err(error) => return json!({ "format": format, "error": error.to_string() }),
     };

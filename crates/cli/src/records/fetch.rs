@@ -1,0 +1,193 @@
+//! Fetches records from Redis: each key as a hash, and then those that are none as compact records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use idempotency::config::RecordFormat;
+use idempotency::store::redis::compact;
+use redis::{Pipeline, RedisResult, Value};
+
+use super::record::{DENIED, Found, Stored, interpret};
+use super::session::{Node, has_moved};
+use crate::exit::Failure;
+
+const FIELDS: [&str; 17] = [
+    "v",
+    "state",
+    "owner",
+    "attempt",
+    "lease_until",
+    "created",
+    "reason",
+    "fingerprint",
+    "fingerprint_version",
+    "resolved_at",
+    "resolved_from",
+    "resolved_by",
+    "resolved_note",
+    "rule",
+    "trace",
+    "request",
+    "response_until",
+];
+
+const FOREIGN: &str = "it is not a hash, nor a compact record of this version";
+
+/// Reads one record, including its response.
+pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Failure> {
+    let mut read = read(node, &[redis_key.to_owned()], true)?;
+    if read.moved > 0 {
+        return Err(Failure::store(format!(
+            "Redis at {}: the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again",
+            node.name()
+        )));
+    }
+    Ok(read.found.pop())
+}
+
+#[derive(Default)]
+pub struct Read {
+    pub found: Vec<Found>,
+    /// Keys that had moved to another server.
+    pub moved: usize,
+}
+
+/// Reads the records under `keys`, skipping missing ones. It takes one round trip, and a second if some are not hashes.
+pub fn read(node: &mut Node, keys: &[String], with_response: bool) -> Result<Read, Failure> {
+    let mut read = Read::default();
+    let others = read.hashes(node, keys, with_response)?;
+    if !others.is_empty() {
+        read.strings(node, &others, with_response)?;
+    }
+    Ok(read)
+}
+
+impl Read {
+    /// Returns the keys that hold something else.
+    fn hashes<'a>(
+        &mut self,
+        node: &mut Node,
+        keys: &'a [String],
+        with_response: bool,
+    ) -> Result<Vec<&'a str>, Failure> {
+        let names: Vec<&str> = FIELDS.into_iter().chain(with_response.then_some("response")).collect();
+        let mut commands = redis::pipe();
+        for key in keys {
+            commands.cmd("HMGET").arg(key).arg(&names);
+            commands.cmd("HEXISTS").arg(key).arg("response").cmd("PTTL").arg(key);
+        }
+        let (answers, now) = ask(node, commands, keys.len())?;
+        let mut others = Vec::new();
+        for (key, [values, has_response, left]) in keys.iter().zip(answers) {
+            match values {
+                Ok(Value::Array(values)) => {
+                    let present = |(name, value)| Some((name, bytes(value)?));
+                    let fields = names.iter().copied().zip(values).filter_map(present).collect();
+                    let has_response = matches!(has_response, Ok(Value::Int(1)));
+                    self.add(
+                        node,
+                        key,
+                        Ok(Stored { form: RecordFormat::Hash, fields, has_response }),
+                        left,
+                        now,
+                    )?;
+                }
+                Err(error) if error.code() == Some("WRONGTYPE") => others.push(key.as_str()),
+                other => self.skip_if_moved(node, other)?,
+            }
+        }
+        Ok(others)
+    }
+
+    fn strings(&mut self, node: &mut Node, keys: &[&str], with_response: bool) -> Result<(), Failure> {
+        let last = if with_response { -1 } else { compact::HEAD_BYTES as i64 - 1 };
+        let mut commands = redis::pipe();
+        for key in keys {
+            commands.cmd("GETRANGE").arg(key).arg(0).arg(last).cmd("PTTL").arg(key);
+        }
+        let (answers, now) = ask(node, commands, keys.len())?;
+        for (key, [value, left]) in keys.iter().zip(answers) {
+            let stored = match value {
+                Ok(Value::BulkString(value)) => unpack(&value, with_response).ok_or(FOREIGN),
+                Err(error) if error.code() == Some("WRONGTYPE") => Err(FOREIGN),
+                // Not a failure: the hashes beside it can still be listed.
+                Err(error) if error.code() == Some("NOPERM") => Err(DENIED),
+                other => {
+                    self.skip_if_moved(node, other)?;
+                    continue;
+                }
+            };
+            self.add(node, key, stored, left, now)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a record, or the reason why it is unreadable. `left` is the answer to PTTL.
+    fn add(
+        &mut self,
+        node: &Node,
+        key: &str,
+        stored: Result<Stored, &str>,
+        left: RedisResult<Value>,
+        now: u64,
+    ) -> Result<(), Failure> {
+        let expires_in = match left {
+            Ok(Value::Int(-2)) => return Ok(()),
+            Ok(Value::Int(millis)) => u64::try_from(millis).ok().map(Duration::from_millis),
+            other => return self.skip_if_moved(node, other),
+        };
+        self.found.push(match stored {
+            Ok(stored) => interpret(key, stored, expires_in, now),
+            Err(why) => Found::unreadable(key, why, expires_in),
+        });
+        Ok(())
+    }
+
+    /// Counts a redirection, and fails on any other answer.
+    fn skip_if_moved(&mut self, node: &Node, answer: RedisResult<Value>) -> Result<(), Failure> {
+        match answer {
+            Err(error) if has_moved(&error) => {
+                self.moved = self.moved.saturating_add(1);
+                Ok(())
+            }
+            Err(error) => Err(node.failure(&error)),
+            Ok(_) => Err(Failure::store(format!("Redis at {}: unexpected answer", node.name()))),
+        }
+    }
+}
+
+/// Reads a whole compact record, or only its head.
+fn unpack(value: &[u8], is_whole: bool) -> Option<Stored> {
+    let fields = if is_whole { compact::fields(value) } else { compact::head_fields(value) }?;
+    let fields: BTreeMap<_, _> = fields.into_iter().collect();
+    // The layout gives every completed record a response.
+    Some(Stored { form: RecordFormat::Compact, has_response: true, fields })
+}
+
+fn bytes(value: Value) -> Option<Vec<u8>> {
+    let Value::BulkString(bytes) = value else { return None };
+    Some(bytes)
+}
+
+/// The answers to the `N` commands for one key.
+type Answers<const N: usize> = [RedisResult<Value>; N];
+
+/// Sends `N` commands for each of `keys` keys. Returns their answers, and the time of Redis in milliseconds.
+fn ask<const N: usize>(
+    node: &mut Node,
+    mut commands: Pipeline,
+    keys: usize,
+) -> Result<(Vec<Answers<N>>, u64), Failure> {
+    let mut answers = node.query_each(commands.cmd("TIME"))?.into_iter();
+    let next = |_| answers.by_ref().take(N).collect::<Vec<_>>().try_into().ok();
+    let by_key = (0..keys).map(next).collect::<Option<Vec<Answers<N>>>>();
+    let by_key =
+        by_key.ok_or_else(|| Failure::store(format!("Redis at {}: answers are missing", node.name())))?;
+    let now = answers
+        .next()
+        .and_then(Result::ok)
+        .and_then(|time| redis::from_redis_value::<(u64, u64)>(time).ok())
+        .map(|(seconds, micros)| seconds.saturating_mul(1000).saturating_add(micros / 1000))
+        .ok_or_else(|| Failure::store(format!("Redis at {} gave no valid reply to TIME", node.name())))?;
+    Ok((by_key, now))
+}
