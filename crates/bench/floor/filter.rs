@@ -1,12 +1,16 @@
 //! The least that a proxy-wasm filter costs: every callback that the filter takes, and nothing in them. With `--cfg holds`
 //! it also holds the request until its body is there, and the end of the response for one callback, as every filter must
 //! that looks at a body before it forwards. With `--cfg reads` it reads each part of a request and its response once.
+//! With `--cfg calls` it sends the request itself (`callout.rs`).
 
 #![no_std]
 
+#[cfg(calls)]
+mod callout;
+
 const CONTINUE: u32 = 0;
 const PAUSE: u32 = 1;
-const HELD: u32 = if cfg!(holds) { PAUSE } else { CONTINUE };
+const HELD: u32 = if cfg!(any(holds, calls)) { PAUSE } else { CONTINUE };
 const REQUEST_HEADERS: u32 = 0;
 const RESPONSE_HEADERS: u32 = 2;
 const RESPONSE_TRAILERS: u32 = 3;
@@ -31,7 +35,9 @@ unsafe extern "C" {
 }
 
 /// Where the host puts what is read. The benchmark's messages are much smaller.
-static mut READ: [u8; 65_536] = [0; 65_536];
+static mut READ: [[u8; 65_536]; 2] = [[0; 65_536]; 2];
+/// The two places alternate, because a callout needs the headers and the body at once.
+static mut PLACE: usize = 0;
 
 fn read_map(map: u32) {
     if cfg!(reads) {
@@ -57,7 +63,11 @@ extern "C" fn proxy_abi_version_0_2_1() {}
 extern "C" fn _initialize() {}
 #[unsafe(no_mangle)]
 extern "C" fn proxy_on_memory_allocate(_size: usize) -> usize {
-    (&raw mut READ).addr()
+    // SAFETY: a VM has one thread.
+    unsafe {
+        PLACE ^= 1;
+        (&raw mut READ[PLACE]).addr()
+    }
 }
 #[unsafe(no_mangle)]
 extern "C" fn proxy_on_context_create(_id: u32, _root_id: u32) {}
@@ -74,6 +84,7 @@ extern "C" fn proxy_on_request_headers(_id: u32, _lines: usize, end: bool) -> u3
     read_map(REQUEST_HEADERS);
     held_until(end)
 }
+#[cfg(not(calls))]
 #[unsafe(no_mangle)]
 extern "C" fn proxy_on_request_body(_id: u32, size: usize, end: bool) -> u32 {
     read_body(REQUEST_BODY, size);

@@ -7,6 +7,7 @@
 //! | `upstream` | the service behind it, which answers at once |
 //! | `peer` | other implementations, and how they start |
 //! | `load` | load generation and validation |
+//! | `records` | fills Redis, and checks that a response is stored |
 //! | `turns` | rounds and medians |
 //! | `section` | the sections, one file each |
 //! | `plot` | line charts as SVG |
@@ -22,6 +23,7 @@ mod envoy;
 mod load;
 mod peer;
 mod plot;
+mod records;
 mod report;
 mod section;
 mod turns;
@@ -33,6 +35,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use turns::Effort;
 
 type Error = Box<dyn StdError + Send + Sync>;
@@ -78,6 +81,9 @@ fn run() -> Fallible<()> {
         Some(names) => names.split(',').map(str::trim).collect(),
         None => section::ALL.iter().map(|(name, _)| *name).collect(),
     };
+    // Thousands of connections need more than the usual 1,024 files. Envoy and Redis inherit the limit.
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     let bench = Bench { upstream: upstream::start()?, effort, full };
     for name in names {
         let known = section::ALL.iter().chain([&section::TRAINING]).find(|(candidate, _)| *candidate == name);

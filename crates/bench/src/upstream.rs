@@ -1,5 +1,5 @@
 //! The benchmark's upstream. It counts requests and returns the same 200 bytes, immediately unless a header asks for a
-//! delay. `/count` tells the number.
+//! delay. `/count` tells the number, and [`PAYMENT`] and [`ORDER`] answer with JSON.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -18,13 +18,18 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use testkit::grpc;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 
 use crate::Fallible;
 
 /// The length of each answer's body, in bytes.
 pub const ANSWER: usize = 200;
+
+/// The path of a response of 209 bytes, which hardly compresses.
+pub const PAYMENT: &str = "/payments";
+/// The path of a response of 2,859 bytes.
+pub const ORDER: &str = "/orders";
 
 /// A request with this header waits for [`release`].
 pub const HOLD: &str = "x-hold";
@@ -73,7 +78,10 @@ where
     std::thread::spawn(move || -> Fallible<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(([127, 0, 0, 1], 0).into())?;
+            // Envoy opens up to 2,000 connections at once.
+            let listener = socket.listen(4096)?;
             sender.send(listener.local_addr()?)?;
             loop {
                 let (stream, _) = listener.accept().await?;
@@ -86,11 +94,11 @@ where
 }
 
 async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    static BODY: [u8; ANSWER] = [b'a'; ANSWER];
     if request.uri().path() == "/count" {
         return Ok(Response::new(executed().to_string().into()));
     }
     EXECUTED.fetch_add(1, Ordering::SeqCst);
+    let response = response_to(request.uri().path());
     let waits = request.headers().contains_key(HOLD);
     let work = request.headers().get(WORK).and_then(|value| value.to_str().ok()?.parse().ok());
     // The service reads the whole request first, and doesn't answer a truncated one.
@@ -105,9 +113,24 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     if let Some(millis) = work {
         tokio::time::sleep(Duration::from_millis(millis)).await;
     }
-    let mut response = Response::new(Full::new(Bytes::from_static(&BODY)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     Ok(response)
+}
+
+fn response_to(path: &str) -> Response<Full<Bytes>> {
+    const JSON: &str = "application/json";
+    let (body, media_type, location): (&[u8], _, _) = match path {
+        PAYMENT => {
+            (include_bytes!("../samples/payment.json"), JSON, Some("/payments/pay_8fK2mQx7LzR4tVb9NcW1sYhD"))
+        }
+        ORDER => {
+            (include_bytes!("../samples/order.json"), JSON, Some("/orders/ord_u8jzPde0IgxLd6GncfBAepfJ"))
+        }
+        _ => (&[b'a'; ANSWER], "text/plain", None),
+    };
+    let mut response = Response::new(Full::new(Bytes::from_static(body)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response.headers_mut().extend(location.map(|location| (LOCATION, HeaderValue::from_static(location))));
+    response
 }
 
 /// Answers a gRPC call with as many bytes as any other request, and with a status in the trailers.

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use testkit::configuration::{Parts, SNIPPET};
+use testkit::envoy::Builder;
 use testkit::envoy::config::{cluster, repository};
 use testkit::merge::value_of;
 use testkit::{
-    Envoy, FilterSpec, ListenerSpec, RedisServer, Wasm, native, with_direct_link, with_execution, with_link,
+    Envoy, FilterSpec, ListenerSpec, Pace, RedisServer, Wasm, native, with_direct_link, with_execution,
+    with_link,
 };
 
 pub use self::variant::{Action, Filter, HTTP2_CLUSTER, Variant};
@@ -29,8 +31,10 @@ pub fn plugin(store: Value, rule: Value) -> Value {
     for (name, value) in rule.as_object().into_iter().flatten() {
         whole[name] = value.clone();
     }
-    if whole["execution"] == "detached" {
+    if whole["execution"] == "detached" || whole["execution"] == "detached_direct" {
         whole["execute_timeout"] = json!("20s");
+    }
+    if whole["execution"] == "detached" {
         plugin["execute_cluster"] = json!("idempotency-execute");
     }
     plugin["rules"] = json!([whole]);
@@ -44,6 +48,13 @@ pub fn embedded() -> Value {
 
 pub fn on_redis(prefix: &str) -> Value {
     through("redis-link", prefix)
+}
+
+/// A Redis store that writes compact records.
+pub fn compact(prefix: &str) -> Value {
+    let mut store = on_redis(prefix);
+    store["redis"]["format"] = json!("compact");
+    store
 }
 
 /// Configures a Redis store on `cluster`. `redis-direct` bypasses `redis_proxy`.
@@ -87,22 +98,15 @@ impl Proxy {
         variants: &[Variant],
         clusters: Vec<Value>,
     ) -> Self {
-        let many =
-            json!({"max_connections": 100_000, "max_pending_requests": 100_000, "max_requests": 100_000});
-        let mut builder = Envoy::builder()
-            .without_filter()
-            .workers(workers as usize)
-            .origin_addr(around.upstream)
-            .cluster_patch(json!({"circuit_breakers": {"thresholds": [many]}}));
-        for variant in variants {
-            builder = builder.listener(listener(variant, around.redis.addr()));
-        }
-        for cluster in clusters {
-            builder = builder.extra_cluster(cluster);
-        }
-        builder = with_execution(builder, &[forward("origin")]);
-        builder = with_direct_link(builder, "redis-direct", around.redis.addr());
-        builder = with_link(builder, around.redis.addr(), &json!({"settings": {"op_timeout": "0.5s"}}));
+        Self::launch(clusters.into_iter().fold(builder(workers, around, variants), Builder::extra_cluster))
+    }
+
+    /// Starts an Envoy whose execution listener is on a socket, as the native module needs it.
+    pub fn start_native(around: Around, variants: &[Variant]) -> Self {
+        Self::launch(builder(1, around, variants).native(true))
+    }
+
+    fn launch(builder: Builder) -> Self {
         let start = Instant::now();
         let envoy = wait(builder.start());
         Self { envoy, started_in: start.elapsed() }
@@ -115,7 +119,7 @@ impl Proxy {
             name: variant.name.to_owned(),
             against: variant.against.to_owned(),
             port: self.envoy.addr_of(variant.name).port(),
-            path: "/pay".to_owned(),
+            path: variant.path.to_owned(),
             method: variant.method,
             keys: variant.keys,
             expected: variant.expected,
@@ -131,6 +135,22 @@ impl Proxy {
     pub fn subjects(&self, variants: &[Variant]) -> Vec<Subject> {
         variants.iter().map(|variant| self.subject(variant)).collect()
     }
+}
+
+fn builder(workers: u32, around: Around, variants: &[Variant]) -> Builder {
+    let many = json!({"max_connections": 100_000, "max_pending_requests": 100_000, "max_requests": 100_000});
+    // With thousands of connections, one turn of Envoy's event loop can take most of a second.
+    let mut builder = Envoy::builder()
+        .without_filter()
+        .workers(workers as usize)
+        .origin_addr(around.upstream)
+        .cluster_patch(json!({"circuit_breakers": {"thresholds": [many]}, "connect_timeout": "10s"}));
+    for variant in variants {
+        builder = builder.listener(listener(variant, around.redis.addr()));
+    }
+    builder = with_execution(builder, &[forward("origin")]);
+    builder = with_direct_link(builder, "redis-direct", around.redis.addr());
+    with_link(builder, around.redis.addr(), &json!({"settings": {"op_timeout": Pace::PATIENT.op_timeout}}))
 }
 
 fn forward(cluster: &str) -> Value {

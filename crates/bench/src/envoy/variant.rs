@@ -43,6 +43,7 @@ pub struct Variant {
     pub filter: Filter,
     pub action: Action,
     pub method: &'static str,
+    pub path: &'static str,
     pub keys: Keys,
     pub content: Content,
     pub expected: Expected,
@@ -67,6 +68,7 @@ impl Variant {
             filter: Filter::None,
             action: Action::Forward,
             method: "POST",
+            path: "/pay",
             keys: Keys::New,
             content: Content::Text,
             expected: Expected::Executions,
@@ -82,6 +84,12 @@ impl Variant {
     /// Switches to GET requests.
     pub fn get(mut self) -> Self {
         self.method = "GET";
+        self
+    }
+
+    /// Sets the path, which chooses the service's response.
+    pub fn at(mut self, path: &'static str) -> Self {
+        self.path = path;
         self
     }
 

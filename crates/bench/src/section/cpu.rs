@@ -29,7 +29,6 @@ pub fn requests() -> [Variant; 6] {
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let [get, uncovered, first, replay, redis_first, redis_replay] = requests();
-    let detached = plugin(embedded(), json!({"execution": "detached", "record_ttl": "40s"}));
     let mut sealed = plugin(embedded(), short());
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
@@ -46,7 +45,6 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         lua.against("redis_first"),
         redis_replay,
         Variant::first("sealed_first", sealed).against("first"),
-        Variant::first("detached_first", detached).against("first"),
     ];
     for (variant, old, native) in [
         (get, "old_get", "native_get"),

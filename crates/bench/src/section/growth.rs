@@ -11,7 +11,7 @@ use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
 use crate::load::{Sample, Setting, Subject, send};
 use crate::plot::{Series, chart};
 use crate::turns::{Effort, round, take_turns};
-use crate::{Bench, Fallible, RUNTIME, upstream, wait};
+use crate::{Bench, Fallible, RUNTIME, records, upstream, wait};
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let variants = [
@@ -110,21 +110,17 @@ fn with_records(bench: &Bench, subjects: &[Subject; 2]) -> Fallible<Value> {
 
 /// Fills Redis with server-side copies of one record.
 fn with_records_on_redis(bench: &Bench, redis: &RedisServer, subjects: &[Subject; 2]) -> Fallible<Value> {
-    const COPY: &str = "local keys = redis.call('SCAN', '0', 'MATCH', 'bench:*', 'COUNT', '1000')[2] \
-        local bytes = redis.call('DUMP', keys[1]) \
-        for i = 1, tonumber(ARGV[2]) do redis.call('RESTORE', 'bench:copy-' .. ARGV[1] .. '-' .. i, 3600000, bytes) end \
-        return redis.call('DBSIZE')";
     send(subjects[0].port, &subjects[0].request("to-be-copied", Setting::USUAL.body))?;
-    let size_now = || -> Fallible<u64> { Ok(redis.command(&["DBSIZE"]).parse()?) };
     let mut points = Vec::new();
-    let mut copies = 0;
     for size in [1_000, 10_000, 100_000, 1_000_000] {
-        while size_now()? < size {
-            copies += 1;
-            let missing = (size - size_now()?).min(10_000);
-            redis.command(&["EVAL", COPY, "0", &copies.to_string(), &missing.to_string()]);
-        }
-        points.push(point(bench, subjects, size_now()?, Setting::USUAL, bench.effort.rounds.min(3))?);
+        records::fill(redis, size)?;
+        points.push(point(
+            bench,
+            subjects,
+            records::count(redis)?,
+            Setting::USUAL,
+            bench.effort.rounds.min(3),
+        )?);
     }
     draw("records-redis", "Throughput against stored records, Redis", "records", &points, false)?;
     Ok(describe(&points))

@@ -1,11 +1,10 @@
-//! Memory per worker and per record, start-up time, size of the module.
+//! Memory per worker and per embedded record, start-up time, size of the module.
 
 use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use testkit::process::cpu_time;
 use testkit::{RedisServer, Wasm};
 
 use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
@@ -25,7 +24,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     println!("  the module is {module} B");
 
     let (mut starts, mut workers) = (json!({}), json!({}));
-    for variant in [Variant::plain(), first.clone(), redis_first.clone()] {
+    for variant in [Variant::plain(), first.clone(), redis_first] {
         let mut times = Vec::new();
         for _ in 0..STARTS {
             let envoy = Proxy::start(1, around, std::slice::from_ref(&variant));
@@ -47,25 +46,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         json!({"records": grown.records, "resident_bytes": grown.resident / grown.records,
             "allocated_bytes": grown.allocated / grown.records, "resident_bytes_before": from.resident})
     };
-    let redis_record = {
-        let envoy = Proxy::start(1, around, std::slice::from_ref(&redis_first));
-        let used = || -> Fallible<u64> {
-            let info = redis.command(&["INFO", "memory"]);
-            let line = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
-            Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
-        };
-        let (before, cpu_before, begun) = (used()?, cpu_time(redis.pid()), upstream::executed());
-        let (_, grown) = per_record(&envoy, &redis_first)?;
-        // Redis also has the records of the warm-up.
-        let records = upstream::executed() - begun;
-        let cpu = cpu_time(redis.pid()).saturating_sub(cpu_before).as_micros() / u128::from(records);
-        json!({"records": records, "bytes_in_redis": used()?.saturating_sub(before) / records, "redis_cpu_us": cpu,
-            "envoy_resident_bytes": grown.resident / grown.records})
-    };
-    println!("  a record of 200 B, embedded: {embedded_record}\n  in Redis: {redis_record}");
+    println!("  a record of 200 B, embedded: {embedded_record}");
     Ok(json!({
         "module_bytes": module, "module_mib": round(kib(module) / 1024.0, 2), "start_ms": starts, "worker": workers,
-        "record_embedded": embedded_record, "record_redis": redis_record,
+        "record_embedded": embedded_record,
     }))
 }
 

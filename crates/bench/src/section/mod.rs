@@ -3,12 +3,15 @@
 mod body;
 mod callgrind;
 mod cpu;
+mod detached;
 mod grid;
 mod growth;
 mod grpc;
 mod memory;
 mod mesh;
 mod peers;
+mod redis;
+mod scale;
 mod shards;
 mod training;
 mod verdicts;
@@ -25,6 +28,9 @@ pub const TRAINING: (&str, Measure) = ("training", training::measure);
 /// The sections in execution order.
 pub const ALL: &[(&str, Measure)] = &[
     ("cpu", cpu::measure),
+    ("redis", redis::measure),
+    ("detached", detached::measure),
+    ("scale", scale::measure),
     ("mesh", mesh::measure),
     ("grpc", grpc::measure),
     ("body", body::measure),

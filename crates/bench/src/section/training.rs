@@ -7,14 +7,21 @@ use testkit::{Protocol, RedisServer, eventually};
 
 use super::cpu::requests;
 use super::grpc;
-use crate::envoy::{Around, HTTP2_CLUSTER, Proxy, Variant};
+use crate::envoy::{Around, HTTP2_CLUSTER, Proxy, Variant, compact, plugin};
 use crate::load::Setting;
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, upstream, wait};
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let variants =
-        requests().map(|variant| Variant { against: variant.name, ..variant.native(variant.name) });
+    let store = |prefix| plugin(compact(prefix), json!({"record_ttl": "20s"}));
+    let compact_records = [
+        Variant::first("compact_first", store("compact:")).at(upstream::PAYMENT),
+        Variant::first("compressed_first", store("compressed:")).at(upstream::ORDER),
+        Variant::replay("compact_replay", plugin(compact("compact-replay:"), json!({}))),
+    ];
+    let variants = requests().into_iter().chain(compact_records);
+    let variants: Vec<Variant> =
+        variants.map(|variant| Variant { against: variant.name, ..variant.native(variant.name) }).collect();
     let redis = RedisServer::start();
     let calls: Vec<Variant> = grpc::variants().into_iter().filter(|variant| variant.is_native).collect();
     let service = cluster(HTTP2_CLUSTER, upstream::start_http2()?, true);

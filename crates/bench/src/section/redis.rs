@@ -1,0 +1,103 @@
+//! What a record costs Redis in each format: its memory, and the processor time of an execution beside that of version 0.2.0.
+
+use serde_json::{Value, json};
+
+use testkit::envoy::config::repository;
+use testkit::{Client, Protocol, RedisServer, all_at_once, unique_key};
+
+use crate::envoy::{Around, Proxy, Variant, compact, on_redis, plugin};
+use crate::load::{Setting, Subject, connect};
+use crate::turns::{Measured, round, take_turns};
+use crate::{Bench, Fallible, records, upstream, wait};
+
+/// The default, because a key's length counts.
+const PREFIX: &str = "idem:";
+const RECORDS: u32 = 10_000;
+const CLIENTS: u32 = 20;
+const RELEASED: &str = "target/released/0.2.0/idempotency.wasm";
+
+pub fn measure(bench: &Bench) -> Fallible<Value> {
+    let module = repository().join(RELEASED);
+    if !module.is_file() {
+        return Err(format!("{RELEASED} is missing: run scripts/build-releases.sh").into());
+    }
+    let first =
+        |name, store| Variant::first(name, plugin(store, json!({"name": "payments"}))).at(upstream::PAYMENT);
+    let (hash, compact) = (first("hash", on_redis(PREFIX)), first("compact", compact(PREFIX)));
+    let variants = [
+        Variant::plain().at(upstream::PAYMENT),
+        Variant { name: "released", build: Some(module), ..hash.clone() },
+        compact.native("native_compact"),
+        hash.clone(),
+        compact.clone(),
+    ];
+    let redis = RedisServer::start();
+    let envoy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
+
+    let mut memory = json!({});
+    for variant in [hash, compact] {
+        for (size, path) in [("small", upstream::PAYMENT), ("large", upstream::ORDER)] {
+            let record = record_size(&redis, &envoy.subject(&variant.clone().at(path)))?;
+            println!("  {:<8} {record}", variant.name);
+            memory[variant.name][size] = record;
+        }
+    }
+
+    let mut subjects = envoy.subjects(&variants);
+    for subject in subjects.iter_mut().filter(|subject| subject.name != "plain") {
+        subject.servers.push(("redis", redis.pid()));
+        records::check_replay(subject)?;
+    }
+    let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
+    Ok(json!({"settings": [measured.json()], "memory": memory, "redis_cpu": compare(&measured)}))
+}
+
+/// Measures the growth of an empty Redis for each record.
+fn record_size(redis: &RedisServer, subject: &Subject) -> Fallible<Value> {
+    // Redis gets its connections, their buffers and the scripts before the first reading.
+    execute(subject, 10 * CLIENTS)?;
+    redis.command(&["FLUSHALL", "SYNC"]);
+    let before = used_memory(redis)?;
+    execute(subject, RECORDS)?;
+    let (grown, stored) = (used_memory(redis)?.saturating_sub(before), records::count(redis)?);
+    if stored != u64::from(RECORDS) {
+        return Err(format!("{}: {stored} records of {RECORDS} executions", subject.name).into());
+    }
+    let kind = redis.command(&["TYPE", &redis.command(&["RANDOMKEY"])]);
+    let replay = records::check_replay(subject)?;
+    Ok(json!({"bytes": grown / stored, "records": stored, "response_bytes": replay.body.len(), "type": kind}))
+}
+
+/// Sends exactly `count` requests with new keys.
+fn execute(subject: &Subject, count: u32) -> Fallible<()> {
+    let send_share = |mut client: Client| async move {
+        for _ in 0..count / CLIENTS {
+            match client.send(&subject.request(&unique_key(), Setting::USUAL.body)).await {
+                Ok(answer) if answer.ran() => {}
+                other => return Err(format!("{}: no execution, but {other:?}", subject.name)),
+            }
+        }
+        Ok(())
+    };
+    let clients = wait(connect(subject.port, Protocol::Http1, CLIENTS));
+    Ok(wait(all_at_once(clients.into_iter().map(send_share))).into_iter().collect::<Result<(), String>>()?)
+}
+
+fn used_memory(redis: &RedisServer) -> Fallible<u64> {
+    let info = redis.command(&["INFO", "memory"]);
+    let line = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
+    Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
+}
+
+fn compare(measured: &Measured) -> Value {
+    println!("\n  {:<28} {:>8}   times that of 0.2.0", "", "Redis µs");
+    let cpu =
+        |name| measured.of(name).and_then(|sample| sample.servers.first()).map_or(f64::NAN, |(_, cpu)| *cpu);
+    let mut rows = json!({});
+    for name in ["released", "hash", "compact", "native_compact"] {
+        let times = cpu(name) / cpu("released");
+        println!("  {name:<28} {:>8.1}   {times:.2}", cpu(name));
+        rows[name] = json!({"cpu_us": round(cpu(name), 1), "times": round(times, 2)});
+    }
+    rows
+}
