@@ -24,6 +24,8 @@ pub struct Version<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Store,
+    /// New records are in a format that earlier versions can't read.
+    Format,
     Scope,
     Namespace,
     Key,

@@ -1,6 +1,6 @@
 //! Compares where the records are.
 
-use idempotency::config::{OnStoreError, RedisConfig, SharedDataConfig, StoreConfig, WhenFull};
+use idempotency::config::{OnStoreError, RecordFormat, RedisConfig, SharedDataConfig, StoreConfig, WhenFull};
 use idempotency::store::embedded::Geometry;
 
 use super::surroundings::Server;
@@ -28,6 +28,14 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             Vec::from_iter(loss)
         }
         (StoreConfig::Redis(before), StoreConfig::Redis(after)) => {
+            if (before.format, after.format) == (RecordFormat::Hash, RecordFormat::Compact) {
+                changes.push(Change::possible(
+                    Kind::Format,
+                    "store.redis.format",
+                    "a filter of version 0.2.0 or earlier on the same Redis can't read compact records, and refuses their retries with 503",
+                    "first update every store service and filter, and give the Redis user the rights for compact records",
+                ));
+            }
             let prefix = (before.key_prefix != after.key_prefix).then_some(("store.redis.key_prefix", None));
             prefix.into_iter().chain(redis(old, new, before, after)).collect()
         }

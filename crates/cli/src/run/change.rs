@@ -34,9 +34,13 @@ fn changes(old: &Config, new: &Config) -> Vec<Change> {
 const fn is_refused(kind: Kind) -> bool {
     match kind {
         Kind::Store | Kind::Scope | Kind::Namespace | Kind::Key | Kind::HashKey | Kind::Unknown => true,
-        Kind::Fingerprint | Kind::SealKey | Kind::Coverage | Kind::Limit | Kind::Policy | Kind::Route => {
-            false
-        }
+        Kind::Format
+        | Kind::Fingerprint
+        | Kind::SealKey
+        | Kind::Coverage
+        | Kind::Limit
+        | Kind::Policy
+        | Kind::Route => false,
     }
 }
 

@@ -199,6 +199,7 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
 const fn code(kind: Kind) -> &'static str {
     match kind {
         Kind::Store => "changed-store",
+        Kind::Format => "changed-format",
         Kind::Scope => "changed-scope",
         Kind::Namespace => "changed-namespace",
         Kind::Key => "changed-key",

@@ -7,6 +7,7 @@ pub const CODES: &[&str] = &[
     "capabilities",
     "changed-coverage",
     "changed-fingerprint",
+    "changed-format",
     "changed-key",
     "changed-limit",
     "changed-namespace",

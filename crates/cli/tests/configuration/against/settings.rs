@@ -119,6 +119,7 @@ fn record_cases() -> Vec<Case> {
     let sentinel = |name: &str| redis(json!({ "urls": ["redis://a:26379"], "sentinel": name }));
     let gateway =
         |host: &str| redis(json!({ "cluster": "a", "gateway": { "dialect": "webdis", "authority": host } }));
+    let compact = redis(json!({ "cluster": "a", "format": "compact" }));
     let stores = json!([
         [{}, link, lost],
         [{}, table(json!({ "namespace": "new" })), lost],
@@ -126,6 +127,8 @@ fn record_cases() -> Vec<Case> {
         [{}, table(json!({ "max_bytes": 67_108_864 })), ""],
         [{}, table(json!({ "when_full": "evict_completed" })), policy],
         [link, redis(json!({ "cluster": "a", "key_prefix": "new:" })), lost],
+        [link, compact, "warning changed-format"],
+        [compact, link, ""],
         [link, redis(json!({ "cluster": "b" })), may_lose],
         [link, redis(json!({ "cluster": "a", "service": { "authority": "b", "token_env": "T" } })), may_lose],
         [
