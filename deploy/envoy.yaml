@@ -79,7 +79,7 @@ static_resources:
                   value: |
                     {
                       "store": {
-                        "redis": { "cluster": "redis-link", "timeout": "250ms", "key_prefix": "idem:" }
+                        "redis": { "cluster": "redis-link", "timeout": "250ms", "key_prefix": "idem:", "format": "compact" }
                       },
                       "defaults": {
                         "scope": [ { "header": "x-account-id" } ],

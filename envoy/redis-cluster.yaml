@@ -91,7 +91,7 @@ static_resources:
                   value: |
                     {
                       "store": {
-                        "redis": { "cluster": "redis-link", "timeout": "400ms", "streams": 16, "key_prefix": "idem:" }
+                        "redis": { "cluster": "redis-link", "timeout": "400ms", "streams": 16, "key_prefix": "idem:", "format": "compact" }
                       },
                       "defaults": {
                         "scope": [ { "header": "x-account-id" } ],

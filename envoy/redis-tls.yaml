@@ -6,7 +6,7 @@
 # no change. The Redis user needs these rights and no others:
 #
 #   ACL SETUSER idempotency on >PASSWORD resetkeys ~idem:* resetchannels -@all
-#     +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire
+#     +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +set +getrange +setrange +strlen
 
 bootstrap_extensions:
 - name: envoy.bootstrap.internal_listener
@@ -86,7 +86,7 @@ static_resources:
                   value: |
                     {
                       "store": {
-                        "redis": { "cluster": "redis-link", "timeout": "250ms", "key_prefix": "idem:" }
+                        "redis": { "cluster": "redis-link", "timeout": "250ms", "key_prefix": "idem:", "format": "compact" }
                       },
                       "defaults": {
                         "scope": [ { "header": "x-account-id" } ],

@@ -59,6 +59,7 @@ spec:
           cluster: envoyextensionpolicy/default/idempotency/backend/records/gateway/default/eg/0
           gateway: { dialect: webdis, authority: webdis }
           timeout: 250ms
+          format: compact
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s

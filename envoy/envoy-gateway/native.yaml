@@ -56,7 +56,7 @@ spec:
     # docs/configuration.md describes every field.
     config:
       store:
-        redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:" }
+        redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:", format: compact }
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s

@@ -63,7 +63,7 @@ spec:
     # docs/configuration.md describes every field.
     config:
       store:
-        redis: { cluster: idempotency-redis-link, timeout: 250ms, key_prefix: "idem:" }
+        redis: { cluster: idempotency-redis-link, timeout: 250ms, key_prefix: "idem:", format: compact }
       defaults:
         scope: [ { header: x-account-id } ]
         lock_ttl: 60s

@@ -44,7 +44,7 @@ spec:
             value: |
               {
                 "store": {
-                  "redis": { "url": "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", "password_env": "REDIS_PASSWORD", "key_prefix": "idem:" }
+                  "redis": { "url": "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", "password_env": "REDIS_PASSWORD", "key_prefix": "idem:", "format": "compact" }
                 },
                 "defaults": {
                   "scope": [ { "header": "x-account-id" } ],

@@ -52,7 +52,7 @@ spec:
               value: |
                 {
                   "store": {
-                    "redis": { "cluster": "idempotency-redis-link", "timeout": "250ms", "key_prefix": "idem:" }
+                    "redis": { "cluster": "idempotency-redis-link", "timeout": "250ms", "key_prefix": "idem:", "format": "compact" }
                   },
                   "defaults": {
                     "scope": [ { "header": "x-account-id" } ],

@@ -2,7 +2,7 @@
 --- # extension
 {{internal_listeners}}
 --- # store
-"redis": { "cluster": "{{link_name}}", "timeout": "250ms", "key_prefix": "idem:" }
+"redis": { "cluster": "{{link_name}}", "timeout": "250ms", "key_prefix": "idem:", "format": "compact" }
 --- # link_listeners
 - {{proxy_listener}}
 --- # link_clusters

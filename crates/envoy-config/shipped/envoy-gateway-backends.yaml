@@ -19,3 +19,4 @@ redis:
   cluster: envoyextensionpolicy/default/idempotency/backend/records/gateway/default/eg/0
   gateway: { dialect: webdis, authority: webdis }
   timeout: 250ms
+  format: compact

@@ -71,4 +71,4 @@ spec:
   http2: { initialStreamWindowSize: 2Mi }
 --- # merge_note
 --- # store
-redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:" }
+redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:", format: compact }

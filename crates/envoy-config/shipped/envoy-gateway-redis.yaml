@@ -24,7 +24,7 @@ stat_prefix: idempotency_worker_link
 # All pods share the records.
 replicas: 2
 --- # store
-redis: { cluster: idempotency-redis-link, timeout: 250ms, key_prefix: "idem:" }
+redis: { cluster: idempotency-redis-link, timeout: 250ms, key_prefix: "idem:", format: compact }
 --- # listener_prefix
 idempotency_
 --- # cluster_prefix

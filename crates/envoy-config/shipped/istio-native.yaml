@@ -18,7 +18,7 @@
 # A file in the gateway's pod. Never `remote`: if the download fails, Envoy leaves the filter out, and requests run unprotected.
 module: { local: { filename: /etc/envoy-modules/libidempotency.so } }
 --- # store
-"redis": { "url": "rediss://idempotency@{{redis_host}}:6379", "password_env": "REDIS_PASSWORD", "key_prefix": "idem:" }
+"redis": { "url": "rediss://idempotency@{{redis_host}}:6379", "password_env": "REDIS_PASSWORD", "key_prefix": "idem:", "format": "compact" }
 --- # redis_host
 redis.idempotency.svc.cluster.local
 --- # link_patches

@@ -14,7 +14,7 @@
 #   cluster-require-full-coverage no     otherwise one lost shard stops all others
 #   min-replicas-to-write 1              a primary without its replica takes no claims, which a failover would lose
 --- # store
-"redis": { "cluster": "redis-link", "timeout": "400ms", "streams": 16, "key_prefix": "idem:" }
+"redis": { "cluster": "redis-link", "timeout": "400ms", "streams": 16, "key_prefix": "idem:", "format": "compact" }
 --- # redis_settings
 # A quarter of store.redis.timeout: an operation can wait on its stream for one to a shard that hangs.
 op_timeout: {{op_timeout}}

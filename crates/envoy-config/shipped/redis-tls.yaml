@@ -7,7 +7,7 @@
 # no change. The Redis user needs these rights and no others:
 #
 #   ACL SETUSER idempotency on >PASSWORD resetkeys ~idem:* resetchannels -@all
-#     +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire
+#     +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +set +getrange +setrange +strlen
 --- # redis_kind
 # 1. The address of Redis. Envoy resolves the name regularly: the failover of a managed Redis changes its address.
 type: STRICT_DNS

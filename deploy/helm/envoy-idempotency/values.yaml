@@ -45,7 +45,8 @@ redis:
   minReplicas: 0
 
 # Any settings of the filter, in snake_case. The chart sets `defaults.on_abandoned: retain`, the way to the store and
-# `body_from`. `rules` come before those of `paths`.
+# `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`: choose `hash` while a filter
+# of version 0.2.0 or earlier uses the same records.
 filter: {}
 # istio-gateway: the full host names of all services behind the protected paths, such as
 # payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.

@@ -13,7 +13,8 @@ use testkit::*;
 
 const REDIS_NAME: &str = "DNS:redis.example.com";
 /// The commands that envoy/redis-tls.yaml grants.
-const GRANTED: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
+const GRANTED: &str =
+    "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +set +getrange +setrange +strlen";
 
 /// Raises the timeouts to tolerate a busy machine.
 fn unhurried_link(bootstrap: &mut Value) {
@@ -142,7 +143,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
 async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
     let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
     let redis = tls_redis(&tls).await;
-    for change in ["ACL SETUSER idempotency -hset", "ACL SETUSER default resetpass >other"] {
+    for change in ["ACL SETUSER idempotency -set", "ACL SETUSER default resetpass >other"] {
         assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
         let password = if change.contains("resetpass") { "wrong" } else { "s3cret" };
         let envoy = tls_envoy(&tls, &origin, &tls, password).await;

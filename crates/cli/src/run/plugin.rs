@@ -116,6 +116,7 @@ fn complete_store(top: &mut Object, redis: Option<&Redis>) -> Result<(), String>
         }
         Some(redis) => {
             settings.insert("cluster".to_owned(), json!(LINK_CLUSTER));
+            settings.entry("format").or_insert(json!("compact"));
             if redis.is_cluster {
                 settings.entry("streams").or_insert(json!(16));
             }

@@ -14,7 +14,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 use crate::validate::{active, execution::timeout_of};
 
-/// What a record with a response of 1 KiB takes in Redis: see docs/scale.md.
+/// What a record with a response of 1 KiB takes in Redis as a hash, the larger format: see docs/scale.md.
 const REDIS_RECORD_BYTES: f64 = 2300.0;
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 

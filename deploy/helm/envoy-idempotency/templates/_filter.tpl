@@ -13,7 +13,7 @@
 {{- if .Values.store.tokenSecret.name }}
   {{- $_ := set $service "token_env" "IDEMPOTENCY_STORE_TOKEN" }}
 {{- end }}
-{{- $redis := dict "cluster" (include "idempotency.storeCluster" .) "service" $service }}
+{{- $redis := dict "cluster" (include "idempotency.storeCluster" .) "service" $service "format" "compact" }}
 {{- $config := dict "body_from" "reader" "store" (dict "redis" $redis) "defaults" $defaults }}
 {{- $config = mergeOverwrite $config (deepCopy .Values.filter) }}
 {{- $rules := $config.rules | default list }}

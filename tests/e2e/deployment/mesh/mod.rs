@@ -57,9 +57,10 @@ async fn assert_cut_off_payment_runs_once(site: &Site, redis: &Redis, old: Proxy
     let running = site.running(&old).await;
     old.drain().await;
     old.kill();
-    let expire = "local n = 0 for _, key in ipairs(redis.call('KEYS', 'idem:*')) do \
-        if redis.pcall('HGET', key, 'state') == 'in_flight' then redis.call('HSET', key, 'lease_until', 1) n = n + 1 end end return n";
-    assert_eq!(redis.ask(&["EVAL", expire, "0"]).await, "1");
+    let (keys, server) = (redis.ask(&["KEYS", "idem:*"]).await, redis.blocking());
+    let in_flight: Vec<_> = keys.lines().filter(|key| server.field(key, "state") == "in_flight").collect();
+    assert_eq!(in_flight.len(), 1);
+    server.end_lease(in_flight[0]);
     let (retry, _) = ask_until_decided(other, Protocol::Http1, &running.request).await;
     assert_eq!((retry.status, site.origin.executions_of(&running.key)), (424, 1));
 }

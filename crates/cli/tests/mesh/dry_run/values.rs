@@ -20,6 +20,7 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
         assert!(read(example(target)).lines().count() <= 15, "{target}");
         let filter = validated(&resources(target, "{}")).unwrap();
         assert_eq!(filter["defaults"]["on_abandoned"], "retain", "{target}");
+        assert_eq!(filter["store"]["redis"]["format"], "compact", "{target}");
     }
 }
 
@@ -27,7 +28,7 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
 fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
     let values = json!({"detachedDirect": ["payments.default.svc.cluster.local"], "filter": {
         "route_metadata": false,
-        "store": {"redis": {"key_prefix": "shop:"}},
+        "store": {"redis": {"key_prefix": "shop:", "format": "hash"}},
         "defaults": {"execute_timeout": "9s", "max_request_body_bytes": 2_000_000},
         "rules": [{"name": "refunds", "match": {"methods": ["PUT"]}}],
     }});
@@ -35,6 +36,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
     let filter = validated(&rendered).unwrap();
     let hosts = json!(["payments.example.com"]);
     assert_eq!(filter["route_metadata"], false);
+    assert_eq!(filter["store"]["redis"]["format"], "hash");
     assert_eq!(filter["defaults"]["execution"], "detached_direct");
     assert_eq!(filter["defaults"]["execute_timeout"], "9s");
     assert_eq!(filter["rules"][0]["match"], json!({"methods": ["PUT"], "hosts": hosts}));
