@@ -10,6 +10,7 @@ use super::shadow::ShadowTable;
 use crate::config::{BodyFrom, Config, Execution, RecordFormat, Rule, StoreConfig};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Budget;
+use crate::record::ClaimRef;
 use crate::record::Provenance;
 use crate::record::codec::DecodeError;
 use crate::record::compression::{MAX_INFLATED_BYTES, compress, inflate, is_compressed};
@@ -96,10 +97,11 @@ impl ExchangeEnv {
     }
 
     /// Compresses a response for the store, if the record format asks for it.
-    pub(super) fn compress(&self, encoded: Vec<u8>) -> Vec<u8> {
+    pub(super) fn compress(&self, claim: &ClaimRef, encoded: Vec<u8>) -> Vec<u8> {
         let is_compact =
             matches!(&self.config.store, StoreConfig::Redis(redis) if redis.format == RecordFormat::Compact);
-        if is_compact { compress(encoded) } else { encoded }
+        // A takeover may have found a hash, which earlier versions must be able to replay.
+        if is_compact && claim.attempt == 1 { compress(encoded) } else { encoded }
     }
 
     /// Inflates a stored response if it is compressed, whatever the record format, and notes the work.

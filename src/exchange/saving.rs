@@ -123,7 +123,7 @@ impl Lease {
             ClaimEnd::Complete => {
                 let Captured { encoded, room } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
-                let encoded = cx.env.compress(encoded);
+                let encoded = cx.env.compress(&claim, encoded);
                 let encoded = cx.env.records.fit(&claim, encoded, ttl, cx.now);
                 has_body = !is_tombstone(&encoded);
                 if !has_body {
@@ -157,7 +157,7 @@ impl Lease {
 fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
     if cx.env.records.add(&claim, rule, cx.now).is_ok() {
-        let redirect = cx.env.compress(redirect);
+        let redirect = cx.env.compress(&claim, redirect);
         let redirect = cx.env.records.fit(&claim, redirect, rule.record_ttl, cx.now);
         let write = complete(&claim, redirect, rule.record_ttl, cx);
         cx.env.records.end(&claim, &write, rule, cx.now);

@@ -11,6 +11,7 @@ const MAX_STEPS: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Effort {
     actions: usize,
+    bytes: usize,
     steps: usize,
 }
 
@@ -20,9 +21,9 @@ impl Effort {
         self.actions = self.actions.saturating_add(1 + bytes / BYTES_PER_ACTION);
     }
 
-    /// Counts the hashing of a body of this size.
+    /// Counts the hashing or inflating of a body of this size.
     pub const fn add_bytes(&mut self, bytes: usize) {
-        self.actions = self.actions.saturating_add(bytes / BYTES_PER_ACTION);
+        self.bytes = self.bytes.saturating_add(bytes);
     }
 
     pub const fn add_step(&mut self) {
@@ -30,6 +31,6 @@ impl Effort {
     }
 
     pub const fn is_spent(&self) -> bool {
-        self.actions >= MAX_ACTIONS || self.steps >= MAX_STEPS
+        self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS || self.steps >= MAX_STEPS
     }
 }
