@@ -485,9 +485,11 @@ fn plugin(store: Store, envoy: usize, push: u64) -> Value {
         rule_for(&rule.name(), json)
     };
     let cluster = if envoy == DIRECT { "redis-direct" } else { "redis-link" };
+    // The Envoys begin with different formats, and pushes change them.
+    let format = if (envoy as u64 + push).is_multiple_of(2) { "compact" } else { "hash" };
     let store = match store {
         Store::SharedData => json!({"shared_data": {"max_records": 500_000, "max_bytes": 512 << 20}}),
-        Store::Redis => json!({"redis": {"cluster": cluster, "timeout": "500ms"}}),
+        Store::Redis => json!({"redis": {"cluster": cluster, "timeout": "500ms", "format": format}}),
     };
     json!({"store": store, "execute_cluster": "idempotency-execute", "rules": Rule::ALL.map(rule)})
 }

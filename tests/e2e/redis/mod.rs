@@ -1,5 +1,6 @@
 //! The ways to Redis, and its faults.
 
+pub mod compact_records;
 pub mod failover;
 pub mod gateways;
 pub mod moved_primary;

@@ -11,5 +11,6 @@
 
 mod build;
 mod fleet;
+mod format;
 mod swap;
 mod trailers;

@@ -43,6 +43,9 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     assert_eq!(running.exit_code().await, Some(0));
     assert!(has_ended(&envoy) && running.events("warning").is_empty());
 
+    let record = redis.ask(&["RANDOMKEY"]).await;
+    assert_eq!(redis.ask(&["TYPE", &record]).await, "string", "records are compact");
+
     let mut running = start().await;
     assert!(first.ran() && running.ask(&waiting).await.replays(&first));
     assert!(running.ask(&left).await.is_replay());
