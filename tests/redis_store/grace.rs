@@ -1,9 +1,17 @@
 //! After an outage, the owner of an expired lease has time to write before a retry takes over.
 
+use idempotency::store::redis::script::Scripts;
 use idempotency::store::redis::{Command, PendingCommand};
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use testkit::RedisServer;
-use testkit::redis_store::fixture::{LEASE, LIFE, Worker, claim, claim_ref, claim_reply, name, only};
+use testkit::redis_store::fixture::{LEASE, LIFE, claim, claim_ref, claim_reply, name, only};
+
+use crate::forms::{in_both_forms, set_field, writer};
+
+in_both_forms![
+    a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage,
+    on_a_shard_each_expired_lease_has_a_grace_of_its_own,
+];
 
 const TAKEN_OVER: ClaimReply = ClaimReply::Claimed { attempt: 2 };
 
@@ -23,8 +31,8 @@ fn servers_that_may_be_shards() -> [RedisServer; 2] {
     [shard, silent]
 }
 
-fn retry(redis: &RedisServer, suspects_outage: bool) -> ClaimReply {
-    let mut worker = Worker::of(redis);
+fn retry(redis: &RedisServer, form: &Scripts, suspects_outage: bool) -> ClaimReply {
+    let mut worker = writer(redis, form);
     let command = Command::Operation { ticket: 1, operation: claim(&claim_ref(1, 2)) };
     let mut job = PendingCommand::new(command, worker.now, &worker.context);
     if suspects_outage {
@@ -34,24 +42,23 @@ fn retry(redis: &RedisServer, suspects_outage: bool) -> ClaimReply {
     claim_reply(only(worker.run_all(), 1)).unwrap()
 }
 
-#[test]
-fn a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage() {
+fn a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage(form: &Scripts) {
     let redis = RedisServer::start();
-    redis.command(&["HSET", &redis.in_flight(1), "lease_until", "1"]);
-    assert!(matches!(retry(&redis, true), ClaimReply::InFlight { .. }));
-    assert_eq!(retry(&redis, false), TAKEN_OVER);
+    writer(&redis, form).claim(claim(&claim_ref(1, 1))).unwrap();
+    set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
+    assert!(matches!(retry(&redis, form, true), ClaimReply::InFlight { .. }));
+    assert_eq!(retry(&redis, form, false), TAKEN_OVER);
 }
 
-#[test]
-fn on_a_shard_each_expired_lease_has_a_grace_of_its_own() {
+fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
     for (redis, is_known) in servers_that_may_be_shards().iter().zip([true, false]) {
         let holder = claim_ref(1, 1);
-        let set = |field, value| redis.command(&["HSET", &name(&holder), field, value]);
-        redis.in_flight(1);
+        let set = |field, value| set_field(redis, &name(&holder), field, value);
+        writer(redis, form).claim(claim(&holder)).unwrap();
         for lease_until in ["1", "2"] {
             set("lease_until", lease_until);
             for _ in 0..2 {
-                let ClaimReply::InFlight { remaining, .. } = retry(redis, false) else {
+                let ClaimReply::InFlight { remaining, .. } = retry(redis, form, false) else {
                     panic!("taken over")
                 };
                 assert!(remaining.as_millis() <= 3_000);
@@ -59,13 +66,13 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own() {
             set("grace_until", "3");
             if lease_until == "1" {
                 let renew = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
-                assert_eq!(Worker::of(redis).write(&holder, renew), Ok(WriteReply::Applied));
+                assert_eq!(writer(redis, form).write(&holder, renew), Ok(WriteReply::Applied));
             }
         }
         // The failures of other shards don't matter.
-        assert_eq!(retry(redis, is_known), TAKEN_OVER);
-        assert_eq!(Worker::of(redis).write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Applied));
-        let next = Worker::of(redis).claim(claim(&claim_ref(1, 3)));
+        assert_eq!(retry(redis, form, is_known), TAKEN_OVER);
+        assert_eq!(writer(redis, form).write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Applied));
+        let next = writer(redis, form).claim(claim(&claim_ref(1, 3)));
         assert_eq!(next, Ok(ClaimReply::Claimed { attempt: 3 }), "a release needs no grace");
     }
 }

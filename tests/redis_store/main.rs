@@ -10,12 +10,22 @@
     missing_docs
 )]
 
+mod compact;
+mod forms;
 mod grace;
 mod scripts;
 mod strays;
 mod transfers;
 
+use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS};
 use testkit::RedisServer;
 
-testkit::redis_contract_tests!(RedisServer::call);
-testkit::redis_fault_tests!(RedisServer::call);
+testkit::redis_contract_tests!(RedisServer::call, SCRIPTS);
+testkit::redis_fault_tests!(RedisServer::call, SCRIPTS);
+
+mod compact_records {
+    use super::{COMPACT_SCRIPTS, RedisServer};
+
+    testkit::redis_contract_tests!(RedisServer::call, COMPACT_SCRIPTS);
+    testkit::redis_fault_tests!(RedisServer::call, COMPACT_SCRIPTS);
+}

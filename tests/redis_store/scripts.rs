@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use idempotency::config::RecordFormat;
 use idempotency::record::Reason;
-use idempotency::store::redis::script::{SCRIPTS, Script, Scripts};
+use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS, Script, Scripts};
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, StoreError, Write, WriteReply};
 use testkit::RedisServer;
@@ -12,11 +13,13 @@ use testkit::redis_store::fixture::{LEASE, LIFE, Worker, claim, claim_for, claim
 #[test]
 fn each_script_has_the_name_that_redis_gives_it() {
     let redis = RedisServer::start();
-    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
-    let named = [claim, renew, complete, fail, release, upload, download].map(|script| script.sha1);
-    let right = [claim, renew, complete, fail, release, upload, download]
-        .map(|Script { source, .. }| redis.command(&["SCRIPT", "LOAD", source]));
-    assert_eq!(named.as_slice(), right.as_slice(), "put the right ones into src/store/redis/script.rs");
+    assert!([RecordFormat::Hash, RecordFormat::Compact].map(Scripts::writing) == [SCRIPTS, COMPACT_SCRIPTS]);
+    for Scripts { claim, renew, complete, fail, release, upload, download } in [SCRIPTS, COMPACT_SCRIPTS] {
+        let named = [claim, renew, complete, fail, release, upload, download].map(|script| script.sha1);
+        let right = [claim, renew, complete, fail, release, upload, download]
+            .map(|Script { source, .. }| redis.command(&["SCRIPT", "LOAD", source]));
+        assert_eq!(named.as_slice(), right.as_slice(), "put the right ones into src/store/redis/script.rs");
+    }
 }
 
 // H14: the names, fields and TTLs match exactly.

@@ -3,12 +3,26 @@
 use idempotency::record::Reason;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::store::redis::Answer;
+use idempotency::store::redis::script::Scripts;
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use testkit::RedisServer;
 use testkit::redis_store::fixture::{
     LEASE, LIFE, Worker, claim, claim_ref, claim_reply, complete, name, only, write_reply,
 };
 use testkit::replicated::Replicated;
+
+use crate::forms::{fields_of, in_both_forms, set_field, writer};
+
+in_both_forms![
+    an_uploaded_record_is_the_same_as_one_written_at_once,
+    a_retry_waits_for_the_response_and_then_gets_its_tombstone,
+    a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone,
+    a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run,
+    only_the_owner_goes_on_with_an_upload_or_ends_it,
+    an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step,
+    a_response_that_changes_while_it_is_read_is_not_replayed,
+    a_retry_right_after_the_outcome_is_replayed_on_a_free_path,
+];
 
 fn large(size: usize) -> Vec<u8> {
     let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
@@ -17,17 +31,15 @@ fn large(size: usize) -> Vec<u8> {
 }
 
 fn fields(redis: &RedisServer, holder: &ClaimRef) -> Vec<String> {
-    let mut fields: Vec<_> = redis.command(&["HKEYS", &name(holder)]).lines().map(str::to_owned).collect();
-    fields.sort();
-    fields
+    fields_of(redis, &name(holder)).into_keys().collect()
 }
 
 /// Claims a key, and abandons the upload of its response after the first part.
-fn begin_upload(redis: &RedisServer, holder: &ClaimRef, response: &[u8]) {
-    let mut worker = Worker::of(redis);
+fn begin_upload(redis: &RedisServer, form: &Scripts, holder: &ClaimRef, response: &[u8]) {
+    let mut worker = writer(redis, form);
     worker.claim(claim(holder)).unwrap();
     worker.submit(complete(holder, response));
-    while redis.command(&["HEXISTS", &name(holder), "part:1"]) == "0" {
+    while !fields_of(redis, &name(holder)).contains_key("part:bytes") {
         let replies = worker.send();
         assert_eq!(worker.receive(&replies), []);
     }
@@ -42,10 +54,9 @@ fn stored(redis: &RedisServer) -> Vec<u8> {
     response
 }
 
-#[test]
-fn an_uploaded_record_is_the_same_as_one_written_at_once() {
+fn an_uploaded_record_is_the_same_as_one_written_at_once(form: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = writer(&redis, form);
     for (key, size) in [(1, 300_000), (2, 10)] {
         worker.claim(claim(&claim_ref(key, 1))).unwrap();
         assert_eq!(
@@ -58,48 +69,44 @@ fn an_uploaded_record_is_the_same_as_one_written_at_once() {
     assert!(stored(&redis) == large(300_000));
 }
 
-#[test]
-fn a_retry_waits_for_the_response_and_then_gets_its_tombstone() {
+fn a_retry_waits_for_the_response_and_then_gets_its_tombstone(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    begin_upload(&redis, &holder, &large(300_000));
+    begin_upload(&redis, form, &holder, &large(300_000));
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
-    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    set_field(&redis, &name(&holder), "response_until", "1");
     let tombstone = stored(&redis);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
     assert_eq!((tombstone.status, tombstone.body, tombstone.headers.len()), (201, None, 1));
 }
 
-#[test]
-fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone() {
+fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    let renew = || Worker::of(&redis).write(&holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE });
-    begin_upload(&redis, &holder, &large(300_000));
-    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    let renew = || writer(&redis, form).write(&holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE });
+    begin_upload(&redis, form, &holder, &large(300_000));
+    set_field(&redis, &name(&holder), "response_until", "1");
     assert_eq!(renew(), Ok(WriteReply::Applied));
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
 
-    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    set_field(&redis, &name(&holder), "response_until", "1");
     let tombstone = stored(&redis);
     assert_eq!(renew(), Ok(WriteReply::Stale));
-    let late = Worker::of(&redis).run(complete(&holder, &large(300_000)));
+    let late = writer(&redis, form).run(complete(&holder, &large(300_000)));
     assert_eq!(write_reply(late), Ok(WriteReply::AppliedAsTombstone));
     assert_eq!(stored(&redis), tombstone);
     assert!(fields(&redis, &holder).iter().all(|field| !field.starts_with("part")));
 }
 
-#[test]
-fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run() {
+fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    begin_upload(&redis, &holder, &large(300_000));
-    redis.command(&["HSET", &name(&holder), "response_until", "1"]);
+    begin_upload(&redis, form, &holder, &large(300_000));
+    set_field(&redis, &name(&holder), "response_until", "1");
     redis.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
     redis.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
     assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
 }
 
-#[test]
-fn only_the_owner_goes_on_with_an_upload_or_ends_it() {
+fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
     let (holder, stranger) = (claim_ref(1, 1), claim_ref(1, 2));
     let write = |size| Write::Complete { response: large(size).into(), record_ttl: LIFE };
     let fail = Write::Fail { reason: Reason::Truncated, failed_ttl: LIFE };
@@ -110,8 +117,8 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it() {
         (fail, None),
     ] {
         let redis = RedisServer::start();
-        begin_upload(&redis, &holder, &large(300_000));
-        let mut worker = Worker::of(&redis);
+        begin_upload(&redis, form, &holder, &large(300_000));
+        let mut worker = writer(&redis, form);
         assert_eq!(worker.write(&stranger, end.clone()), Ok(WriteReply::Stale));
         assert_eq!(worker.write(&holder, Write::Release), Ok(WriteReply::Stale));
         assert_eq!(worker.write(&holder, end), Ok(WriteReply::Applied));
@@ -126,12 +133,11 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it() {
     }
 }
 
-#[test]
-fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step() {
+fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Scripts) {
     for is_emptied in [false, true] {
         for step in 0..6 {
             let redis = RedisServer::start();
-            let mut worker = Worker::of(&redis);
+            let mut worker = writer(&redis, form);
             worker.claim(claim(&claim_ref(1, 1))).unwrap();
             let ticket = worker.submit(complete(&claim_ref(1, 1), &large(2_000_000)));
             for _ in 0..step {
@@ -150,12 +156,11 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step() {
     }
 }
 
-#[test]
-fn a_response_that_changes_while_it_is_read_is_not_replayed() {
+fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = writer(&redis, form);
     worker.run(complete(&claim_ref(1, 1), &large(300_000)));
-    let mut reader = Worker::of(&redis);
+    let mut reader = writer(&redis, form);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
     let mut replies = Vec::new();
     while replies.len() < 10_000 {
@@ -207,10 +212,9 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
     assert!(stored(replica) == large(1_000_000));
 }
 
-#[test]
-fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path() {
+fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path(form: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = writer(&redis, form);
     worker.run(complete(&claim_ref(2, 1), &large(100_000)));
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
     worker.now = worker.now.after(LEASE);

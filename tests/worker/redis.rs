@@ -10,6 +10,7 @@ use idempotency::record::{ClaimTerms, Owner, Reason, RecordState};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::{StoreKey, hex};
 use idempotency::store::redis::resp::{Value, decode, push_bulk, push_length};
+use idempotency::store::redis::script::COMPACT_SCRIPTS;
 use idempotency::store::redis::script::{Script, Scripts};
 use idempotency::store::redis::{Operation, SCRIPTS};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store as _, Write, WriteReply};
@@ -306,11 +307,17 @@ fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
     all
 }
 
-/// Looks up a script by hash or source.
+/// Looks up a script by hash or source. The model has one form, so a compact script counts as that of a hash.
 fn script_of(word: &[u8]) -> Option<Script> {
-    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
-    let all = [claim, renew, complete, fail, release, upload, download];
-    all.into_iter().find(|script| [script.sha1, script.source].map(str::as_bytes).contains(&word))
+    let [all, compact] = [SCRIPTS, COMPACT_SCRIPTS].map(|scripts| {
+        let Scripts { claim, renew, complete, fail, release, upload, download } = scripts;
+        [claim, renew, complete, fail, release, upload, download]
+    });
+    let is_named = |script: &Script| [script.sha1, script.source].map(str::as_bytes).contains(&word);
+    all.into_iter()
+        .zip(compact)
+        .find(|(hash, compact)| is_named(hash) || is_named(compact))
+        .map(|(hash, _)| hash)
 }
 
 fn text(word: impl AsRef<[u8]>) -> Vec<u8> {

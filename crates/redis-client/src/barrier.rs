@@ -25,8 +25,12 @@ thread_local! {
     static LONGEST_TIMEOUT: Cell<Option<(Duration, Instant)>> = Cell::default();
 }
 
-/// A write that leaves the record as it is. A full Redis allows `HSET` only after another write of the same script.
-const WRITE: &str = "redis.call('HDEL', KEYS[1], 'barrier') \
+/// A write that leaves the record as it is: a compact one gets its first byte again. A full Redis allows `HSET` and `SETRANGE` only
+/// after another write of the same script, even one that failed.
+const WRITE: &str = "if type(redis.pcall('HDEL', KEYS[1], 'barrier')) == 'table' \
+        and redis.pcall('GETRANGE', KEYS[1], 0, 0) == '\\255' then \
+        redis.call('SETRANGE', KEYS[1], 0, '\\255') return 1 \
+    end \
     redis.call('HSET', KEYS[1], 'barrier', '') \
     return redis.call('HDEL', KEYS[1], 'barrier')";
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use idempotency::store::redis::SCRIPTS;
+use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS};
 use idempotency::store::redis::service::NOT_WRITTEN;
 use redis::aio::ConnectionLike;
 use redis::cluster_async::Connect;
@@ -141,10 +141,11 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-/// Knows only this version's script. Another version's claim is written, refused and released.
+/// Knows only this version's scripts. Another version's claim is written, refused and released.
 fn is_claim(command: &Cmd) -> bool {
-    let names = [SCRIPTS.claim.sha1, SCRIPTS.claim.source].map(str::as_bytes);
-    word_of(command, SCRIPT_WORD).is_some_and(|script| names.contains(&script))
+    let names =
+        [SCRIPTS.claim, COMPACT_SCRIPTS.claim].map(|script| [script.sha1, script.source].map(str::as_bytes));
+    word_of(command, SCRIPT_WORD).is_some_and(|script| names.as_flattened().contains(&script))
 }
 
 /// A script's reply has the nonce, the time and then its word. Any other reply is an error to the filter.

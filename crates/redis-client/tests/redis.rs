@@ -26,8 +26,8 @@ use testkit::{RedisServer, Relay, all_at_once, poll_until};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{Receiver, channel};
 
-testkit::redis_contract_tests!(call);
-testkit::redis_fault_tests!(call);
+testkit::redis_contract_tests!(call, idempotency::store::redis::SCRIPTS);
+testkit::redis_fault_tests!(call, idempotency::store::redis::SCRIPTS);
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use idempotency::config::ServerConfig;
-use idempotency::store::redis::script::{SCRIPTS, Script};
+use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS, Script};
 use idempotency_redis_client::{Access, Certificates, Outcome, Redis, Role};
 use redis::IntoConnectionInfo as _;
 use testkit::redis::{PRIMARY, Sentinel};
@@ -134,6 +134,22 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     redis.primary.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     assert_eq!(call(&client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await, "applied");
     assert_eq!(redis.replica.ask(&["EXISTS", "idem:on"]).await, "0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
+    let redis = Replicated::start(&[]).await;
+    let (client, digits) = (open(redis.url(), None, 1), "a".repeat(64));
+    let arguments = [&digits[..32], &digits, "1", "600000", "600000", "retain", "", "", ""];
+    let claim = async || call(&client, COMPACT_SCRIPTS.claim, "compact", &arguments, PATIENCE).await;
+    eventually("the claim is granted", async || claim().await == "claimed").await;
+    assert_eq!(redis.replica.ask(&["TYPE", "compact"]).await, "string");
+    redis.primary.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    let writes = calls(&redis.primary, "setrange").await;
+    assert_eq!(claim().await, "claimed");
+    assert!(calls(&redis.primary, "setrange").await > writes);
+    redis.replica.pause();
+    assert_eq!(claim().await, REFUSED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

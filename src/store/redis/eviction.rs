@@ -14,10 +14,11 @@ use super::version::ignores_min_replicas;
 use crate::clock::Timestamp;
 
 const SCRIPT: &str = concat!(
+    include_str!("scripts/now.lua"),
+    include_str!("scripts/deadline.lua"),
     "local function operation()\n",
     include_str!("scripts/eviction.lua"),
     "end\n",
-    include_str!("scripts/now.lua"),
     include_str!("scripts/frame.lua")
 );
 /// The key suffix that routes the script to a shard. It is never written.

@@ -5,11 +5,12 @@
 //!    Answer <─ command ─ resp ───────────────────────────────────────────────────────────────────────────── its reply
 //! ```
 //!
-//! A record is a hash under `<key_prefix><64 hexadecimal digits of the store key>`, to be read with `HGETALL`:
+//! A record is under `<key_prefix><64 hexadecimal digits of the store key>`. It is a hash with these fields, or a [`compact`] string with
+//! the same content, and never changes its form:
 //!
 //! | field | holds |
 //! |---|---|
-//! | `v` | the format, `1`; anything else is unreadable and never the same as nothing |
+//! | `v` | the format, `1` in a hash; anything else is unreadable and never the same as nothing |
 //! | `state` | `in_flight`, `completed` or `failed` |
 //! | `owner`, `attempt` | 32 hexadecimal digits; 1 for the first execution |
 //! | `created`, `lease_until` | milliseconds of Redis's clock; the lease only while in flight |
@@ -22,10 +23,11 @@
 //! | `grace_lease`, `grace_until` | on a cluster: the expired `lease_until` or `response_until` that a retry has found, and until when its owner may still write |
 //! | `resolved_at`, `resolved_from` | of one that an operator completed: when, and what it was; the filter reads neither |
 //!
-//! While a response of over 512 KiB is read, `download.lua` keeps a copy in blocks under `<key>:{<key>}`, which is in the same slot.
+//! While a hash's response of over 512 KiB is read, `download.lua` keeps a copy in blocks under `<key>:{<key>}`, which is in the same slot.
 //!
 //! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL and PEXPIRE on that key: with EVAL and
-//! EVALSHA, that is all an ACL has to allow. [`eviction`] and a claim that finds an expired lease also use INFO, which is optional.
+//! EVALSHA, that is all an ACL has to allow for hashes. Compact records add SET, GETRANGE, SETRANGE and STRLEN.
+//! [`eviction`] and a claim that finds an expired lease also use INFO, which is optional.
 
 pub mod clock;
 pub mod command;

@@ -17,9 +17,9 @@ use super::store::{Request, Ticket};
 use crate::clock::Timestamp;
 use crate::config::RedisConfig;
 use crate::store::redis::resp::decode;
+use crate::store::redis::script::Scripts;
 use crate::store::redis::{
-    Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, SCRIPTS, Scheduler,
-    Settled,
+    Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, Scheduler, Settled,
 };
 
 /// How often each worker asks whether Redis evicts. The tests don't wait that long.
@@ -79,7 +79,8 @@ impl Link {
     /// # Errors
     /// Returns a message for the operator.
     pub fn open<H: Host>(host: &H, settings: &RedisConfig) -> Result<Self, String> {
-        let mut context = Context::new(settings.key_prefix.clone(), SCRIPTS, settings.timeout);
+        let mut context =
+            Context::new(settings.key_prefix.clone(), Scripts::writing(settings.format), settings.timeout);
         let transport = match (&settings.server, &settings.gateway) {
             (Some(_), _) if H::HAS_REDIS_CLIENT => Transport::Client(Client::default()),
             (Some(_), _) => return Err(NO_CLIENT.to_owned()),

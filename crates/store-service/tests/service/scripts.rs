@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use idempotency::clock::Timestamp;
-use idempotency::store::redis::script::Scripts;
+use idempotency::store::redis::script::{COMPACT_SCRIPTS, Scripts};
 use idempotency::store::redis::service::PATH;
 use idempotency::store::redis::{Command, Context, PendingCommand, SCRIPTS};
 use testkit::{PATIENCE, Redis, ServiceStream};
@@ -24,6 +24,10 @@ fn scripts() -> Vec<(String, String)> {
         .into_iter()
         .zip(sources.into_iter().chain([eviction]))
         .collect();
+    let Scripts { claim, renew, complete, fail, upload, .. } = COMPACT_SCRIPTS;
+    let compact =
+        [("claim", claim), ("renew", renew), ("complete", complete), ("fail", fail), ("upload", upload)];
+    scripts.extend(compact.map(|(name, script)| (format!("next compact-{name}"), script.source.to_owned())));
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let releases = root.join("../cli/tests/released").read_dir().unwrap().map(Result::unwrap);
@@ -54,7 +58,9 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
         let listed = include_str!("../../src/scripts.txt").contains(&digest);
         assert!(listed, "add this line to src/scripts.txt, and keep the others:\n{name} {digest}");
         // The scripts of 0.1.0 have no nonce and no deadline.
-        let arguments: &[&str] = if name.starts_with("0.1.0") { &[] } else { &["7", "99999999999999"] };
+        let digits = "0".repeat(64);
+        let claim = ["7", "99999999999999", &digits, &digits, "1", "1", "1", "retain", "", "", ""];
+        let arguments: &[&str] = if name.starts_with("0.1.0") { &[] } else { &claim };
         for call in [["EVALSHA", &digest], ["EVAL", &source]] {
             let reply = stream.ask(&[&call[..], &["1", "idem:text"], arguments].concat()).await;
             let expected = if name.ends_with("eviction") { "noeviction" } else { "unreadable" };
@@ -67,7 +73,12 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
 #[test]
 fn no_script_takes_a_key_from_its_arguments() {
     for (name, source) in scripts() {
-        for call in source.replace("pcall(redis.set_repl, redis.REPL_NONE)", "").split("call(").skip(1) {
+        for call in source
+            .replace("pcall(redis.set_repl, redis.REPL_NONE)", "")
+            .replace("pcall(store,", "")
+            .split("call(")
+            .skip(1)
+        {
             let mut arguments = call.split([',', ')']).map(str::trim);
             let (command, key) = (arguments.next().unwrap(), arguments.next().unwrap());
             assert!(

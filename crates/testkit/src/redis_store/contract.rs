@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency::store::redis::script::{SCRIPTS, Script, Scripts};
+use idempotency::store::redis::script::{Script, Scripts};
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 use simulation::contract::suite::{self, Subject};
@@ -18,13 +18,13 @@ cases![redis_contract_tests in contract:
 ];
 
 /// Loads the scripts with a virtual clock, using the hashes that Redis returns.
-fn on_virtual_time(redis: &RedisServer) -> Scripts {
+fn on_virtual_time(redis: &RedisServer, scripts: &Scripts) -> Scripts {
     let virtual_time = |script: Script| {
         let source: &'static str = Box::leak([VIRTUAL_TIME, script.source].concat().into_boxed_str());
         let sha1: &'static str = Box::leak(redis.command(&["SCRIPT", "LOAD", source]).into_boxed_str());
         Script { source, sha1 }
     };
-    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let Scripts { claim, renew, complete, fail, release, upload, download } = *scripts;
     let [claim, renew, complete, fail, release, upload, download] =
         [claim, renew, complete, fail, release, upload, download].map(virtual_time);
     Scripts { claim, renew, complete, fail, release, upload, download }
@@ -48,8 +48,8 @@ struct OverRedis<'a> {
 }
 
 impl<'a> OverRedis<'a> {
-    fn new(redis: &'a RedisServer, call: Call, weather: Weather) -> Self {
-        let scripts = on_virtual_time(redis);
+    fn new(redis: &'a RedisServer, call: Call, scripts: &Scripts, weather: Weather) -> Self {
+        let scripts = on_virtual_time(redis, scripts);
         let mut subject = Self {
             workers: [(); 2].map(|()| Worker::with_scripts(redis, call, scripts)),
             turn: 0,
@@ -91,19 +91,19 @@ impl Subject for OverRedis<'_> {
     }
 }
 
-fn redis_keeps_the_contract(call: Call) {
+fn redis_keeps_the_contract(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, call, Weather::Fair));
+    suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::Fair));
 }
 
 // A12: every store operation is safe to repeat.
-fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call) {
+fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, call, Weather::RepliesLost));
+    suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::RepliesLost));
 }
 
 // H11
-fn redis_keeps_the_contract_where_it_forgets_every_script(call: Call) {
+fn redis_keeps_the_contract_where_it_forgets_every_script(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, call, Weather::ScriptsForgotten));
+    suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::ScriptsForgotten));
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use idempotency::store::redis::{Answer, Cause, Operation, SCRIPTS};
+use idempotency::store::redis::script::Scripts;
+use idempotency::store::redis::{Answer, Cause, Operation};
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 use super::Call;
@@ -28,9 +29,9 @@ cases![redis_fault_tests in faults:
 const CLAIMED: Result<ClaimReply, StoreError> = Ok(ClaimReply::Claimed { attempt: 1 });
 
 // H11
-fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call) {
+fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let holder = claim_ref(1, 1);
     assert_eq!(worker.claim(claim(&holder)), CLAIMED);
     redis.command(&["SCRIPT", "FLUSH"]);
@@ -50,9 +51,9 @@ fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call) {
 }
 
 // H08: an error is neither "claimed" nor "taken".
-fn out_of_memory_is_no_answer_and_changes_nothing(call: Call) {
+fn out_of_memory_is_no_answer_and_changes_nothing(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let holder = claim_ref(1, 1);
     assert_eq!(worker.claim(claim(&holder)), CLAIMED);
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -66,19 +67,19 @@ fn out_of_memory_is_no_answer_and_changes_nothing(call: Call) {
     assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
 }
 
-fn a_redis_that_refuses_takes_no_claim(call: Call) {
+fn a_redis_that_refuses_takes_no_claim(call: Call, scripts: &Scripts) {
     for (arguments, cause) in [
         // A replica without a primary serves what it has.
         (["--replicaof", "127.0.0.1 1"], Cause::ReadOnly),
         (["--min-replicas-to-write", "1"], Cause::NoReplicas),
     ] {
         let redis = RedisServer::start_with(&arguments);
-        let mut worker = Worker::through(&redis, call);
+        let mut worker = Worker::with_scripts(&redis, call, *scripts);
         assert_eq!(worker.claim(claim(&claim_ref(1, 1))), Err(StoreError::Unavailable));
         assert_eq!(worker.context.take_causes(), [cause]);
     }
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     worker.send();
     let refused = worker.receive(b"-NOAUTH Authentication required.\r\n");
@@ -87,9 +88,9 @@ fn a_redis_that_refuses_takes_no_claim(call: Call) {
 }
 
 // A12: repeating a claim whose reply was lost finds the same claim.
-fn a_claim_whose_reply_is_lost_finds_itself(call: Call) {
+fn a_claim_whose_reply_is_lost_finds_itself(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     worker.claim(claim(&claim_ref(9, 1))).unwrap();
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     worker.send();
@@ -115,11 +116,11 @@ fn a_claim_whose_reply_is_lost_finds_itself(call: Call) {
 }
 
 /// A delayed operation arrives after its caller has timed out.
-fn an_operation_that_comes_too_late_does_nothing(call: Call) {
+fn an_operation_that_comes_too_late_does_nothing(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     worker.claim(claim(&claim_ref(9, 1))).unwrap();
-    for script in [SCRIPTS.renew, SCRIPTS.complete] {
+    for script in [scripts.renew, scripts.complete] {
         redis.command(&["SCRIPT", "LOAD", script.source]);
     }
     let renew = Operation::Write(claim_ref(1, 1), Write::Renew { lock_ttl: LIFE, record_ttl: LIFE });
@@ -134,9 +135,9 @@ fn an_operation_that_comes_too_late_does_nothing(call: Call) {
     }
 }
 
-fn a_worker_learns_the_clock_of_redis_from_its_replies(call: Call) {
+fn a_worker_learns_the_clock_of_redis_from_its_replies(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let first = worker.send();
     assert!(first.ends_with(b"late\r\n") || first.starts_with(b"-NOSCRIPT"), "{}", first.escape_ascii());
@@ -149,9 +150,9 @@ fn a_worker_learns_the_clock_of_redis_from_its_replies(call: Call) {
     assert_eq!(claim_reply(only(worker.receive(&replies), ticket)), CLAIMED);
 }
 
-fn one_unreadable_record_spoils_nobody_elses_answer(call: Call) {
+fn one_unreadable_record_spoils_nobody_elses_answer(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     redis.command(&["SET", &name(&claim_ref(2, 1)), "1"]);
     for key in 1..=3 {
         worker.submit(claim(&claim_ref(key, 1)));
@@ -162,9 +163,9 @@ fn one_unreadable_record_spoils_nobody_elses_answer(call: Call) {
     assert_eq!(answers, [CLAIMED, Err(StoreError::Unreadable), CLAIMED]);
 }
 
-fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream(call: Call) {
+fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let mut settled = Vec::new();
     worker.now = worker.now.after(TIMEOUT);
@@ -183,9 +184,9 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream(cal
     assert_eq!(claim_reply(only(worker.run_all(), ticket)), CLAIMED);
 }
 
-fn a_large_response_is_whole_however_it_is_cut(call: Call) {
+fn a_large_response_is_whole_however_it_is_cut(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let kept = response(&(0..3_000_000_u32).map(|at| at.to_le_bytes()[1]).collect::<Vec<u8>>());
     assert_eq!(write_reply(worker.run(complete(&claim_ref(1, 1), &kept))), Ok(WriteReply::Applied));
     let ticket = worker.submit(claim(&claim_ref(1, 2)));
@@ -200,13 +201,14 @@ fn a_large_response_is_whole_however_it_is_cut(call: Call) {
     assert!(claim_reply(only(answered, ticket)) == Ok(completed));
 }
 
-fn a_probe_changes_nothing_and_fails_where_writes_fail(call: Call) {
+fn a_probe_changes_nothing_and_fails_where_writes_fail(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    let mut worker = Worker::through(&redis, call);
+    let mut worker = Worker::with_scripts(&redis, call, *scripts);
     assert_eq!(worker.claim(claim(&claim_ref(1, 1))), CLAIMED);
     let mut probe = |of: ClaimRef| write_reply(worker.run(Operation::Probe(of.key, of.owner)));
     let claims = [claim_ref(1, 1), claim_ref(1, 2), claim_ref(2, 1)];
-    let content = || (redis.command(&["DBSIZE"]), redis.command(&["HGETALL", &name(&claim_ref(1, 1))]));
+    let dump = format!("DUMP {}\r\n", name(&claim_ref(1, 1)));
+    let content = || (redis.command(&["DBSIZE"]), redis.call(dump.as_bytes()));
     let before = content();
     for setting in ["maxmemory", "min-replicas-to-write"] {
         redis.command(&["CONFIG", "SET", setting, "1"]);

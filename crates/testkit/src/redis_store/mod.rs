@@ -1,10 +1,10 @@
 //! Tests of the Redis store on a real Redis, for any client that can carry its commands.
 //!
-//! A test binary declares them with its own [`Call`]:
+//! A test binary declares them with its own [`Call`], and the scripts of a form:
 //!
 //! ```text
-//! testkit::redis_contract_tests!(RedisServer::call);
-//! testkit::redis_fault_tests!(RedisServer::call);
+//! testkit::redis_contract_tests!(RedisServer::call, SCRIPTS);
+//! testkit::redis_fault_tests!(RedisServer::call, SCRIPTS);
 //! ```
 
 /// Lists the cases of a module, and exports the macro `$tests`, which declares a test for each of them.
@@ -14,19 +14,19 @@ macro_rules! cases {
     ($tests:ident in $module:ident: $($case:ident,)*) => {
         #[doc(hidden)]
         pub mod cases {
-            $(pub fn $case(call: super::Call) { super::$case(call) })*
+            $(pub fn $case(call: super::Call, scripts: &super::Scripts) { super::$case(call, scripts) })*
         }
 
         #[doc = concat!("Declares the tests of `redis_store::", stringify!($module), "` for a client.")]
         #[macro_export]
         macro_rules! $tests {
-            ($call:path) => {
+            ($call:path, $scripts:path) => {
                 mod $module {
                     use super::*;
                     $(
                         #[test]
                         fn $case() {
-                            $crate::redis_store::$module::cases::$case($call);
+                            $crate::redis_store::$module::cases::$case($call, &$scripts);
                         }
                     )*
                 }

@@ -16,11 +16,10 @@ local function time_left(deadline)
     local left = 0
     -- The caller can't tell which shard has answered its other commands, so the grace begins when this one takes a write.
     if cluster_enabled ~= '0' then
-        local noted = redis.call('HMGET', key, 'grace_lease', 'grace_until')
-        if tonumber(noted[1]) == deadline then
-            left = (tonumber(noted[2]) or now) - now
+        if record.grace_lease == deadline then
+            left = (record.grace_until or now) - now
         else
-            redis.pcall('HSET', key, 'grace_lease', decimal(deadline), 'grace_until', decimal(now + grace))
+            pcall(store, { grace_lease = deadline, grace_until = now + grace })
             left = grace
         end
     end
@@ -43,26 +42,25 @@ if record then
         if record.response_until then
             local left = time_left(record.response_until)
             if left > 0 then
-                return in_flight(left, redis.call('HGET', key, 'part:bytes') or '0')
+                return in_flight(left, decimal(record['part:bytes'] or 0))
             end
             -- The tombstone is a final answer, so neither a late owner nor a later grace may take it back.
             -- An error would hide the record, and `on_store_error: allow` would run the request again.
-            if type(redis.pcall('HDEL', key, 'response_until')) ~= 'number' then
+            if not pcall(store, { response_until = false }) then
                 return in_flight(grace)
             end
-            end_upload()
         end
-        local response = redis.call('HGET', key, 'response')
-        if not response then
+        local length, response = form.response(room)
+        if not length then
             return { 'unreadable' }
         end
-        if #response > room then
-            return { 'large', record.fingerprint, record.owner, decimal(#response) }
+        if length > room then
+            return { 'large', record.fingerprint, record.owner, decimal(length) }
         end
         return { 'completed', record.fingerprint, response }
     end
     if record.state == 'failed' then
-        return { 'failed', record.fingerprint, record.reason, redis.call('HGET', key, 'status') or nil }
+        return { 'failed', record.fingerprint, record.reason, record.status or nil }
     end
     -- This claim itself: its reply was lost.
     if record.owner == owner then
@@ -80,8 +78,6 @@ if record then
     attempt = math.min(record.attempt + 1, 4294967295)
 end
 
-redis.call('HSET', key, 'v', FORMAT, 'state', 'in_flight', 'owner', owner, 'attempt', decimal(attempt),
-    'lease_until', decimal(now + lock_ttl), 'created', decimal(now), 'fingerprint', fingerprint,
-    'fingerprint_version', fingerprint_version, 'rule', ARGV[7], 'trace', ARGV[8], 'request', ARGV[9])
-redis.call('PEXPIRE', key, life)
+store({ state = 'in_flight', owner = owner, attempt = attempt, lease_until = now + lock_ttl, created = now, fingerprint = fingerprint,
+    fingerprint_version = fingerprint_version, rule = ARGV[7], trace = ARGV[8], request = ARGV[9] }, life)
 return { 'claimed', decimal(attempt) }

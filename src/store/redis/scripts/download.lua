@@ -4,6 +4,9 @@ local length, offset, bytes = tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARG
 if not record or record.owner ~= ARGV[1] then
     return { 'changed' }
 end
+if form.is_compact then
+    return form.response(0) == length and { 'part', form.slice(offset, bytes) } or { 'changed' }
+end
 
 -- HGET copies the whole response, so the parts of a huge one come from a copy in blocks. That lives until the last part is read.
 -- Without it, as on a Redis that is full, each part only takes longer.
@@ -29,8 +32,8 @@ if length > HUGE then
     end
 end
 
-local response = redis.call('HGET', key, 'response')
-if not response or #response ~= length then
+local found, response = form.response(length)
+if found ~= length then
     return { 'changed' }
 end
 if length > HUGE and not is_last then

@@ -1,24 +1,14 @@
 -- fail: owner, fingerprint, fingerprint version, attempt, the record's life, the reason, the service's status or 0.
-local owner, life, reason = ARGV[1], ARGV[5], ARGV[6]
+local owner, life, reason, status = ARGV[1], ARGV[5], ARGV[6], ARGV[7]
 
-if not record then
-    -- No retry took over: without this record, the execution would run again.
-    redis.call('HSET', key, 'v', FORMAT, 'state', 'failed', 'owner', owner, 'attempt', ARGV[4],
-        'created', decimal(now), 'fingerprint', ARGV[2], 'fingerprint_version', ARGV[3], 'reason', reason)
-elseif record.owner ~= owner then
+if record and record.owner ~= owner then
     return { 'stale' }
-elseif record.state == 'in_flight' then
-    redis.call('HSET', key, 'state', 'failed', 'reason', reason)
-    redis.call('HDEL', key, 'lease_until')
+elseif not record or record.state == 'in_flight' then
+    store_as_owner({ state = 'failed', reason = reason, status = status ~= '0' and status, lease_until = false }, life)
 elseif record.response_until then
     -- The owner has given its response up. The outcome that it has stored says more than this failure.
-    end_upload()
-    return { 'applied' }
-else
-    return { record.state == 'failed' and 'applied' or 'stale' }
+    store({ response_until = false })
+elseif record.state ~= 'failed' then
+    return { 'stale' }
 end
-if ARGV[7] ~= '0' then
-    redis.call('HSET', key, 'status', ARGV[7])
-end
-redis.call('PEXPIRE', key, life)
 return { 'applied' }

@@ -1,3 +1,4 @@
--- The time on Redis's own clock, in milliseconds.
+-- The time on Redis's own clock, in milliseconds: as text, and as a number.
 local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local shown = time[1] .. string.sub('00000' .. time[2], -6, -4)
+local now = tonumber(shown)

@@ -1,8 +1,6 @@
 -- release: owner. With "probe", it only says whether the record has this owner, after a write that changes nothing.
 if ARGV[2] then
-    if redis.call('HSET', key, 'v', FORMAT) == 1 then
-        redis.call('DEL', key)
-    end
+    form.touch()
     return { record and record.owner == ARGV[1] and 'applied' or 'stale' }
 end
 if not record then
@@ -13,7 +11,7 @@ if record.owner ~= ARGV[1] or record.state ~= 'in_flight' then
 end
 if record.attempt > 1 then
     -- An earlier attempt may have run: the next one has to know, so its record stays, without a lease or a grace.
-    redis.call('HSET', key, 'lease_until', decimal(now), 'grace_lease', decimal(now), 'grace_until', decimal(now))
+    store({ lease_until = now, grace_lease = now, grace_until = now })
 else
     redis.call('DEL', key)
 end

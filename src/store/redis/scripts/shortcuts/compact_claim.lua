@@ -1,0 +1,11 @@
+-- The usual claim, of a new key, in one command. Any other case, and any error, is left to claim.lua, whose arguments begin at 3 here.
+do
+    local texts = ARGV[9] .. '\0' .. ARGV[10] .. '\0' .. ARGV[11] .. '\0'
+    local value = struct.pack(FIXED, MAGIC, 'i', unhex(ARGV[3], 1), unhex(ARGV[4], 1) .. unhex(ARGV[4], 33), ARGV[5], 1, now, 0, #texts)
+        .. texts .. struct.pack(PENDING, now + ARGV[6], 0, 0, 0)
+    local reply = redis.pcall('SET', key, value, 'NX', 'PX', ARGV[7])
+    if reply and reply.ok then
+        return { nonce, shown, 'claimed', '1' }
+    end
+end
+

@@ -1,0 +1,188 @@
+//! Compact records beside hashes: what they hold and take, and who can read them.
+
+use idempotency::record::{Provenance, Reason};
+use idempotency::store::redis::compact::{HEAD_BYTES, fields, head_fields};
+use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS, Scripts};
+use idempotency::store::redis::{Answer, Operation};
+use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
+use testkit::RedisServer;
+use testkit::redis_store::compact::encode;
+use testkit::redis_store::fixture::{LEASE, LIFE, claim, claim_ref, complete, name};
+
+use crate::forms::{fields_of, get_string, in_both_forms, set_field, set_string, writer};
+
+in_both_forms![
+    a_record_keeps_its_form_whoever_writes_to_it,
+    a_foreign_or_truncated_string_is_unreadable_and_stays,
+    a_redis_that_refuses_writes_still_answers_from_both_forms,
+];
+
+const APPLIED: Result<WriteReply, StoreError> = Ok(WriteReply::Applied);
+const RENEW: Write = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
+const RELEASED_RIGHTS: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
+
+fn completion(response: &[u8]) -> Write {
+    Write::Complete { response: response.into(), record_ttl: LIFE }
+}
+
+fn replay(response: &[u8]) -> Result<ClaimReply, StoreError> {
+    Ok(ClaimReply::Completed { fingerprint: claim_ref(1, 1).fingerprint, response: response.to_vec() })
+}
+
+fn claim_with_request_id(holder: &ClaimRef) -> Operation {
+    let Operation::Claim(mut claim) = claim(holder) else { panic!() };
+    let request = "5f0c6b1e-8a3d-4c57-9b21-7e4d2a90c3f8".to_owned();
+    claim.provenance = Provenance { rule: "payments".to_owned(), trace: String::new(), request }.into();
+    Operation::Claim(claim)
+}
+
+fn allow(redis: &RedisServer, rights: &str) {
+    let acl = format!("ACL SETUSER default reset on nopass ~idem:* +ping +echo +acl {rights}");
+    assert_eq!(redis.command(&acl.split(' ').collect::<Vec<_>>()), "OK");
+}
+
+#[test]
+fn a_compact_record_has_the_fields_of_a_hash() {
+    let redis = RedisServer::start();
+    let fail = |reason| Write::Fail { reason, failed_ttl: LIFE };
+    let ends = [
+        RENEW,
+        completion(b"\0kept\xff"),
+        completion(&[7; 9_000]),
+        fail(Reason::Status(502)),
+        fail(Reason::Reset),
+    ];
+    for (end, is_lost) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
+        let holder = claim_ref(1, 0xcd);
+        let [hash, compact] = [SCRIPTS, COMPACT_SCRIPTS].map(|form| {
+            redis.command(&["FLUSHALL"]);
+            let mut worker = writer(&redis, &form);
+            if !is_lost {
+                worker.claim(claim_with_request_id(&holder)).unwrap();
+            }
+            assert_eq!(worker.write(&holder, end.clone()), APPLIED);
+            assert!(redis.command(&["PTTL", &name(&holder)]).parse::<i64>().unwrap() > 0);
+            let mut found = fields_of(&redis, &name(&holder));
+            found.retain(|field, value| field != "v" && !value.is_empty());
+            for moment in ["created", "lease_until"] {
+                found.entry(moment.to_owned()).and_modify(|digits| digits.fill(b'0'));
+            }
+            found
+        });
+        assert_eq!(hash, compact);
+
+        let value = get_string(&redis, &name(&holder)).unwrap();
+        let mut all = fields(&value).unwrap();
+        assert_eq!(encode(&all), value);
+        all.retain(|(field, _)| *field != "response");
+        assert_eq!(head_fields(&value[..value.len().min(HEAD_BYTES)]), Some(all));
+    }
+}
+
+#[test]
+fn a_compact_record_with_a_response_of_300_bytes_takes_at_most_650() {
+    let redis = RedisServer::start();
+    let mut worker = writer(&redis, &COMPACT_SCRIPTS);
+    worker.claim(claim_with_request_id(&claim_ref(1, 1))).unwrap();
+    assert_eq!(worker.write(&claim_ref(1, 1), completion(&[7; 300])), APPLIED);
+    // The largest string in the allocator's class of 448 bytes. Redis needs 186 beside it.
+    assert!(get_string(&redis, &name(&claim_ref(1, 1))).unwrap().len() <= 442);
+}
+
+fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
+    let (other, kind) = if *form == SCRIPTS { (COMPACT_SCRIPTS, "hash") } else { (SCRIPTS, "string") };
+    let redis = RedisServer::start();
+    let (mut first, mut second) = (writer(&redis, form), writer(&redis, &other));
+    for (key, response) in [(1, vec![7; 10]), (2, vec![7; 300_000])] {
+        let (holder, heir) = (claim_ref(key, 1), claim_ref(key, 2));
+        assert_eq!(first.claim(claim(&holder)), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert!(matches!(second.claim(claim(&heir)), Ok(ClaimReply::InFlight { .. })));
+        assert_eq!(second.write(&holder, RENEW), APPLIED);
+        set_field(&redis, &name(&holder), "lease_until", "1");
+        assert_eq!(second.claim(claim(&heir)), Ok(ClaimReply::Claimed { attempt: 2 }));
+        assert_eq!(first.write(&holder, completion(b"late")), Ok(WriteReply::Stale));
+        assert_eq!(second.write(&heir, completion(&response)), APPLIED);
+        assert_eq!(redis.command(&["TYPE", &name(&holder)]), kind);
+        for worker in [&mut first, &mut second] {
+            assert!(worker.claim(claim(&claim_ref(key, 3))) == replay(&response));
+        }
+    }
+}
+
+fn a_foreign_or_truncated_string_is_unreadable_and_stays(form: &Scripts) {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    let key = name(&holder);
+    let mut damaged = vec![Vec::new(), b"1".to_vec(), vec![b'x'; 5_000]];
+    for operation in [claim_with_request_id(&holder), complete(&holder, b"kept")] {
+        writer(&redis, &COMPACT_SCRIPTS).run(operation);
+        let whole = get_string(&redis, &key).unwrap();
+        damaged.extend([2, 69, 70, 80, whole.len() - 1].map(|length| whole[..length].to_vec()));
+        damaged.push([&whole[..], b"x"].concat());
+        damaged.extend([1, 2].map(|at| [&whole[..at], &[3], &whole[at + 1..]].concat()));
+    }
+    let mut worker = writer(&redis, form);
+    for value in damaged {
+        set_string(&redis, &key, &value);
+        assert_eq!((fields(&value), head_fields(&value)), (None, None));
+        assert_eq!(worker.claim(claim(&claim_ref(1, 2))), Err(StoreError::Unreadable), "{value:?}");
+        for write in [RENEW, completion(b"other"), Write::Release] {
+            assert_eq!(worker.write(&holder, write), Err(StoreError::Unreadable), "{value:?}");
+        }
+        assert_eq!(get_string(&redis, &key), Some(value));
+    }
+}
+
+fn a_redis_that_refuses_writes_still_answers_from_both_forms(form: &Scripts) {
+    let redis = RedisServer::start();
+    let large = vec![7; 300_000];
+    for (first, form) in [(10, SCRIPTS), (20, COMPACT_SCRIPTS)] {
+        for operation in [
+            claim(&claim_ref(first, 1)),
+            complete(&claim_ref(first + 1, 1), b"kept"),
+            complete(&claim_ref(first + 2, 1), &large),
+        ] {
+            writer(&redis, &form).run(operation);
+        }
+    }
+    for setting in ["maxmemory", "min-replicas-to-write"] {
+        redis.command(&["CONFIG", "SET", setting, "1"]);
+        let retry = |key| writer(&redis, form).claim(claim(&claim_ref(key, 2)));
+        assert_eq!(retry(1), Err(StoreError::Unavailable), "{setting}");
+        for first in [10, 20] {
+            assert!(matches!(retry(first), Ok(ClaimReply::InFlight { .. })), "{setting}");
+            assert!(retry(first + 1) == replay(b"kept") && retry(first + 2) == replay(&large), "{setting}");
+        }
+        redis.command(&["CONFIG", "SET", setting, "0"]);
+    }
+}
+
+#[test]
+fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
+    let redis = RedisServer::start();
+    writer(&redis, &SCRIPTS).run(complete(&claim_ref(1, 1), b"hash"));
+    writer(&redis, &COMPACT_SCRIPTS).run(complete(&claim_ref(2, 1), b"compact"));
+    let retries = |form| [1, 2].map(|key| writer(&redis, &form).claim(claim(&claim_ref(key, 2))));
+    for form in [SCRIPTS, COMPACT_SCRIPTS] {
+        allow(&redis, RELEASED_RIGHTS);
+        assert_eq!(retries(form), [replay(b"hash"), Err(StoreError::Unreadable)]);
+        allow(&redis, "+eval +evalsha +time +exists +set +getrange");
+        assert_eq!(retries(form), [Err(StoreError::Unreadable), replay(b"compact")]);
+    }
+    allow(&redis, RELEASED_RIGHTS);
+    let new = |form| writer(&redis, &form).claim(claim(&claim_ref(3, 1)));
+    assert_eq!(new(COMPACT_SCRIPTS), Err(StoreError::Unavailable));
+    assert_eq!(new(SCRIPTS), Ok(ClaimReply::Claimed { attempt: 1 }));
+}
+
+#[test]
+fn the_documented_commands_suffice_for_compact_records() {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    allow(&redis, &format!("{RELEASED_RIGHTS} +set +getrange +setrange +strlen"));
+    let (mut worker, large) = (writer(&redis, &COMPACT_SCRIPTS), vec![7; 300_000]);
+    worker.claim(claim(&holder)).unwrap();
+    assert_eq!(worker.run(Operation::Probe(holder.key, holder.owner)), Answer::Write(APPLIED));
+    for write in [RENEW, Write::Release, RENEW, completion(&large)] {
+        assert_eq!(worker.write(&holder, write), APPLIED);
+    }
+    assert!(worker.claim(claim(&claim_ref(1, 2))) == replay(&large));
+}
