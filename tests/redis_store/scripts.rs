@@ -22,6 +22,20 @@ fn each_script_has_the_name_that_redis_gives_it() {
     }
 }
 
+#[test]
+fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
+    let redis = RedisServer::start();
+    let mut worker = Worker::of(&redis);
+    worker.claim(claim(&claim_ref(0, 1))).unwrap();
+    redis.command(&["SCRIPT", "FLUSH"]);
+    redis.command(&["CONFIG", "RESETSTAT"]);
+    for key in 1..=20 {
+        worker.submit(claim(&claim_ref(key, 1)));
+    }
+    assert!(worker.run_all().iter().all(|(_, answer)| matches!(answer, Answer::Claim(Ok(_)))));
+    assert!(redis.command(&["INFO", "commandstats"]).contains("cmdstat_eval:calls=1,"));
+}
+
 // H14: the names, fields and TTLs match exactly.
 #[test]
 fn a_record_is_a_hash_that_an_operator_can_read() {

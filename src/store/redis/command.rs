@@ -3,7 +3,7 @@
 //! | a reply | its operation |
 //! |---|---|
 //! | what its script says | is answered, or takes its next step |
-//! | `-NOSCRIPT` | was not executed: once more, with the script's text |
+//! | `-NOSCRIPT` | was not executed: once more, with the script's text, unless another job is about to bring it |
 //! | `late` | was not executed: once more, by the clock that the reply shows |
 //! | another `-` reply that is transient | may have been executed: once more while time remains, else unavailable |
 //! | one with another nonce | is not this operation's reply: nothing on this stream can be trusted any more |
@@ -69,6 +69,8 @@ pub struct PendingCommand {
     /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
     suspects_outage: bool,
     call: Call,
+    /// It has left it to another job to send the script's text. That one may have gone to another shard, so it does so only once.
+    has_left_text: bool,
     slot: u16,
     asked_at: Timestamp,
     /// What a claim has seen of a response that is on its way to the record.
@@ -116,6 +118,7 @@ impl PendingCommand {
             room: MAX_RESPONSE_BYTES,
             suspects_outage: false,
             call: Call::Name,
+            has_left_text: false,
             slot: slot_of(key.as_bytes()),
             asked_at: now,
             arrival: None,
@@ -362,7 +365,14 @@ impl PendingCommand {
     fn refused(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
         match fault {
             Fault::NoScript if self.call == Call::Name => {
-                self.call = Call::Text;
+                let script = self.script(&context.scripts).map(|script| script.sha1);
+                if self.has_left_text
+                    || script.is_none_or(|script| context.is_first_to_miss(script, self.nonce))
+                {
+                    self.call = Call::Text;
+                } else {
+                    self.has_left_text = true;
+                }
                 Settled::Again(self)
             }
             Fault::NoScript => self.fail(Cause::UnexpectedReply, context, now),

@@ -1,5 +1,6 @@
 //! What the jobs of one worker share: settings, nonces, the clock of Redis and the memory for downloads.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub struct Context {
     /// When a script last ran.
     pub(super) replied_at: Option<Timestamp>,
     last_nonce: u64,
+    /// By digest: the last nonce when a job learned that it has to send this script's text.
+    missed: BTreeMap<&'static str, u64>,
     /// The causes of failures that have not been reported yet.
     causes: Vec<Cause>,
 }
@@ -53,6 +56,7 @@ impl Context {
             downloads: Budget::new(MAX_RESPONSE_BYTES as u64),
             replied_at: None,
             last_nonce: 0,
+            missed: BTreeMap::new(),
             causes: Vec::new(),
         }
     }
@@ -65,6 +69,17 @@ impl Context {
     pub(super) const fn next_nonce(&mut self) -> u64 {
         self.last_nonce = self.last_nonce.wrapping_add(1);
         self.last_nonce
+    }
+
+    /// Notes that the attempt with this nonce found a script missing. Returns `false` if another one did so while this one was under
+    /// way: a text is forty times as long as a command, and one is enough.
+    pub(super) fn is_first_to_miss(&mut self, sha1: &'static str, nonce: u64) -> bool {
+        let age = |nonce: u64| self.last_nonce.wrapping_sub(nonce);
+        let is_first = self.missed.get(sha1).is_none_or(|missed| age(nonce) < age(*missed));
+        if is_first {
+            self.missed.insert(sha1, self.last_nonce);
+        }
+        is_first
     }
 
     #[must_use]
