@@ -12,8 +12,8 @@ use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::redis::operation::{read_claim, read_write};
 use idempotency::store::redis::resp::{Value, decode, encode_command};
-use idempotency::store::redis::script::Call;
-use idempotency::store::redis::{Fault, Operation, SCRIPTS, compact};
+use idempotency::store::redis::script::{Call, Scripts};
+use idempotency::store::redis::{Fault, Operation, compact};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
 
 use crate::redis::RedisServer;
@@ -151,7 +151,10 @@ impl RedisServer {
 
     fn operate<T>(&self, operation: &Operation, read: fn(&[Value<'_>]) -> T) -> T {
         let mut command = Vec::new();
-        encode_command(&mut command, &operation.argv(PREFIX, &SCRIPTS, Call::Text, 0, u64::MAX));
+        encode_command(
+            &mut command,
+            &operation.argv(PREFIX, &Scripts::writing(self.format), Call::Text, 0, u64::MAX),
+        );
         let reply = self.call(&command);
         let Ok((Value::Array(words), _)) = decode(&reply) else { panic!("{}", reply.escape_ascii()) };
         // Skip the nonce and the time.

@@ -18,14 +18,16 @@ fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> crate::records::comm
 
 #[test]
 fn a_removed_record_is_as_if_it_had_never_been() {
-    let redis = RedisServer::start();
-    for (number, key) in [redis.failed(0), redis.abandoned(1), redis.completed(2, b"")].iter().enumerate() {
-        let done = forget(&redis, key, &["--yes", "--json"]).expect(0, "").json();
-        assert_eq!((&done["done"], &done["was"]["redis_key"]), (&json!("forgotten"), &json!(key)));
-        let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
-        assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+    for redis in RedisServer::of_each_format() {
+        for (number, key) in [redis.failed(0), redis.abandoned(1), redis.completed(2, b"")].iter().enumerate()
+        {
+            let done = forget(&redis, key, &["--yes", "--json"]).expect(0, "").json();
+            assert_eq!((&done["done"], &done["was"]["redis_key"]), (&json!("forgotten"), &json!(key)));
+            let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
+            assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+        }
+        forget(&redis, "idem:none", &["--yes"]).expect(1, "no record");
     }
-    forget(&redis, "idem:none", &["--yes"]).expect(1, "no record");
 }
 
 #[test]
@@ -52,47 +54,50 @@ fn nothing_is_changed_unless_somebody_confirms() {
 
 #[test]
 fn several_records_are_changed_after_one_question() {
-    let redis = RedisServer::start();
-    let url = redis.url();
-    let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
-    let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
-    let resolve = ["resolve", "--release", "--redis", &url, "--redis-key", "-", "--note", "ticket 7"];
-    // A new session has no controlling terminal to prompt on.
-    let without_terminal = |command: &mut std::process::Command| {
-        // SAFETY: setsid is async-signal-safe.
-        unsafe {
-            command
-                .pre_exec(|| if libc::setsid() < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) });
-        }
-    };
-    run_with(&resolve, listed.as_bytes(), without_terminal).expect(5, "--yes");
-    let dry = [&resolve[..], &["--dry-run"]].concat();
-    run_with(&dry, listed.as_bytes(), without_terminal).expect(0, "nothing was changed");
-    assert!(made.iter().all(|key| !redis.record(key).is_empty()));
+    for redis in RedisServer::of_each_format() {
+        let url = redis.url();
+        let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
+        let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
+        let resolve = ["resolve", "--release", "--redis", &url, "--redis-key", "-", "--note", "ticket 7"];
+        // A new session has no controlling terminal to prompt on.
+        let without_terminal = |command: &mut std::process::Command| {
+            // SAFETY: setsid is async-signal-safe.
+            unsafe {
+                command.pre_exec(|| {
+                    if libc::setsid() < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
+                });
+            }
+        };
+        run_with(&resolve, listed.as_bytes(), without_terminal).expect(5, "--yes");
+        let dry = [&resolve[..], &["--dry-run"]].concat();
+        run_with(&dry, listed.as_bytes(), without_terminal).expect(0, "nothing was changed");
+        assert!(made.iter().all(|key| !redis.record(key).is_empty()));
 
-    let done = run_with(&[&resolve[..], &["--yes", "--json"]].concat(), listed.as_bytes(), |_| {});
-    let done = done.expect(4, "2 of 3 records changed").expect(4, "the request may still be running");
-    let words: Vec<_> =
-        done.lines().iter().map(|line| (line["done"].clone(), line["note"].clone())).collect();
-    assert_eq!(words, vec![(json!("released"), json!("ticket 7")); 2]);
-    assert_eq!(made.map(|key| redis.record(&key).is_empty()), [true, true, false]);
+        let done = run_with(&[&resolve[..], &["--yes", "--json"]].concat(), listed.as_bytes(), |_| {});
+        let done = done.expect(4, "2 of 3 records changed").expect(4, "the request may still be running");
+        let words: Vec<_> =
+            done.lines().iter().map(|line| (line["done"].clone(), line["note"].clone())).collect();
+        assert_eq!(words, vec![(json!("released"), json!("ticket 7")); 2]);
+        assert_eq!(made.map(|key| redis.record(&key).is_empty()), [true, true, false]);
+    }
 }
 
 #[test]
 fn a_lease_that_holds_is_let_be() {
-    let redis = RedisServer::start();
-    let key = redis.in_flight(1);
-    let before = redis.record(&key);
-    let config = Config::payments(json!({}));
-    let (url, file) = (redis.url(), config.file());
-    forget(&redis, &key, &["--yes"]).expect(4, "--force");
-    let resolve = ["resolve", "--yes", "--redis", &url, "--config", &file, "--redis-key", &key];
-    for how in [&["--release"][..], &["--status", "201"]] {
-        run(&[&resolve[..], how].concat()).expect(4, "the request may still be running");
+    for redis in RedisServer::of_each_format() {
+        let key = redis.in_flight(1);
+        let before = redis.record(&key);
+        let config = Config::payments(json!({}));
+        let (url, file) = (redis.url(), config.file());
+        forget(&redis, &key, &["--yes"]).expect(4, "--force");
+        let resolve = ["resolve", "--yes", "--redis", &url, "--config", &file, "--redis-key", &key];
+        for how in [&["--release"][..], &["--status", "201"]] {
+            run(&[&resolve[..], how].concat()).expect(4, "the request may still be running");
+        }
+        assert_eq!(redis.record(&key), before);
+        forget(&redis, &key, &["--yes", "--force"]).expect(0, "Removed");
+        assert_eq!(redis.record(&key), "");
     }
-    assert_eq!(redis.record(&key), before);
-    forget(&redis, &key, &["--yes", "--force"]).expect(0, "Removed");
-    assert_eq!(redis.record(&key), "");
 }
 
 #[test]
@@ -119,65 +124,69 @@ fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> crate
 
 #[test]
 fn a_resolved_record_is_one_that_the_filter_replays() {
-    let redis = RedisServer::start();
-    for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
-        let number = number as u64;
-        let lines = ["--header", "Content-Type: application/json", "--header", "location: /payments/pay-1"];
-        let who = ["--by", "ann", "--note", "ticket 7"];
-        let more = [&["--status", "201"], &lines[..], &["--json"], &who].concat();
-        let done = resolve(&redis, key, json!({"record_ttl": "2h"}), &more).expect(0, "").json();
-        assert_eq!((&done["done"], &done["body_bytes"]), (&json!("resolved"), &json!(14)));
-        let claimed = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
-        let Ok(ClaimReply::Completed { fingerprint, response }) = claimed else { panic!("{claimed:?}") };
-        // Another request with this key is still a mismatch.
-        assert_eq!(fingerprint, claim_ref(number, 1).fingerprint);
-        let response = StoredResponse::decode(&response).unwrap();
-        assert_eq!(
-            (response.status, response.body, response.origin),
-            (201, Some(&b"{\"id\":\"pay-1\"}"[..]), None)
-        );
-        let lines: [(&[u8], &[u8]); 2] =
-            [(b"content-type", b"application/json"), (b"location", b"/payments/pay-1")];
-        assert_eq!(response.headers, lines);
-        let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
-        assert!((7_100_000..=7_200_000).contains(&left), "{left}");
-        assert_eq!(redis.command(&["HMGET", key, "lease_until", "reason"]), "\n");
-        // The record is final and names the operator.
-        let shown =
-            run(&["inspect", "--redis", &redis.url(), "--redis-key", key]).expect(0, "by ann; it was: ");
-        let shown = shown.expect(0, "ticket 7");
-        assert!(redis.record(key).contains("ticket 7"));
-        assert!(shown.out.contains(["failed status", "abandoned"][number as usize]), "{shown:?}");
-        resolve(&redis, key, json!({}), &["--status", "201"]).expect(4, "nothing to resolve");
+    for redis in RedisServer::of_each_format() {
+        for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
+            let number = number as u64;
+            let lines =
+                ["--header", "Content-Type: application/json", "--header", "location: /payments/pay-1"];
+            let who = ["--by", "ann", "--note", "ticket 7"];
+            let more = [&["--status", "201"], &lines[..], &["--json"], &who].concat();
+            let done = resolve(&redis, key, json!({"record_ttl": "2h"}), &more).expect(0, "").json();
+            assert_eq!((&done["done"], &done["body_bytes"]), (&json!("resolved"), &json!(14)));
+            let claimed = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
+            let Ok(ClaimReply::Completed { fingerprint, response }) = claimed else { panic!("{claimed:?}") };
+            // Another request with this key is still a mismatch.
+            assert_eq!(fingerprint, claim_ref(number, 1).fingerprint);
+            let response = StoredResponse::decode(&response).unwrap();
+            assert_eq!(
+                (response.status, response.body, response.origin),
+                (201, Some(&b"{\"id\":\"pay-1\"}"[..]), None)
+            );
+            let lines: [(&[u8], &[u8]); 2] =
+                [(b"content-type", b"application/json"), (b"location", b"/payments/pay-1")];
+            assert_eq!(response.headers, lines);
+            let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
+            assert!((7_100_000..=7_200_000).contains(&left), "{left}");
+            assert_eq!(["lease_until", "reason"].map(|name| redis.field(key, name)), ["", ""]);
+            // The record is final and names the operator.
+            let shown =
+                run(&["inspect", "--redis", &redis.url(), "--redis-key", key]).expect(0, "by ann; it was: ");
+            let shown = shown.expect(0, "ticket 7");
+            assert!(redis.record(key).contains("ticket 7"));
+            assert!(shown.out.contains(["failed status", "abandoned"][number as usize]), "{shown:?}");
+            resolve(&redis, key, json!({}), &["--status", "201"]).expect(4, "nothing to resolve");
+        }
     }
 }
 
 // A suspended Envoy resumes, and its pending writes are stale.
 #[test]
 fn what_the_old_owner_still_writes_is_stale() {
-    let redis = RedisServer::start();
-    let key = redis.abandoned(1);
-    resolve(&redis, &key, json!({}), &["--status", "201"]).expect(0, "Resolved");
-    let before = redis.record(&key);
-    let renewal = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
-    for write in [completion(b"late"), failure(), renewal, Write::Release] {
-        assert_eq!(redis.write(&claim_ref(1, 1), write), Ok(WriteReply::Stale));
+    for redis in RedisServer::of_each_format() {
+        let key = redis.abandoned(1);
+        resolve(&redis, &key, json!({}), &["--status", "201"]).expect(0, "Resolved");
+        let before = redis.record(&key);
+        let renewal = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
+        for write in [completion(b"late"), failure(), renewal, Write::Release] {
+            assert_eq!(redis.write(&claim_ref(1, 1), write), Ok(WriteReply::Stale));
+        }
+        assert_eq!(redis.record(&key), before);
     }
-    assert_eq!(redis.record(&key), before);
 }
 
 #[test]
 fn a_released_record_lets_the_retry_run() {
-    let redis = RedisServer::start();
-    let url = redis.url();
-    for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
-        let done = run(&["resolve", "--release", "--yes", "--json", "--redis", &url, "--redis-key", key]);
-        assert_eq!(done.expect(0, "").json()["done"], json!("released"));
-        let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
-        assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+    for redis in RedisServer::of_each_format() {
+        let url = redis.url();
+        for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
+            let done = run(&["resolve", "--release", "--yes", "--json", "--redis", &url, "--redis-key", key]);
+            assert_eq!(done.expect(0, "").json()["done"], json!("released"));
+            let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
+            assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+        }
+        let key = redis.completed(2, b"");
+        run(&["resolve", "--release", "--yes", "--redis", &url, "--redis-key", &key]).expect(4, "`forget`");
     }
-    let key = redis.completed(2, b"");
-    run(&["resolve", "--release", "--yes", "--redis", &url, "--redis-key", &key]).expect(4, "`forget`");
 }
 
 #[test]
@@ -233,31 +242,32 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
 
 #[test]
 fn a_body_comes_from_standard_input_too() {
-    let redis = RedisServer::start();
-    let key = redis.failed(1);
-    let config = Config::payments(json!({}));
-    let (url, file) = (redis.url(), config.file());
-    let arguments = [
-        "resolve",
-        "--redis",
-        &url,
-        "--config",
-        &file,
-        "--redis-key",
-        &key,
-        "--status",
-        "200",
-        "--body",
-        "-",
-    ];
-    run_with(&arguments, b"paid", |_| {}).expect(2, "--yes");
-    run_with(&[&arguments[..], &["--yes"]].concat(), b"\x00paid\xff", |_| {}).expect(0, "Resolved");
-    let Ok(ClaimReply::Completed { response, .. }) =
-        redis.claim(&claim_for(&claim_ref(1, 2), Duration::from_secs(1)))
-    else {
-        panic!("not completed")
-    };
-    assert_eq!(StoredResponse::decode(&response).unwrap().body, Some(&b"\x00paid\xff"[..]));
+    for redis in RedisServer::of_each_format() {
+        let key = redis.failed(1);
+        let config = Config::payments(json!({}));
+        let (url, file) = (redis.url(), config.file());
+        let arguments = [
+            "resolve",
+            "--redis",
+            &url,
+            "--config",
+            &file,
+            "--redis-key",
+            &key,
+            "--status",
+            "200",
+            "--body",
+            "-",
+        ];
+        run_with(&arguments, b"paid", |_| {}).expect(2, "--yes");
+        run_with(&[&arguments[..], &["--yes"]].concat(), b"\x00paid\xff", |_| {}).expect(0, "Resolved");
+        let Ok(ClaimReply::Completed { response, .. }) =
+            redis.claim(&claim_for(&claim_ref(1, 2), Duration::from_secs(1)))
+        else {
+            panic!("not completed")
+        };
+        assert_eq!(StoredResponse::decode(&response).unwrap().body, Some(&b"\x00paid\xff"[..]));
+    }
 }
 
 #[test]
@@ -278,23 +288,27 @@ fn a_resolved_record_keeps_nothing_of_a_pending_response() {
 /// A failed record that names this rule, and the `instance` of its 424.
 fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> (String, String) {
     let key = redis.failed(number);
-    redis.command(&["HSET", &key, "rule", rule]);
+    redis.set_fields(&key, &[("rule", rule)]);
     let instance = format!("urn:envoy-idempotency:records/{}", &key["idem:".len()..][..16]);
     (key, instance)
 }
 
 #[test]
 fn the_instance_of_a_refusal_selects_its_record() {
-    let redis = RedisServer::start();
-    let url = redis.url();
-    let (key, instance) = failed_under(&redis, 1, "payments");
-    let quoted = format!("\"{instance}\",");
-    for how in [&["inspect", &instance][..], &["inspect", "--redis-key", &quoted], &["list", &instance]] {
-        assert_eq!(run(&[how, &["--json", "--redis", &url]].concat()).expect(0, "").json()["redis_key"], key);
+    for redis in RedisServer::of_each_format() {
+        let url = redis.url();
+        let (key, instance) = failed_under(&redis, 1, "payments");
+        let quoted = format!("\"{instance}\",");
+        for how in [&["inspect", &instance][..], &["inspect", "--redis-key", &quoted], &["list", &instance]] {
+            assert_eq!(
+                run(&[how, &["--json", "--redis", &url]].concat()).expect(0, "").json()["redis_key"],
+                key
+            );
+        }
+        run_with(&["forget", "-", "--yes", "--redis", &url], instance.as_bytes(), |_| {}).expect(0, "1 of 1");
+        assert_eq!(redis.record(&key), "");
+        run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
     }
-    run_with(&["forget", "-", "--yes", "--redis", &url], instance.as_bytes(), |_| {}).expect(0, "1 of 1");
-    assert_eq!(redis.record(&key), "");
-    run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
 }
 
 /// Makes a failed record whose store key begins with these digits.
@@ -315,17 +329,18 @@ fn a_number_in_a_table_on_standard_input_selects_no_record() {
 
 #[test]
 fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
-    let redis = RedisServer::start();
-    let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"].map(|digits| failed_at(&redis, digits));
-    let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
-    let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
-    run_with(&forget, lines, |_| {})
-        .expect(4, "aaaaaaaa: several records")
-        .expect(4, "2 of 4 records changed");
-    let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
-    assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
-    run_with(&forget, b"aaaaaaaa", |_| {}).expect(4, "none of these");
-    assert_eq!(made.map(|key| redis.record(&key).is_empty()), [false, false, true, true]);
+    for redis in RedisServer::of_each_format() {
+        let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"].map(|digits| failed_at(&redis, digits));
+        let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
+        let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
+        run_with(&forget, lines, |_| {})
+            .expect(4, "aaaaaaaa: several records")
+            .expect(4, "2 of 4 records changed");
+        let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
+        assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
+        run_with(&forget, b"aaaaaaaa", |_| {}).expect(4, "none of these");
+        assert_eq!(made.map(|key| redis.record(&key).is_empty()), [false, false, true, true]);
+    }
 }
 
 #[test]
@@ -346,30 +361,32 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
 
 #[test]
 fn a_record_is_resolved_by_the_rule_that_it_names() {
-    let redis = RedisServer::start();
-    let rule =
-        |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
-    let config = Config::of(json!([rule("orders", "1h"), rule("payments", "2d")]));
-    let (url, file) = (redis.url(), config.file());
-    let resolve = |record: &str, more: &[&str], input: &str| {
-        let place = ["resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201"];
-        run_with(&[&place[..], more].concat(), input.as_bytes(), |_| {})
-    };
-    let (key, instance) = failed_under(&redis, 1, "payments");
-    let (renamed, _) = failed_under(&redis, 2, "renamed");
-    let before = [&key, &renamed].map(|key| redis.record(key));
-    resolve(&instance, &["--rule", "orders"], "").expect(4, "belongs to the rule payments");
-    resolve(&renamed, &[], "").expect(2, "--rule is needed");
-    resolve("-", &[], &format!("{key}\n{renamed}\n")).expect(2, "several rules");
-    assert_eq!([&key, &renamed].map(|key| redis.record(key)), before);
+    for redis in RedisServer::of_each_format() {
+        let rule =
+            |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
+        let config = Config::of(json!([rule("orders", "1h"), rule("payments", "2d")]));
+        let (url, file) = (redis.url(), config.file());
+        let resolve = |record: &str, more: &[&str], input: &str| {
+            let place = ["resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201"];
+            run_with(&[&place[..], more].concat(), input.as_bytes(), |_| {})
+        };
+        let (key, instance) = failed_under(&redis, 1, "payments");
+        let (renamed, _) = failed_under(&redis, 2, "renamed");
+        let before = [&key, &renamed].map(|key| redis.record(key));
+        resolve(&instance, &["--rule", "orders"], "").expect(4, "belongs to the rule payments");
+        resolve(&renamed, &[], "").expect(2, "--rule is needed");
+        resolve("-", &[], &format!("{key}\n{renamed}\n")).expect(2, "several rules");
+        assert_eq!([&key, &renamed].map(|key| redis.record(key)), before);
 
-    resolve(&instance, &["--data", "{\"id\":7}"], "").expect(0, "Resolved");
-    resolve(&renamed, &["--rule", "orders", "--data", "paid"], "").expect(0, "Resolved");
-    assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > 86_400);
-    for (key, body, headers) in
-        [(&key, "{\"id\":7}", json!([["content-type", "application/json"]])), (&renamed, "paid", json!([]))]
-    {
-        let shown = run(&["inspect", key, "--json", "--show-body", "--redis", &url]).json();
-        assert_eq!((&shown["response"]["body"], &shown["response"]["headers"]), (&json!(body), &headers));
+        resolve(&instance, &["--data", "{\"id\":7}"], "").expect(0, "Resolved");
+        resolve(&renamed, &["--rule", "orders", "--data", "paid"], "").expect(0, "Resolved");
+        assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > 86_400);
+        for (key, body, headers) in [
+            (&key, "{\"id\":7}", json!([["content-type", "application/json"]])),
+            (&renamed, "paid", json!([])),
+        ] {
+            let shown = run(&["inspect", key, "--json", "--show-body", "--redis", &url]).json();
+            assert_eq!((&shown["response"]["body"], &shown["response"]["headers"]), (&json!(body), &headers));
+        }
     }
 }

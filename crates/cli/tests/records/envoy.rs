@@ -12,10 +12,14 @@ fn plugin(rule: Value) -> Value {
     plugin
 }
 
-/// Two Envoys on one Redis.
+/// Two Envoys on one Redis. The first writes compact records, and the second hashes.
 async fn envoys(redis: &Redis, origin: &Origin, plugin: &Value) -> (Envoy, Envoy) {
     let start = |number| {
-        let builder = Envoy::builder().workers(2).plugin(plugin.clone()).origin_addr(origin.addr());
+        let mut plugin = plugin.clone();
+        if number == 0 {
+            plugin["store"]["redis"]["format"] = json!("compact");
+        }
+        let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
         linked(builder.native(native::is_asked_for(number)), redis.addr(), Pace::STEADY).start()
     };
     tokio::join!(start(0), start(1))
@@ -83,37 +87,40 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
     let (one, two) = envoys(&redis, &origin, &plugin).await;
     let operator = Operator::of(&redis, &plugin);
     origin.on("/fails", Behaviour::Sequence(vec![Reply::status(500), Reply::echo(200)]));
-    let keys = [unique_key(), unique_key()];
-    for key in &keys {
-        let request = Request::post("/fails").key(key).body("amount=1");
-        assert_eq!(ask(&one, Protocol::Http1, &request).await.status, 500);
-        for envoy in [&one, &two] {
-            assert_eq!(ask(envoy, Protocol::Http1, &request).await.kind(), refusal(424, "failed"));
+    for (one, two, format) in [(&one, &two, "2"), (&two, &one, "1")] {
+        let keys = [unique_key(), unique_key()];
+        for key in &keys {
+            let request = Request::post("/fails").key(key).body("amount=1");
+            assert_eq!(ask(one, Protocol::Http1, &request).await.status, 500);
+            for envoy in [one, two] {
+                assert_eq!(ask(envoy, Protocol::Http1, &request).await.kind(), refusal(424, "failed"));
+            }
+            let shown = operator.run("inspect", key, &[]).expect(0, "failed").json();
+            assert_eq!((&shown["state"], &shown["reason"]), (&json!("failed"), &json!("status")));
+            // Envoy gives each request an id.
+            assert_eq!((&shown["rule"], shown["request_id"].is_string()), (&json!("payments"), true));
+            assert_eq!(shown["format"], format);
+            assert!(!shown.to_string().contains(key.as_str()), "{shown}");
         }
-        let shown = operator.run("inspect", key, &[]).expect(0, "failed").json();
-        assert_eq!((&shown["state"], &shown["reason"]), (&json!("failed"), &json!("status")));
-        // Envoy gives each request an id.
-        assert_eq!((&shown["rule"], shown["request_id"].is_string()), (&json!("payments"), true));
-        assert!(!shown.to_string().contains(key.as_str()), "{shown}");
+        assert_eq!(operator.list("failed").len(), 2);
+
+        let [done, not_done] = &keys;
+        let request = Request::post("/fails").key(done).body("amount=1");
+        operator.resolve(done).expect(0, "resolved");
+        assert_resolved(&[one, two], &origin, done, &request).await;
+
+        operator.run("forget", done, &["--yes"]).expect(0, "");
+        assert_eq!(operator.run("inspect", done, &[]).code, 1);
+        assert!(!ask(one, Protocol::Http1, &request).await.is_replay(), "it is a new key");
+        assert_eq!(origin.executions_of(done), 2);
+
+        let request = Request::post("/fails").key(not_done).body("amount=1");
+        operator.run("resolve", not_done, &["--yes", "--release"]).expect(0, "released");
+        let second = ask(two, Protocol::Http2, &request).await;
+        assert_eq!((second.status, second.is_replay()), (200, false));
+        assert!(ask(one, Protocol::Http1, &request).await.is_replay());
+        assert_eq!(origin.executions_of(not_done), 2);
     }
-    assert_eq!(operator.list("failed").len(), 2);
-
-    let [done, not_done] = &keys;
-    let request = Request::post("/fails").key(done).body("amount=1");
-    operator.resolve(done).expect(0, "resolved");
-    assert_resolved(&[&one, &two], &origin, done, &request).await;
-
-    operator.run("forget", done, &["--yes"]).expect(0, "");
-    assert_eq!(operator.run("inspect", done, &[]).code, 1);
-    assert!(!ask(&one, Protocol::Http1, &request).await.is_replay(), "it is a new key");
-    assert_eq!(origin.executions_of(done), 2);
-
-    let request = Request::post("/fails").key(not_done).body("amount=1");
-    operator.run("resolve", not_done, &["--yes", "--release"]).expect(0, "released");
-    let second = ask(&two, Protocol::Http2, &request).await;
-    assert_eq!((second.status, second.is_replay()), (200, false));
-    assert!(ask(&one, Protocol::Http1, &request).await.is_replay());
-    assert_eq!(origin.executions_of(not_done), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

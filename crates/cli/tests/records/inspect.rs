@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use idempotency::config::RecordFormat;
 use idempotency::store::ClaimReply;
 use idempotency::store::redis::Fault;
 use serde_json::{Value, json};
@@ -16,56 +17,59 @@ fn inspect(redis: &RedisServer, key: &str) -> Value {
 
 #[test]
 fn each_state_is_shown_as_it_is() {
-    let redis = RedisServer::start();
-    let in_flight = inspect(&redis, &redis.in_flight(1));
-    assert_eq!((&in_flight["state"], &in_flight["attempt"]), (&json!("in_flight"), &json!(1)));
-    assert_eq!((&in_flight["format"], &in_flight["fingerprint_version"]), (&json!("1"), &json!("1")));
-    assert_eq!(
-        (&in_flight["owner"], &in_flight["fingerprint"]),
-        (&json!("01".repeat(16)), &json!("01".repeat(32)))
-    );
-    let left = in_flight["lease_remaining_ms"].as_i64().unwrap();
-    assert!((1..=60_000).contains(&left), "{left}");
-    let left = in_flight["expires_in_ms"].as_i64().unwrap();
-    assert!((3_500_000..=3_600_000).contains(&left), "{left}");
+    for redis in RedisServer::of_each_format() {
+        let in_flight = inspect(&redis, &redis.in_flight(1));
+        assert_eq!((&in_flight["state"], &in_flight["attempt"]), (&json!("in_flight"), &json!(1)));
+        let format = if redis.format == RecordFormat::Hash { "1" } else { "2" };
+        assert_eq!((&in_flight["format"], &in_flight["fingerprint_version"]), (&json!(format), &json!("1")));
+        assert_eq!(
+            (&in_flight["owner"], &in_flight["fingerprint"]),
+            (&json!("01".repeat(16)), &json!("01".repeat(32)))
+        );
+        let left = in_flight["lease_remaining_ms"].as_i64().unwrap();
+        assert!((1..=60_000).contains(&left), "{left}");
+        let left = in_flight["expires_in_ms"].as_i64().unwrap();
+        assert!((3_500_000..=3_600_000).contains(&left), "{left}");
 
-    let abandoned = inspect(&redis, &redis.abandoned(2));
-    assert_eq!(abandoned["state"], json!("abandoned"));
-    assert!(abandoned["lease_remaining_ms"].as_i64().unwrap() < 0, "{abandoned}");
+        let abandoned = inspect(&redis, &redis.abandoned(2));
+        assert_eq!(abandoned["state"], json!("abandoned"));
+        assert!(abandoned["lease_remaining_ms"].as_i64().unwrap() < 0, "{abandoned}");
 
-    let failed = inspect(&redis, &redis.failed(3));
-    assert_eq!((&failed["state"], &failed["reason"]), (&json!("failed"), &json!("status")));
-    assert_eq!(failed["lease_remaining_ms"], Value::Null);
+        let failed = inspect(&redis, &redis.failed(3));
+        assert_eq!((&failed["state"], &failed["reason"]), (&json!("failed"), &json!("status")));
+        assert_eq!(failed["lease_remaining_ms"], Value::Null);
 
-    let completed = inspect(&redis, &redis.completed(4, b"paid"));
-    assert_eq!(completed["state"], json!("completed"));
-    let lines = json!([["content-type", "application/json"], ["location", "/payments/pay-1"]]);
-    let response = json!({"format": 1, "status": 201, "headers": lines, "tombstone": false, "body_bytes": 4,
+        let completed = inspect(&redis, &redis.completed(4, b"paid"));
+        assert_eq!(completed["state"], json!("completed"));
+        let lines = json!([["content-type", "application/json"], ["location", "/payments/pay-1"]]);
+        let response = json!({"format": 1, "status": 201, "headers": lines, "tombstone": false, "body_bytes": 4,
         "kept_for_an_origin": false});
-    assert_eq!(completed["response"], response);
+        assert_eq!(completed["response"], response);
 
-    let absent = run(&["inspect", "--json", "--redis", &redis.url(), "--redis-key", "idem:none"]);
-    assert_eq!(absent.expect(1, "").json(), json!({"redis_key": "idem:none", "state": "absent"}));
+        let absent = run(&["inspect", "--json", "--redis", &redis.url(), "--redis-key", "idem:none"]);
+        assert_eq!(absent.expect(1, "").json(), json!({"redis_key": "idem:none", "state": "absent"}));
+    }
 }
 
 #[test]
 fn a_body_is_shown_only_where_it_is_asked_for() {
-    let redis = RedisServer::start();
-    let text = redis.completed(1, b"card 4111");
-    let bytes = redis.completed(2, b"\xff\x00");
-    let show = |key: &str, more: &[&str]| {
-        let url = redis.url();
-        let arguments = [&["inspect", "--redis", &url, "--redis-key", key], more].concat();
-        run(&arguments).expect(0, "")
-    };
-    for more in [&[][..], &["--json"]] {
-        assert!(!show(&text, more).out.contains("4111"));
+    for redis in RedisServer::of_each_format() {
+        let text = redis.completed(1, b"card 4111");
+        let bytes = redis.completed(2, b"\xff\x00");
+        let show = |key: &str, more: &[&str]| {
+            let url = redis.url();
+            let arguments = [&["inspect", "--redis", &url, "--redis-key", key], more].concat();
+            run(&arguments).expect(0, "")
+        };
+        for more in [&[][..], &["--json"]] {
+            assert!(!show(&text, more).out.contains("4111"));
+        }
+        show(&text, &["--show-body"]).expect(0, "card 4111");
+        assert_eq!(show(&text, &["--show-body", "--json"]).json()["response"]["body"], json!("card 4111"));
+        assert_eq!(show(&bytes, &["--show-body", "--json"]).json()["response"]["body_hex"], json!("ff00"));
+        // Untrusted control characters never reach the terminal.
+        assert!(!show(&bytes, &["--show-body"]).out.contains('\0'));
     }
-    show(&text, &["--show-body"]).expect(0, "card 4111");
-    assert_eq!(show(&text, &["--show-body", "--json"]).json()["response"]["body"], json!("card 4111"));
-    assert_eq!(show(&bytes, &["--show-body", "--json"]).json()["response"]["body_hex"], json!("ff00"));
-    // Untrusted control characters never reach the terminal.
-    assert!(!show(&bytes, &["--show-body"]).out.contains('\0'));
 }
 
 #[test]
@@ -177,16 +181,17 @@ fn a_mistake_is_named_without_what_was_typed() {
 
 #[test]
 fn a_record_that_never_expires_says_so() {
-    let redis = RedisServer::start();
-    let key = redis.completed(1, b"");
-    redis.command(&["PERSIST", &key]);
-    assert_eq!(inspect(&redis, &key)["expires_in_ms"], Value::Null);
-    let ended = run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(0, "never");
-    assert!(ended.out.contains("201, a body of 0 bytes"), "{ended:?}");
-    let shortly = Duration::from_millis(1);
-    redis.command(&["PEXPIRE", &key, &shortly.as_millis().to_string()]);
-    wait_until(PATIENCE, "it is gone", || (redis.command(&["EXISTS", &key]) == "0").then_some(()));
-    run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(1, "no record");
+    for redis in RedisServer::of_each_format() {
+        let key = redis.completed(1, b"");
+        redis.command(&["PERSIST", &key]);
+        assert_eq!(inspect(&redis, &key)["expires_in_ms"], Value::Null);
+        let ended = run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(0, "never");
+        assert!(ended.out.contains("201, a body of 0 bytes"), "{ended:?}");
+        let shortly = Duration::from_millis(1);
+        redis.command(&["PEXPIRE", &key, &shortly.as_millis().to_string()]);
+        wait_until(PATIENCE, "it is gone", || (redis.command(&["EXISTS", &key]) == "0").then_some(()));
+        run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(1, "no record");
+    }
 }
 
 #[test]

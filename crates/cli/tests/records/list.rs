@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::records::command::{Config, Ended, run, run_watched, run_with};
 use testkit::RedisServer;
-use testkit::record::{claim_ref, name};
+use testkit::record::{FORMATS, claim_ref, name};
 
 fn list(redis: &RedisServer, more: &[&str]) -> Ended {
     let url = redis.url();
@@ -18,30 +18,31 @@ fn keys(ended: &Ended) -> Vec<String> {
 
 #[test]
 fn each_state_is_found_and_nothing_else() {
-    let redis = RedisServer::start();
-    let by_state = [
-        ("in-flight", redis.in_flight(1)),
-        ("abandoned", redis.abandoned(2)),
-        ("failed", redis.failed(3)),
-        ("completed", redis.completed(4, b"paid")),
-        ("unreadable", name(&claim_ref(5, 1))),
-    ];
-    redis.command(&["HSET", &by_state[4].1, "v", "9"]);
-    for foreign in ["idem:", "idem:short", "other:1", &format!("idem:{}", "G".repeat(64))] {
-        redis.command(&["SET", foreign, "1"]);
-    }
-    for (state, key) in &by_state {
-        assert_eq!(keys(&list(&redis, &["--state", state])), [key.as_str()], "{state}");
-    }
-    let two = list(&redis, &["--state", "failed,abandoned"]);
-    assert_eq!(keys(&two), [by_state[1].1.as_str(), by_state[2].1.as_str()], "oldest first");
-    let all = list(&redis, &[]).expect(0, "5 of 5 records").expect(0, "1 unreadable");
-    assert_eq!(keys(&all).len(), 5);
-    assert!(!all.out.contains("paid"));
+    for redis in RedisServer::of_each_format() {
+        let by_state = [
+            ("in-flight", redis.in_flight(1)),
+            ("abandoned", redis.abandoned(2)),
+            ("failed", redis.failed(3)),
+            ("completed", redis.completed(4, b"paid")),
+            ("unreadable", name(&claim_ref(5, 1))),
+        ];
+        redis.command(&["HSET", &by_state[4].1, "v", "9"]);
+        for foreign in ["idem:", "idem:short", "other:1", &format!("idem:{}", "G".repeat(64))] {
+            redis.command(&["SET", foreign, "1"]);
+        }
+        for (state, key) in &by_state {
+            assert_eq!(keys(&list(&redis, &["--state", state])), [key.as_str()], "{state}");
+        }
+        let two = list(&redis, &["--state", "failed,abandoned"]);
+        assert_eq!(keys(&two), [by_state[1].1.as_str(), by_state[2].1.as_str()], "oldest first");
+        let all = list(&redis, &[]).expect(0, "5 of 5 records").expect(0, "1 unreadable");
+        assert_eq!(keys(&all).len(), 5);
+        assert!(!all.out.contains("paid"));
 
-    let text = run(&["list", "--redis", &redis.url(), "--state", "failed"]).expect(0, "failed (status)");
-    assert!(text.err.contains("1 of 5 records") && text.err.contains("1 unreadable"), "{text:?}");
-    assert!(!text.out.contains('\x1b'), "no colour in a pipe: {text:?}");
+        let text = run(&["list", "--redis", &redis.url(), "--state", "failed"]).expect(0, "failed (status)");
+        assert!(text.err.contains("1 of 5 records") && text.err.contains("1 unreadable"), "{text:?}");
+        assert!(!text.out.contains('\x1b'), "no colour in a pipe: {text:?}");
+    }
 }
 
 #[test]
@@ -141,27 +142,29 @@ fn a_hundred_thousand_records_are_scanned_in_small_steps() {
 /// The digits come from the access log, a refusal or a Redis key.
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
-    let redis = RedisServer::start();
-    let keys_made: Vec<String> = (1..=3).map(|number| redis.failed(number << 32)).collect();
-    let digits = &keys_made[0][5..13];
-    assert_eq!(digits, "00000001");
-    assert_eq!(keys(&list(&redis, &[digits])), [keys_made[0].as_str()]);
-    assert_eq!(keys(&list(&redis, &["0000000"])).len(), 3);
-    let url = redis.url();
-    run(&["list", "--redis", &url, "00000009"]).expect(1, "no record's key begins with");
-    run(&["list", "--redis", &url, "order-1"]).expect(2, "hexadecimal");
-    let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits]).expect(0, "").json();
-    assert_eq!(shown["redis_key"], keys_made[0].as_str());
-    run(&["inspect", "--redis", &url, "--redis-key", "0000000"]).expect(2, "several");
-    run(&["inspect", "--redis", &url, "--redis-key", "00000009"]).expect(1, "no record's key");
+    for redis in RedisServer::of_each_format() {
+        let keys_made: Vec<String> = (1..=3).map(|number| redis.failed(number << 32)).collect();
+        let digits = &keys_made[0][5..13];
+        assert_eq!(digits, "00000001");
+        assert_eq!(keys(&list(&redis, &[digits])), [keys_made[0].as_str()]);
+        assert_eq!(keys(&list(&redis, &["0000000"])).len(), 3);
+        let url = redis.url();
+        run(&["list", "--redis", &url, "00000009"]).expect(1, "no record's key begins with");
+        run(&["list", "--redis", &url, "order-1"]).expect(2, "hexadecimal");
+        let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits]).expect(0, "").json();
+        assert_eq!(shown["redis_key"], keys_made[0].as_str());
+        run(&["inspect", "--redis", &url, "--redis-key", "0000000"]).expect(2, "several");
+        run(&["inspect", "--redis", &url, "--redis-key", "00000009"]).expect(1, "no record's key");
+    }
 }
 
 #[test]
 fn records_are_chosen_and_counted_by_rule_and_reason() {
-    let redis = RedisServer::start();
+    let mut redis = RedisServer::start();
     let made = [(1, "payments", "timeout"), (2, "payments", "status"), (3, "orders", "timeout")];
     for (number, rule, reason) in made {
-        redis.command(&["HSET", &redis.failed(number), "rule", rule, "reason", reason, "trace", "4bf9"]);
+        redis.format = FORMATS[number as usize % 2];
+        redis.set_fields(&redis.failed(number), &[("rule", rule), ("reason", reason), ("trace", "4bf9")]);
     }
     assert_eq!(keys(&list(&redis, &["--reason", "timeout", "--rule", "payments"])), [name(&claim_ref(1, 1))]);
     assert_eq!(keys(&list(&redis, &["--reason", "timeout,status"])).len(), 3);

@@ -3,6 +3,7 @@
 
 mod changes;
 pub mod command;
+mod compact;
 mod envoy;
 mod grpc;
 mod inspect;

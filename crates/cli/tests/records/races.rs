@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use idempotency::config::RecordFormat;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use serde_json::json;
 
@@ -16,18 +17,23 @@ fn changed_meanwhile(
     says: &str,
     meanwhile: impl Fn(&RedisServer, u64, &str),
 ) {
-    let redis = RedisServer::start();
-    let config = Config::payments(json!({}));
-    let (url, file) = (redis.url(), config.file());
-    let changes: [&[&str]; 3] = [&["forget"], &["resolve", "--release"], &["resolve", "--status", "201"]];
-    for (number, change) in changes.into_iter().enumerate() {
-        let key = make(&redis, number as u64);
-        let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
-        let asking = ask(&[change, &place[..]].concat());
-        meanwhile(&redis, number as u64, &key);
-        let (left, ttl) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
-        asking.answer("yes").expect(6, says);
-        assert_eq!((redis.record(&key), redis.command(&["PEXPIRETIME", &key])), (left, ttl), "{change:?}");
+    for redis in RedisServer::of_each_format() {
+        let config = Config::payments(json!({}));
+        let (url, file) = (redis.url(), config.file());
+        let changes: [&[&str]; 3] = [&["forget"], &["resolve", "--release"], &["resolve", "--status", "201"]];
+        for (number, change) in changes.into_iter().enumerate() {
+            let key = make(&redis, number as u64);
+            let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
+            let asking = ask(&[change, &place[..]].concat());
+            meanwhile(&redis, number as u64, &key);
+            let (left, ttl) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
+            asking.answer("yes").expect(6, says);
+            assert_eq!(
+                (redis.record(&key), redis.command(&["PEXPIRETIME", &key])),
+                (left, ttl),
+                "{change:?}"
+            );
+        }
     }
 }
 
@@ -80,41 +86,48 @@ fn it_is_gone() {
 #[test]
 fn a_newer_version_wrote_it() {
     changed_meanwhile(RedisServer::failed, "unreadable", |redis, _, key| {
-        redis.command(&["HSET", key, "v", "2"]);
+        match redis.format {
+            RecordFormat::Hash => redis.command(&["HSET", key, "v", "2"]),
+            RecordFormat::Compact => redis.command(&["SETRANGE", key, "0", "newer"]),
+        };
     });
 }
 
 #[test]
 fn a_script_is_held_to_the_owner_it_was_shown() {
-    let redis = RedisServer::start();
-    let key = redis.failed(1);
-    let (before, url) = (redis.record(&key), redis.url());
-    for verb in [&["forget"][..], &["resolve", "--release"]] {
-        let place = ["--yes", "--redis", &url, "--redis-key", &key, "--owner"];
-        run(&[verb, &place[..], &["02"]].concat()).expect(6, "another owner");
-        assert_eq!(redis.record(&key), before);
+    for redis in RedisServer::of_each_format() {
+        let key = redis.failed(1);
+        let (before, url) = (redis.record(&key), redis.url());
+        for verb in [&["forget"][..], &["resolve", "--release"]] {
+            let place = ["--yes", "--redis", &url, "--redis-key", &key, "--owner"];
+            run(&[verb, &place[..], &["02"]].concat()).expect(6, "another owner");
+            assert_eq!(redis.record(&key), before);
+        }
+        let owner = "01".repeat(16);
+        run(&["forget", "--yes", "--redis", &url, "--redis-key", &key, "--owner", &owner])
+            .expect(0, "Removed");
+        assert_eq!(redis.record(&key), "");
     }
-    let owner = "01".repeat(16);
-    run(&["forget", "--yes", "--redis", &url, "--redis-key", &key, "--owner", &owner]).expect(0, "Removed");
-    assert_eq!(redis.record(&key), "");
 }
 
 /// Control: without a concurrent write, the change is applied.
 #[test]
 fn nothing_happened() {
-    let redis = RedisServer::start();
-    let config = Config::payments(json!({}));
-    let (url, file) = (redis.url(), config.file());
-    for (number, change) in
-        [&["forget"][..], &["resolve", "--release"], &["resolve", "--status", "201"]].into_iter().enumerate()
-    {
-        let key = redis.failed(number as u64);
-        let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
-        ask(&[change, &place[..]].concat()).answer("yes").expect(0, "");
-        let claimed = redis.claim(&claim_for(&claim_ref(number as u64, 2), Duration::from_secs(1)));
-        assert!(
-            matches!(claimed, Ok(ClaimReply::Claimed { .. } | ClaimReply::Completed { .. })),
-            "{claimed:?}"
-        );
+    for redis in RedisServer::of_each_format() {
+        let config = Config::payments(json!({}));
+        let (url, file) = (redis.url(), config.file());
+        for (number, change) in [&["forget"][..], &["resolve", "--release"], &["resolve", "--status", "201"]]
+            .into_iter()
+            .enumerate()
+        {
+            let key = redis.failed(number as u64);
+            let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
+            ask(&[change, &place[..]].concat()).answer("yes").expect(0, "");
+            let claimed = redis.claim(&claim_for(&claim_ref(number as u64, 2), Duration::from_secs(1)));
+            assert!(
+                matches!(claimed, Ok(ClaimReply::Claimed { .. } | ClaimReply::Completed { .. })),
+                "{claimed:?}"
+            );
+        }
     }
 }

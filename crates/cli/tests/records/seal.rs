@@ -1,7 +1,7 @@
 //! Sealed responses stay hidden unless the keys are in the command's environment.
 
 use idempotency::clock::Timestamp;
-use idempotency::config;
+use idempotency::config::{self, RecordFormat};
 use idempotency::record::encryption::Protection;
 use idempotency::store::Write;
 use serde_json::json;
@@ -36,39 +36,44 @@ fn with_keys(arguments: &[&str], keys: &[&str]) -> Ended {
 
 #[test]
 fn a_sealed_response_is_shown_only_with_its_key() {
-    let redis = RedisServer::start();
-    let config = protected();
-    let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
-    let protection = Protection::load(&loaded.protect.unwrap(), key).unwrap();
-    let claim_ref = claim_ref(1, 1);
-    let name = redis.in_flight(1);
-    let sealed = protection.seal(&claim_ref, response(CARD.as_bytes()), Timestamp::default());
-    redis.write(&claim_ref, Write::Complete { response: sealed.into(), record_ttl: LIFE }).unwrap();
+    for redis in RedisServer::of_each_format() {
+        let config = protected();
+        let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
+        let protection = Protection::load(&loaded.protect.unwrap(), key).unwrap();
+        let claim_ref = claim_ref(1, 1);
+        let name = redis.in_flight(1);
+        let sealed = protection.seal(&claim_ref, response(CARD.as_bytes()), Timestamp::default());
+        redis.write(&claim_ref, Write::Complete { response: sealed.into(), record_ttl: LIFE }).unwrap();
 
-    let (url, file) = (redis.url(), config.file());
-    let inspect = ["inspect", "--redis", &url, "--redis-key", &name, "--show-body"];
-    let closed = run(&inspect).expect(0, "200, sealed with the key 2026-12");
-    assert!(!closed.out.contains(CARD));
-    let closed = run(&[&inspect[..], &["--json"]].concat()).json();
-    assert_eq!(closed["response"], json!({"format": 1, "status": 200, "sealed_with": "2026-12"}));
+        let (url, file) = (redis.url(), config.file());
+        let inspect = ["inspect", "--redis", &url, "--redis-key", &name, "--show-body"];
+        let closed = run(&inspect).expect(0, "200, sealed with the key 2026-12");
+        assert!(!closed.out.contains(CARD));
+        let closed = run(&[&inspect[..], &["--json"]].concat()).json();
+        assert_eq!(closed["response"], json!({"format": 1, "status": 200, "sealed_with": "2026-12"}));
 
-    let reveal = [&inspect[..], &["--reveal", "--config", &file]].concat();
-    with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, CARD);
-    with_keys(&reveal, &["KEY_b"]).expect(2, "the environment variable KEY_a has no key");
-    run(&[&inspect[..], &["--reveal"]].concat()).expect(2, "--config");
+        let reveal = [&inspect[..], &["--reveal", "--config", &file]].concat();
+        with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, CARD);
+        with_keys(&reveal, &["KEY_b"]).expect(2, "the environment variable KEY_a has no key");
+        run(&[&inspect[..], &["--reveal"]].concat()).expect(2, "--config");
+    }
 }
 
 #[test]
 fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
-    let redis = RedisServer::start();
-    let config = protected();
-    let name = redis.failed(1);
-    let (url, file, body) = (redis.url(), config.file(), config.put("body", CARD.as_bytes()));
-    let record = ["--redis", &url, "--redis-key", &name, "--config", &file];
-    let resolve = [&["resolve", "--yes", "--status", "201", "--body", &body], &record[..]].concat();
-    with_keys(&resolve, &[]).expect(2, "KEY_a");
-    with_keys(&resolve, &["KEY_a", "KEY_b"]).expect(0, "Resolved");
-    assert!(!redis.record(&name).contains(CARD));
-    let reveal = [&["inspect", "--reveal", "--show-body"], &record[..]].concat();
-    with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, CARD);
+    for redis in RedisServer::of_each_format() {
+        let config = protected();
+        let (name, long) = (redis.failed(1), CARD.repeat(300));
+        let (url, file, body) = (redis.url(), config.file(), config.put("body", long.as_bytes()));
+        let record = ["--redis", &url, "--redis-key", &name, "--config", &file];
+        let resolve = [&["resolve", "--yes", "--status", "201", "--body", &body], &record[..]].concat();
+        with_keys(&resolve, &[]).expect(2, "KEY_a");
+        with_keys(&resolve, &["KEY_a", "KEY_b"]).expect(0, "Resolved");
+        assert!(!redis.record(&name).contains(CARD));
+        let is_compressed = redis.fields(&name)["response"].len() < long.len();
+        assert_eq!(is_compressed, redis.format == RecordFormat::Compact);
+        run(&[&["inspect"], &record[..]].concat()).expect(0, "201, sealed with the key 2026-12");
+        let reveal = [&["inspect", "--reveal", "--show-body"], &record[..]].concat();
+        with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, &long).expect(0, "201, a body of 2700 bytes");
+    }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::records::command::{Config, run, run_with};
-use testkit::record::{LEASE, claim_for, claim_ref, failure, name};
+use testkit::record::{FORMATS, LEASE, claim_for, claim_ref, failure, name};
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::{PATIENCE, Port, RedisServer, Tls, wait_until};
 
@@ -133,16 +133,19 @@ fn cluster() -> Vec<RedisServer> {
 
 #[test]
 fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
-    let nodes = cluster();
+    let mut nodes = cluster();
     let mut made = Vec::new();
     for number in 0..60 {
         let claim_ref = claim_ref(number, 1);
         let slot: u16 = nodes[0].command(&["CLUSTER", "KEYSLOT", &name(&claim_ref)]).parse().unwrap();
-        let node = &nodes[usize::from(slot > 5460) + usize::from(slot > 10922)];
+        let at = usize::from(slot > 5460) + usize::from(slot > 10922);
+        let node = &mut nodes[at];
+        node.format = FORMATS[number as usize % 2];
         node.claim(&claim_for(&claim_ref, LEASE)).unwrap();
         assert!(node.write(&claim_ref, failure()).is_ok());
-        made.push((name(&claim_ref), node));
+        made.push((name(&claim_ref), at));
     }
+    let made: Vec<_> = made.into_iter().map(|(key, at)| (key, &nodes[at])).collect();
     assert!(nodes.iter().all(|node| made.iter().any(|(_, at)| at.addr() == node.addr())), "all have some");
     let url = nodes[1].url();
     let list = || run(&["list", "--json", "--cluster", "--redis", &url]).expect(0, "").lines();

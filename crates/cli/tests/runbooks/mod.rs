@@ -175,6 +175,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let (mut redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::STEADY);
     plugin["on_store_error"] = json!("allow");
+    plugin["store"]["redis"]["format"] = json!("compact");
     let route = |path: &str, rule: &str| {
         json!({"name": rule, "match": {"prefix": path}, "route": {"cluster": "origin"},
                "metadata": {"filter_metadata": {"idempotency": {"rule": rule}}}})
@@ -213,7 +214,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     barrier.wait_arrived(1, PATIENCE).await;
     let record = redis.ask(&["KEYS", "idem:*"]).await;
     let record = record.lines().find(|line| line.starts_with("idem:")).unwrap().to_owned();
-    redis.ask(&["HSET", &record, "lease_until", "1"]).await;
+    redis.blocking().end_lease(&record);
     run_first_command("abandoned-records", &envoy, &redis, 0, "abandoned");
     running.push(start(&lost));
     barrier.wait_arrived(2, PATIENCE).await;

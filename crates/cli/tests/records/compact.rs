@@ -1,0 +1,125 @@
+//! What is particular to compact records: compressed responses, reading only heads, rights, and foreign strings.
+
+use idempotency::config::RecordFormat;
+use idempotency::record::compression::compress;
+use idempotency::store::Write;
+use idempotency::store::redis::compact::{HEAD_BYTES, MAX_NOTE_BYTES};
+use serde_json::json;
+use testkit::RedisServer;
+use testkit::record::{LIFE, claim_ref, name, response};
+
+use crate::records::command::{Config, Ended, run, run_with};
+
+fn redis() -> RedisServer {
+    RedisServer::start().writing(RecordFormat::Compact)
+}
+
+fn on(redis: &RedisServer, arguments: &[&str]) -> Ended {
+    run(&[arguments, &["--redis", &redis.url()]].concat())
+}
+
+#[test]
+fn a_compressed_response_is_shown_inflated() {
+    let (redis, body) = (redis(), "paid ".repeat(600));
+    let compressed = compress(response(body.as_bytes()));
+    assert!(compressed.len() < body.len());
+    let [whole, cut] =
+        [(1, &compressed[..]), (2, &compressed[..compressed.len() - 4])].map(|(number, stored)| {
+            let key = redis.in_flight(number);
+            redis
+                .write(&claim_ref(number, 1), Write::Complete { response: stored.into(), record_ttl: LIFE })
+                .unwrap();
+            key
+        });
+    let shown = on(&redis, &["inspect", &whole, "--json", "--show-body"]).expect(0, "").json();
+    let expected = json!({"format": 1, "status": 200, "headers": [], "tombstone": false, "body_bytes": 3000,
+        "kept_for_an_origin": false, "body": body});
+    assert_eq!(shown["response"], expected);
+    on(&redis, &["inspect", &whole, "--show-body"]).expect(0, "a body of 3000 bytes").expect(0, &body);
+    let shown = on(&redis, &["inspect", &cut, "--json"]).expect(0, "").json();
+    assert!(shown["response"]["error"].is_string(), "{shown}");
+}
+
+#[test]
+fn a_listing_reads_only_heads_in_one_more_round_trip() {
+    let mut redis = redis();
+    for number in 0..10 {
+        redis.completed(number, &[b'x'; 200_000]);
+    }
+    redis.format = RecordFormat::Hash;
+    redis.failed(10);
+    redis.command(&["CONFIG", "RESETSTAT"]);
+    on(&redis, &["list", "--state", "completed"]).expect(0, "10 of 11 records");
+    let stats = redis.command(&["INFO", "stats", "commandstats"]);
+    let sent = stats.lines().find_map(|line| line.strip_prefix("total_net_output_bytes:")).unwrap();
+    assert!(sent.parse::<usize>().unwrap() < 10 * HEAD_BYTES + 10_000, "{sent}");
+    // Each round trip for records ends with TIME.
+    assert!(stats.contains("cmdstat_time:calls=2,") && !stats.contains("cmdstat_eval"), "{stats}");
+}
+
+#[test]
+fn a_listing_has_all_that_an_operator_wrote() {
+    let (redis, config) = (redis(), Config::payments(json!({})));
+    let (key, file) = (redis.failed(1), config.file());
+    let resolve = ["resolve", &key, "--yes", "--config", &file, "--status", "201", "--data", "paid"];
+    let note = "n".repeat(MAX_NOTE_BYTES - "ann".len());
+    on(&redis, &[&resolve[..], &["--by", "anne", "--note", &note]].concat()).expect(2, "--by and --note");
+    on(&redis, &[&resolve[..], &["--by", "ann", "--note", &note]].concat()).expect(0, "Resolved");
+    assert_eq!(redis.command(&["TYPE", &key]), "string");
+    let resolved = on(&redis, &["list", "--json"]).json()["resolved"].take();
+    assert_eq!([&resolved["from"], &resolved["by"], &resolved["note"]], ["failed status", "ann", &note]);
+    assert_eq!(on(&redis, &["inspect", &key, "--json"]).json()["resolved"], resolved);
+}
+
+#[test]
+fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
+    let (mut redis, config) = (redis(), Config::payments(json!({})));
+    let compact = redis.failed(1);
+    redis.format = RecordFormat::Hash;
+    let hash = redis.failed(2);
+    let grant = |rights: &str| {
+        redis
+            .command(&["ACL", "SETUSER", "operator"].into_iter().chain(rights.split(' ')).collect::<Vec<_>>())
+    };
+    let (url, file) = (redis.url(), config.file());
+    let operate = |arguments: &[&str]| {
+        run_with(&[arguments, &["--redis", &url, "--redis-user", "operator"]].concat(), b"", |command| {
+            command.env("REDIS_PASSWORD", "pass");
+        })
+    };
+    let resolve = |key: &str| operate(&["resolve", key, "--yes", "--config", &file, "--status", "201"]);
+    grant(
+        "on >pass ~idem:* +hmget +hexists +pttl +time +scan +dbsize +eval +hset +hdel +del +exists +pexpire",
+    );
+    let before = redis.record(&compact);
+    assert_eq!(
+        operate(&["list", "--json", "--state", "failed"]).expect(0, "+getrange").json()["redis_key"],
+        hash
+    );
+    operate(&["inspect", &compact]).expect(0, "unreadable").expect(0, "+getrange");
+    operate(&["forget", &compact, "--yes"]).expect(4, "+getrange");
+    resolve(&hash).expect(0, "Resolved");
+
+    grant("+getrange");
+    operate(&["inspect", &compact]).expect(0, "failed (status)");
+    resolve(&compact).expect(3, "+strlen");
+    grant("+strlen");
+    resolve(&compact).expect(3, "+set");
+    assert_eq!(redis.record(&compact), before);
+
+    grant("+set");
+    resolve(&compact).expect(0, "Resolved");
+    operate(&["forget", &compact, "--yes"]).expect(0, "Removed");
+}
+
+#[test]
+fn a_foreign_value_is_unreadable_and_stays() {
+    let redis = redis();
+    let keys = [1, 2, 3].map(|number| name(&claim_ref(number, 1)));
+    for (key, [command, value]) in keys.iter().zip([["SET", "theirs"], ["SET", ""], ["RPUSH", "theirs"]]) {
+        redis.command(&[command, key, value]);
+        assert_eq!(on(&redis, &["inspect", key, "--json"]).json()["state"], "unreadable");
+        on(&redis, &["forget", key, "--yes", "--force"]).expect(4, "unreadable");
+    }
+    on(&redis, &["list", "--state", "unreadable"]).expect(0, "3 of 3 records");
+}
