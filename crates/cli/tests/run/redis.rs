@@ -43,8 +43,14 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     assert_eq!(running.exit_code().await, Some(0));
     assert!(has_ended(&envoy) && running.events("warning").is_empty());
 
-    let record = redis.ask(&["RANDOMKEY"]).await;
-    assert_eq!(redis.ask(&["TYPE", &record]).await, "string", "records are compact");
+    let hashes_and_strings = redis
+        .blocking()
+        .call(b"AUTH sesame\r\nSCAN 0 COUNT 100 TYPE hash\r\nSCAN 0 COUNT 100 TYPE string\r\n");
+    let listed = String::from_utf8_lossy(&hashes_and_strings);
+    assert!(
+        listed.split_once("*0\r\n").is_some_and(|(_, strings)| strings.contains("idem:")),
+        "records are compact: {listed}"
+    );
 
     let mut running = start().await;
     assert!(first.ran() && running.ask(&waiting).await.replays(&first));
