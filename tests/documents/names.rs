@@ -45,9 +45,10 @@ fn every_test_that_is_named_exists() {
             let here = format!("{}: {file}::{name}", path.display());
             let at =
                 source.find(&format!("fn {name}(")).unwrap_or_else(|| panic!("{here}: no such function"));
-            // A test, or a case of the list that the store contract runs.
+            // A test, or a case in a list that a macro turns into tests.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
-            let is_case = source.contains("cases![") && source.contains(&format!("    {name},\n"));
+            let has_list = ["cases![", "in_both_forms!["].iter().any(|list| source.contains(list));
+            let is_case = has_list && source.contains(&format!("    {name},\n"));
             let is_test = ["#[test]", "#[tokio::test"].iter().any(|mark| attributes.contains(mark));
             assert!(is_test || is_case, "{here}: no test");
             assert!(!attributes.contains("#[ignore"), "{here}: ignored");
