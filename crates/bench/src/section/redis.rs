@@ -1,5 +1,9 @@
 //! What a record costs Redis in each format: its memory, and the processor time of an execution beside that of version 0.2.0.
 
+use std::fs;
+use std::path::PathBuf;
+
+use idempotency::store::redis::script::COMPACT_SCRIPTS;
 use serde_json::{Value, json};
 
 use testkit::envoy::config::repository;
@@ -14,6 +18,7 @@ use crate::{Bench, Fallible, records, upstream, wait};
 const PREFIX: &str = "idem:";
 const RECORDS: u32 = 10_000;
 const CLIENTS: u32 = 20;
+const FLOOR: &str = "bare_commands";
 const RELEASED: &str = "target/released/0.2.0/idempotency.wasm";
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
@@ -24,14 +29,15 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let first =
         |name, store| Variant::first(name, plugin(store, json!({"name": "payments"}))).at(upstream::PAYMENT);
     let (hash, compact) = (first("hash", on_redis(PREFIX)), first("compact", compact(PREFIX)));
+    let redis = RedisServer::start();
     let variants = [
         Variant::plain().at(upstream::PAYMENT),
         Variant { name: "released", build: Some(module), ..hash.clone() },
         compact.native("native_compact"),
         hash.clone(),
         compact.clone(),
+        Variant { name: FLOOR, build: Some(with_bare_commands(&redis)?), ..compact.clone() },
     ];
-    let redis = RedisServer::start();
     let envoy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
 
     let mut memory = json!({});
@@ -46,10 +52,29 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let mut subjects = envoy.subjects(&variants);
     for subject in subjects.iter_mut().filter(|subject| subject.name != "plain") {
         subject.servers.push(("redis", redis.pid()));
-        records::check_replay(subject)?;
+        if subject.name != FLOOR {
+            records::check_replay(subject)?;
+        }
     }
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
     Ok(json!({"settings": [measured.json()], "memory": memory, "redis_cpu": compare(&measured)}))
+}
+
+/// Writes a copy of the module that names other scripts: they run the commands of a claim and a completion, and decide nothing.
+fn with_bare_commands(redis: &RedisServer) -> Fallible<PathBuf> {
+    let mut module = fs::read(repository().join("dist/idempotency.wasm"))?;
+    for (script, floor) in [
+        (COMPACT_SCRIPTS.claim, include_str!("../../floor/claim.lua")),
+        (COMPACT_SCRIPTS.complete, include_str!("../../floor/complete.lua")),
+    ] {
+        let digest = script.sha1.as_bytes();
+        let at = module.windows(digest.len()).position(|bytes| bytes == digest);
+        let at = at.ok_or("dist/idempotency.wasm has other scripts: run make build")?;
+        module.splice(at..at + digest.len(), redis.command(&["SCRIPT", "LOAD", floor]).into_bytes());
+    }
+    let copy = repository().join("target/bench/bare_commands.wasm");
+    fs::write(&copy, module)?;
+    Ok(copy)
 }
 
 /// Measures the growth of an empty Redis for each record.
@@ -94,7 +119,7 @@ fn compare(measured: &Measured) -> Value {
     let cpu =
         |name| measured.of(name).and_then(|sample| sample.servers.first()).map_or(f64::NAN, |(_, cpu)| *cpu);
     let mut rows = json!({});
-    for name in ["released", "hash", "compact", "native_compact"] {
+    for name in ["released", "hash", "compact", "native_compact", FLOOR] {
         let times = cpu(name) / cpu("released");
         println!("  {name:<28} {:>8.1}   {times:.2}", cpu(name));
         rows[name] = json!({"cpu_us": round(cpu(name), 1), "times": round(times, 2)});
