@@ -171,6 +171,8 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
     allow(&redis, RELEASED_RIGHTS);
     let new = |form| writer(&redis, &form).claim(claim(&claim_ref(3, 1)));
     assert_eq!(new(COMPACT_SCRIPTS), Err(StoreError::Unavailable));
+    let probe = Operation::Probe(claim_ref(4, 1).key, claim_ref(4, 1).owner);
+    assert_eq!(writer(&redis, &COMPACT_SCRIPTS).run(probe), Answer::Write(Err(StoreError::Unavailable)));
     assert_eq!(new(SCRIPTS), Ok(ClaimReply::Claimed { attempt: 1 }));
 }
 

@@ -16,6 +16,7 @@ use crate::forms::{fields_of, in_both_forms, set_field, writer};
 in_both_forms![
     an_uploaded_record_is_the_same_as_one_written_at_once,
     a_retry_waits_for_the_response_and_then_gets_its_tombstone,
+    a_full_redis_ends_a_cut_off_upload,
     a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone,
     a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run,
     only_the_owner_goes_on_with_an_upload_or_ends_it,
@@ -104,6 +105,15 @@ fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
     redis.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
     assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
+}
+
+fn a_full_redis_ends_a_cut_off_upload(form: &Scripts) {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    begin_upload(&redis, form, &holder, &large(300_000));
+    set_field(&redis, &name(&holder), "response_until", "1");
+    redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
+    assert!(fields(&redis, &holder).iter().all(|field| !field.starts_with("part")));
 }
 
 fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {

@@ -259,7 +259,7 @@ impl PendingCommand {
         self.nonce = context.next_nonce();
         self.until = now.after(context.attempt_timeout()).min(self.deadline);
         let not_after = context.clock.after(range_of_slot(self.slot), now, self.until.since(now));
-        let Context { key_prefix, scripts, grace, .. } = &*context;
+        let Context { key_prefix, scripts, grace, sends_identity, .. } = &*context;
         let operation = match &self.command {
             Command::Operation { operation, .. } => operation,
             Command::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
@@ -277,6 +277,9 @@ impl PendingCommand {
                 if let Operation::Claim(_) = operation {
                     let outage = text(if self.suspects_outage { "1" } else { "0" });
                     argv.extend([decimal(self.room as u64), millis(*grace), outage]);
+                }
+                if *sends_identity {
+                    argv.extend(operation.identity().map(Cow::Owned));
                 }
             }
         }

@@ -27,6 +27,7 @@ pub fn grace_for(timeout: Duration) -> Duration {
 pub struct Context {
     pub(super) key_prefix: String,
     pub(super) scripts: Scripts,
+    pub(super) sends_identity: bool,
     /// The timeout per command, including its retry.
     pub(super) timeout: Duration,
     attempt_timeout: Duration,
@@ -49,6 +50,7 @@ impl Context {
         Self {
             key_prefix,
             scripts,
+            sends_identity: false,
             timeout,
             attempt_timeout: timeout / 2,
             grace: grace_for(timeout),
@@ -59,6 +61,12 @@ impl Context {
             missed: BTreeMap::new(),
             causes: Vec::new(),
         }
+    }
+
+    /// Adds the owner and the fingerprint as bytes to claims and completions. Decoding their digits for a compact record would take a
+    /// fifth of Redis's instructions. Not for a gateway, which may carry bytes only in a response.
+    pub const fn send_identity(&mut self) {
+        self.sends_identity = true;
     }
 
     /// Sets the starting nonce. Random starts keep workers from accepting each other's replies.

@@ -52,7 +52,7 @@ impl Operation {
         not_after: u64,
     ) -> Vec<Cow<'a, [u8]>> {
         let (command, script) = script.called(call);
-        let mut argv = Vec::with_capacity(18);
+        let mut argv = Vec::with_capacity(19);
         argv.extend([text(command), text(script), text("1"), owned(self.key(key_prefix))]);
         argv.extend([decimal(nonce), decimal(not_after)]);
         argv
@@ -90,6 +90,16 @@ impl Operation {
             Self::Write(claim, _) => &claim.owner,
             Self::Probe(_, owner) => owner,
         }
+    }
+
+    /// The owner and the fingerprint as a compact record holds them, for the operations that have a shortcut.
+    pub(super) fn identity(&self) -> Option<Vec<u8>> {
+        let fingerprint = match self {
+            Self::Claim(claim) => &claim.terms.fingerprint,
+            Self::Write(claim, Write::Complete { .. }) => &claim.fingerprint,
+            Self::Write(..) | Self::Probe(..) => return None,
+        };
+        Some([self.owner().bytes().as_slice(), fingerprint.bytes()].concat())
     }
 
     pub(super) const fn script<'a>(&self, scripts: &'a Scripts) -> &'a Script {

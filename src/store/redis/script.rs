@@ -83,20 +83,20 @@ macro_rules! hash_scripts {
                 $join,
                 false,
                 "claim.lua",
-                "97a76e6b206960a266ecf83e8562a2def570877f",
+                "546e565afdfb19ea4b60da97a3161dbb2da0122e",
                 "hash_claim.lua"
             ),
-            renew: script!($join, false, "renew.lua", "ac9061f17554383b63b45070f92ec47ff26c9123"),
-            complete: script!($join, false, "complete.lua", "475fb82c9473149332ea06d45ddb319ff662eb6b"),
-            fail: script!($join, false, "fail.lua", "0f52b9437bfe667ae532a7a19c6d033d8f031d06"),
-            release: script!($join, false, "release.lua", "dc8944cf4622c23b2093b54c0e4635651064ceee"),
-            upload: script!($join, false, "upload.lua", "7a6392bfd6645aa8d308e8e30488407eeb97c673"),
-            download: script!($join, false, "download.lua", "c3dce9c3bdf250b5d101f6f59126e339fe9990ac"),
+            renew: script!($join, false, "renew.lua", "7e18ae5baef5c943f84870cbf5528d7ab18f50a6"),
+            complete: script!($join, false, "complete.lua", "ee755a0e6425028d87086ee4809b49f80b6819e5"),
+            fail: script!($join, false, "fail.lua", "2dc9c73e33be28ff8b26c3b11870c1e84a42a2ad"),
+            release: script!($join, false, "release.lua", "2b8b50112896266db4f21564b4b90a52f505c8d3"),
+            upload: script!($join, false, "upload.lua", "8c5558c8b7c5e0a9f602f4b10a510562a1fdc786"),
+            download: script!($join, false, "download.lua", "1496d507a5c45c9ca3f674bc0a7f092037f2283e"),
         }
     };
 }
 
-// `release` and `download` create no record.
+// `download` writes no record.
 macro_rules! compact_scripts {
     ($join:ident, $hash:expr) => {
         Scripts {
@@ -104,19 +104,20 @@ macro_rules! compact_scripts {
                 $join,
                 true,
                 "claim.lua",
-                "eecc39e5218bdd355cceb5a0ba04619c3dd25655",
+                "fabc75212ef9d16451aec825b2b6bad6f05e698d",
                 "compact_claim.lua"
             ),
-            renew: script!($join, true, "renew.lua", "1779ab436c2912118812a1c14c8d6f121a7357d1"),
+            renew: script!($join, true, "renew.lua", "81f61eb161a9cda3f8996db5f6d97843c26c75cd"),
             complete: script!(
                 $join,
                 true,
                 "complete.lua",
-                "ea91ecc63713901f704c430f0aa905523268d10c",
+                "40c038d3e3c8d719fc274817317a6ba131cb7b8a",
                 "compact_complete.lua"
             ),
-            fail: script!($join, true, "fail.lua", "9d98859769a6905b7a694d6954c70c2a77e709b7"),
-            upload: script!($join, true, "upload.lua", "0007d387342832553d22e8439c3156de1a25632b"),
+            fail: script!($join, true, "fail.lua", "4b390ea623d5c7896df160ba06d7980b5d39f987"),
+            release: script!($join, true, "release.lua", "4daab4e08de4b02deee4644eb9658773de75d487"),
+            upload: script!($join, true, "upload.lua", "5b4d8de2614912760a54f8178c7394dde6ec6737"),
             ..$hash
         }
     };

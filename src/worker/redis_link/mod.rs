@@ -15,7 +15,7 @@ use self::streams::Streams;
 use super::host::{AnswerSize, CalloutId, Host, PipeId};
 use super::store::{Request, Ticket};
 use crate::clock::Timestamp;
-use crate::config::RedisConfig;
+use crate::config::{RecordFormat, RedisConfig};
 use crate::store::redis::resp::decode;
 use crate::store::redis::script::Scripts;
 use crate::store::redis::{
@@ -88,6 +88,9 @@ impl Link {
             (None, Some(gateway)) => Transport::Gateway(Box::new(Gateway::open(&settings.cluster, gateway)?)),
             (None, None) => Transport::Streams(Streams::open(settings, &context)?),
         };
+        if settings.format == RecordFormat::Compact && !matches!(transport, Transport::Gateway(_)) {
+            context.send_identity();
+        }
         let mut nonce = [0; 8];
         if host.random(&mut nonce) {
             // Stay within the integer range of every gateway.

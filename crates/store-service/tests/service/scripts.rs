@@ -24,9 +24,15 @@ fn scripts() -> Vec<(String, String)> {
         .into_iter()
         .zip(sources.into_iter().chain([eviction]))
         .collect();
-    let Scripts { claim, renew, complete, fail, upload, .. } = COMPACT_SCRIPTS;
-    let compact =
-        [("claim", claim), ("renew", renew), ("complete", complete), ("fail", fail), ("upload", upload)];
+    let Scripts { claim, renew, complete, fail, release, upload, .. } = COMPACT_SCRIPTS;
+    let compact = [
+        ("claim", claim),
+        ("renew", renew),
+        ("complete", complete),
+        ("fail", fail),
+        ("release", release),
+        ("upload", upload),
+    ];
     scripts.extend(compact.map(|(name, script)| (format!("next compact-{name}"), script.source.to_owned())));
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

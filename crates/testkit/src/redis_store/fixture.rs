@@ -36,7 +36,8 @@ impl<'a> Worker<'a> {
     }
 
     pub fn with_scripts(redis: &'a RedisServer, call: Call, scripts: Scripts) -> Self {
-        let context = Context::new(PREFIX.to_owned(), scripts, TIMEOUT);
+        let mut context = Context::new(PREFIX.to_owned(), scripts, TIMEOUT);
+        context.send_identity();
         Self {
             redis,
             pipeline: Pipeline::default(),

@@ -24,7 +24,7 @@ local function compact_form()
         if type(length) == 'table' or length < FIXED_BYTES then
             return nil, UNREADABLE
         end
-        local magic, letter, owner, fingerprint, version, attempt, created, response_bytes, text_bytes = struct.unpack(FIXED, found)
+        local magic, letter, identity, version, attempt, created, response_bytes, text_bytes = struct.unpack(FIXED, found)
         local is_pending = letter == 'i' or letter == 'u'
         head, size, start = found, length, FIXED_BYTES + text_bytes + (is_pending and PENDING_BYTES or 0)
         finish = start + response_bytes
@@ -33,8 +33,8 @@ local function compact_form()
         end
         local record = {
             state = STATES[letter],
-            owner = string.format('%08x%08x%08x%08x', struct.unpack('>IIII', owner)),
-            fingerprint = string.format('%08x%08x%08x%08x%08x%08x%08x%08x', struct.unpack('>IIIIIIII', fingerprint)),
+            owner = string.format('%08x%08x%08x%08x', struct.unpack('>IIII', identity)),
+            fingerprint = string.format('%08x%08x%08x%08x%08x%08x%08x%08x', struct.unpack('>IIIIIIII', identity, 17)),
             fingerprint_version = tostring(version),
             attempt = attempt,
             created = created,
@@ -64,7 +64,7 @@ local function compact_form()
         texts = table.concat(texts, '', 1, count)
         local letter = record.response_until and 'u' or string.sub(record.state, 1, 1)
         local deadline = record.response_until or record.lease_until
-        return struct.pack(FIXED, MAGIC, letter, unhex(record.owner, 1), unhex(record.fingerprint, 1) .. unhex(record.fingerprint, 33),
+        return struct.pack(FIXED, MAGIC, letter, identity_of(record.owner, record.fingerprint),
             record.fingerprint_version, record.attempt, record.created, response_bytes, #texts) .. texts
             .. (deadline and struct.pack(PENDING, deadline, record.grace_lease or 0, record.grace_until or 0, record['part:total'] or 0) or '')
     end
@@ -77,6 +77,10 @@ local function compact_form()
         else
             local response = changed.response or read(start, finish)
             local value = head_of(changed, #response) .. response
+            if record and record.response_until and not changes.response then
+                -- This frees the parts. A full Redis allows SET only after another write of the script, even one that failed.
+                redis.pcall('HDEL', key, '')
+            end
             redis.call('SET', key, value, 'KEEPTTL')
             head, size, start, finish = value, #value, #value - #response, #value
         end

@@ -1,7 +1,9 @@
 -- The usual claim, of a new key, in one command. Any other case, and any error, is left to claim.lua, whose arguments begin at 3 here.
+-- The identity follows them, if the way to Redis carries bytes.
 do
+    local identity = ARGV[15] or identity_of(ARGV[3], ARGV[4])
     local texts = ARGV[9] .. '\0' .. ARGV[10] .. '\0' .. ARGV[11] .. '\0'
-    local value = struct.pack(FIXED, MAGIC, 'i', unhex(ARGV[3], 1), unhex(ARGV[4], 1) .. unhex(ARGV[4], 33), ARGV[5], 1, now, 0, #texts)
+    local value = struct.pack(FIXED, MAGIC, 'i', identity, ARGV[5], 1, now, 0, #texts)
         .. texts .. struct.pack(PENDING, now + ARGV[6], 0, 0, 0)
     local reply = redis.pcall('SET', key, value, 'NX', 'PX', ARGV[7])
     if reply and reply.ok then
