@@ -12,6 +12,7 @@ mod plugin;
 mod printer;
 mod redis;
 mod report;
+mod rights;
 mod signals;
 mod supervisor;
 mod watch;
@@ -94,6 +95,7 @@ fn serve(args: &Args, report: &Report) -> Result<Exit, Failure> {
     };
     let setup = Setup { args, upstream, redis: args.redis.connect()? };
     let plugin = Plugin::load(&file, &setup)?;
+    rights::check(setup.redis.as_ref(), &plugin.config)?;
     network::check_free(args.listen, args.admin)?;
     network::check_no_loop(args.listen, &setup.upstream)?;
     let binary = envoy_binary::find()?;

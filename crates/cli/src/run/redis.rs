@@ -40,6 +40,7 @@ pub struct Redis {
     pub names: Vec<Address>,
     /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
     pub max_bytes: Option<u64>,
+    access: session::Args,
 }
 
 impl Args {
@@ -71,7 +72,7 @@ impl Args {
         // Keys spread evenly, so the smallest shard fills first.
         let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
-        Ok(Some(Redis { names, address, is_cluster, max_bytes }))
+        Ok(Some(Redis { names, address, is_cluster, max_bytes, access }))
     }
 
     fn address(&self) -> Result<Option<Address>, Failure> {
@@ -108,6 +109,11 @@ impl Args {
 impl Redis {
     pub fn password(&self) -> Option<&str> {
         self.address.password.as_deref()
+    }
+
+    /// Opens a connection to each primary.
+    pub fn primaries(&self) -> Result<Vec<Node>, Failure> {
+        Session::open(&self.access)?.into_nodes()
     }
 }
 

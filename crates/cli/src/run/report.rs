@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use idempotency::config::{Config, Mode, OnAbandoned, Rule, StoreConfig};
+use idempotency::config::{Config, Mode, OnAbandoned, RecordFormat, Rule, StoreConfig};
 use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
@@ -14,8 +14,6 @@ use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 use crate::validate::{active, execution::timeout_of};
 
-/// What a record with a response of 1 KiB takes in Redis as a hash, the larger format: see docs/scale.md.
-const REDIS_RECORD_BYTES: f64 = 2300.0;
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
 pub struct Report {
@@ -203,6 +201,14 @@ fn store(setup: &Setup<'_>) -> String {
     }
 }
 
+/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
+const fn redis_record_bytes(format: RecordFormat) -> f64 {
+    match format {
+        RecordFormat::Hash => 2300.0,
+        RecordFormat::Compact => 1450.0,
+    }
+}
+
 /// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
 fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>) {
     let sentence = |rate: f64, note: &str| format!("the store sustains {rate:.1} new keys per second {note}");
@@ -212,9 +218,10 @@ fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>)
     };
     let Some(record_ttl) = active(config).map(|rule| rule.record_ttl).max() else { return (None, None) };
     let rate_of = |records: f64| records / record_ttl.as_secs_f64();
+    let record_bytes = redis_record_bytes(store.format);
     let limits = [
         (
-            redis.max_bytes.map(|bytes| bytes as f64 / REDIS_RECORD_BYTES),
+            redis.max_bytes.map(|bytes| bytes as f64 / record_bytes),
             "with responses of 1 KiB (maxmemory of Redis)",
         ),
         (
@@ -228,7 +235,7 @@ fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>)
         return (Some(rate), Some(sentence(rate, note)));
     }
     let rate = f64::from(crate::init::RATE);
-    let needed = rate / rate_of(GIBIBYTE / REDIS_RECORD_BYTES);
+    let needed = rate / rate_of(GIBIBYTE / record_bytes);
     let note = format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
     (None, Some(sentence(rate, &note)))
 }

@@ -15,7 +15,7 @@ use super::plugin::Plugin;
 use super::report::Report;
 use super::signals::Signals;
 use super::watch::Watch;
-use super::{Setup, change, network};
+use super::{Setup, change, network, rights};
 use crate::exit::{Exit, Failure};
 use crate::manifest::File;
 
@@ -156,8 +156,11 @@ impl<'a> Supervisor<'a> {
     /// Loads a changed file, unless the running Envoy can't take it.
     fn prepare(&self, file: &File) -> Result<Plugin, Failure> {
         let plugin = Plugin::load(file, self.setup)?;
-        change::refusal(&self.first, &self.plugin.config, &plugin.config)
-            .map_or(Ok(plugin), |why| Err(Failure::refused(format!("{}: {why}", file.name))))
+        if let Some(why) = change::refusal(&self.first, &self.plugin.config, &plugin.config) {
+            return Err(Failure::refused(format!("{}: {why}", file.name)));
+        }
+        rights::check_change(self.setup.redis.as_ref(), &self.plugin.config, &plugin.config)?;
+        Ok(plugin)
     }
 
     fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {

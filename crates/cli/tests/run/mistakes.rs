@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 
+use serde_json::{Value, json};
 use testkit::{Port, RedisServer};
 
 use crate::configuration::Scratch;
@@ -60,6 +61,31 @@ fn each_mistake_gets_one_line_without_a_secret() {
     }
     let failed = run(&["--json", "--listen", &busy], "").expect(2, "already in use").lines();
     assert_eq!((failed.len(), failed[0]["event"].as_str()), (1, Some("error")));
+}
+
+#[test]
+fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
+    let (scratch, redis) = (Scratch::new(), RedisServer::start());
+    let url = redis.url().replace("://", "://idem@");
+    let start = |rights: &str, settings: Value| {
+        let user = format!("ACL SETUSER idem reset on >sesame +eval {rights}");
+        redis.command(&user.split(' ').collect::<Vec<_>>());
+        let config = json!({"store": {"redis": settings}, "rules": [{"name": "a", "scope": "shared"}]});
+        run(&["--redis", &url, "--config", &scratch.put("config.json", &config.to_string())], "sesame")
+    };
+    let all = "+set +getrange +setrange +strlen";
+    for right in all.split(' ') {
+        let others = format!("~idem:* {all} {}", right.replace('+', "-"));
+        start(&others, json!({})).expect(3, &format!("lacks {right} for compact records"));
+    }
+    start("~idem:*", json!({})).expect(3, &format!("lacks {all} for")).expect(3, "format: hash");
+    start(&format!("~idem:* {all}"), json!({"key_prefix": "shop:"})).expect(3, "lacks ~shop:* for");
+    // These pass the check, and end at the search for Envoy.
+    start("~idem:*", json!({"format": "hash"})).expect(2, "ENVOY_PATH");
+    start(&format!("~shop:* {all}"), json!({"key_prefix": "shop:"})).expect(2, "ENVOY_PATH");
+    redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    start(&format!("~idem:* {all}"), json!({})).expect(2, "ENVOY_PATH");
+    assert!(redis.command(&["INFO", "persistence"]).contains("rdb_changes_since_last_save:0\r"));
 }
 
 #[test]

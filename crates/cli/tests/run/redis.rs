@@ -1,5 +1,6 @@
 //! `run --redis`: records survive a stop, and a stop lets running requests finish.
 
+use serde_json::json;
 use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Request, eventually, new_payment};
 use tokio::net::TcpStream;
 
@@ -21,7 +22,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     };
     let mut running = start().await;
     let rate = running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap();
-    assert!((10.0..11.0).contains(&rate), "2 GiB hold a day of {rate} keys per second");
+    assert!((17.0..18.0).contains(&rate), "2 GiB hold a day of {rate} keys per second");
 
     let (with_client, without_client) = (origin.hold("/waiting"), origin.hold("/left"));
     let ((waiting_key, waiting), (left_key, left)) = (new_payment("/waiting"), new_payment("/left"));
@@ -64,6 +65,35 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     running.signal(libc::SIGINT);
     assert_eq!(running.exit_code().await, Some(1));
     running.wait_output("stopped before all results were stored").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for_them() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let redis = Redis::start_with(&["--maxmemory", "2gb"]).await;
+    redis.ask(&["ACL", "SETUSER", "default", "-set", "-getrange", "-setrange", "-strlen"]).await;
+    let write = |format: &str, rule: &str| {
+        let config =
+            json!({"store": {"redis": {"format": format}}, "rules": [{"name": rule, "scope": "shared"}]});
+        scratch.put("idempotency.json", &config.to_string())
+    };
+    let (address, file) = (format!("redis://{}", redis.addr()), write("hash", "first"));
+    let running = Running::start(&url(&origin), &["--config", &file, "--redis", &address, "--json"]).await;
+    let rate = running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap();
+    assert!((10.0..11.0).contains(&rate), "2 GiB hold a day of {rate} hashes per second");
+
+    write("compact", "second");
+    running.wait_output("lacks +set +getrange +setrange +strlen for compact records").await;
+    assert_eq!(running.events("reload_failed").len(), 1);
+    let (key, request) = new_payment("/pay");
+    let first = running.ask(&request).await;
+    assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+
+    redis.ask(&["ACL", "SETUSER", "default", "+@all"]).await;
+    write("compact", "third");
+    running.wait_output("reloaded").await;
+    assert!(running.ask(&request).await.replays(&first));
+    assert_eq!(origin.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

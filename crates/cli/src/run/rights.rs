@@ -1,0 +1,61 @@
+//! Checks that the user of Redis may work with compact records.
+
+use idempotency::config::{Config, RecordFormat, StoreConfig};
+
+use super::redis::Redis;
+use crate::exit::Failure;
+use crate::records::session::Node;
+
+/// The commands that only compact records need, with arguments that leave an absent key absent.
+const PROBES: [(&str, &[&str]); 4] =
+    [("set", &["", "XX"]), ("getrange", &["0", "0"]), ("setrange", &["0", ""]), ("strlen", &[])];
+
+/// Fails if `config` writes compact records, and a primary denies what they need.
+pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Failure> {
+    let (Some(redis), Some(prefix)) = (redis, compact_prefix(config)) else { return Ok(()) };
+    // Each node of a cluster has its own users.
+    for node in &mut redis.primaries()? {
+        let missing = missing(node, prefix)?;
+        if !missing.is_empty() {
+            return Err(Failure::store(format!(
+                "Redis at {}: the user lacks {} for compact records: grant that with ACL SETUSER, or set \
+                 `store.redis.format: hash` in a file for --config",
+                node.name(),
+                missing.join(" ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks only a change to compact records, so that other changes apply while Redis is down.
+pub fn check_change(redis: Option<&Redis>, old: &Config, new: &Config) -> Result<(), Failure> {
+    if compact_prefix(old).is_some() { Ok(()) } else { check(redis, new) }
+}
+
+/// The `key_prefix`, if new records are compact.
+fn compact_prefix(config: &Config) -> Option<&str> {
+    let StoreConfig::Redis(store) = &config.store else { return None };
+    (store.format == RecordFormat::Compact).then_some(&store.key_prefix)
+}
+
+/// The rights that the user lacks, in the words of `ACL SETUSER`.
+fn missing(node: &mut Node, prefix: &str) -> Result<Vec<String>, Failure> {
+    // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
+    let key = format!("{prefix}{}", "0".repeat(64));
+    let mut probes = redis::pipe();
+    for (command, arguments) in PROBES {
+        probes.cmd(command).arg(&key).arg(arguments);
+    }
+    let mut missing = Vec::new();
+    for ((command, _), answer) in PROBES.iter().zip(node.query_each(&mut probes)?) {
+        // Redis checks rights first, so a redirect or a full memory means that they are granted.
+        let Some(denial) = answer.err().filter(|error| error.code() == Some("NOPERM")) else { continue };
+        let is_for_command = denial.to_string().contains("to run the");
+        let right = if is_for_command { format!("+{command}") } else { format!("~{prefix}*") };
+        if !missing.contains(&right) {
+            missing.push(right);
+        }
+    }
+    Ok(missing)
+}
