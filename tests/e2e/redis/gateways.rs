@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use testkit::*;
 
-fn plugin(dialect: &str) -> Value {
+fn plugin(dialect: &str, format: &str) -> Value {
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {
-        "cluster": "redis-gateway", "timeout": "8s",
+        "cluster": "redis-gateway", "timeout": "8s", "format": format,
         "gateway": {"dialect": dialect, "authority": "redis.example.com"},
     }});
     plugin
@@ -25,11 +25,9 @@ async fn gateway(dialect: &str, redis: &Redis) -> (SocketAddr, Box<dyn Send>) {
     (upstash.addr(), Box::new(upstash))
 }
 
-async fn envoy(gateway: SocketAddr, origin: &Origin, dialect: &str, token: &str) -> Envoy {
-    let builder = Envoy::builder()
-        .plugin(plugin(dialect))
-        .vm_env("UPSTASH_REDIS_REST_TOKEN", token)
-        .origin_addr(origin.addr());
+async fn envoy(gateway: SocketAddr, origin: &Origin, plugin: Value, token: &str) -> Envoy {
+    let builder =
+        Envoy::builder().plugin(plugin).vm_env("UPSTASH_REDIS_REST_TOKEN", token).origin_addr(origin.addr());
     with_gateway(builder, gateway).start().await
 }
 
@@ -42,9 +40,15 @@ async fn runs_each_key_once(dialect: &str) {
     let body: Vec<u8> = (0..=255).cycle().take(5_000).collect();
     let reply = Reply::status(201).header("x-part", b"\xe9b").chunk(body.clone());
     origin.respond("/pay", reply);
-    let (one, two) =
-        tokio::join!(envoy(gateway, &origin, dialect, TOKEN), envoy(gateway, &origin, dialect, TOKEN));
+    let writing = |format| envoy(gateway, &origin, plugin(dialect, format), TOKEN);
+    let (one, two) = tokio::join!(writing("hash"), writing("compact"));
     let keys: Vec<String> = (0..KEYS).map(|_| unique_key()).collect();
+    // One Envoy may win every race, so each gets a key of its own first.
+    for (envoy, key, kind) in [(&one, &keys[0], "hash"), (&two, &keys[1], "string")] {
+        assert_eq!(ask(envoy, Protocol::Http1, &Request::payment(key)).await.status, 201, "{kind}");
+        let records = redis.command(&format!("SCAN 0 COUNT 100 TYPE {kind}")).await;
+        assert_eq!(records.matches("idem:").count(), 1, "{kind}: {records}");
+    }
     let racers = keys.iter().flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
     let racers = racers.map(async |(key, nth)| {
         ask([&one, &two][nth % 2], Protocol::BOTH[nth / 2 % 2], &Request::payment(key)).await
@@ -89,7 +93,7 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
     ] {
         let (mut redis, origin) = (Redis::start().await, Origin::start().await);
         let (gateway, _running) = gateway(dialect, &redis).await;
-        let envoy = envoy(gateway, &origin, dialect, token).await;
+        let envoy = envoy(gateway, &origin, plugin(dialect, "compact"), token).await;
         redis.kill();
         let key = unique_key();
         let refused = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
@@ -110,7 +114,7 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_envoy_without_the_token_does_not_start() {
-    let refused = Envoy::builder().plugin(plugin("upstash_resp2")).try_start().await;
+    let refused = Envoy::builder().plugin(plugin("upstash_resp2", "hash")).try_start().await;
     let log = refused.err().expect("it does not start");
     assert!(
         log.contains("the VM has no token in its environment variable UPSTASH_REDIS_REST_TOKEN"),
