@@ -9,7 +9,7 @@ use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{Connection, Flaw, Outcome};
 use super::light::LightCaller;
 use super::service::{MAX_LENGTH, Payment, SMALL};
-use super::site::{Execution::Inline, Site};
+use super::site::{Execution::Inline, Site, compact};
 use super::storage::Kind;
 
 /// Envoy runs the local replies of one callback recursively, and the stack of a VM holds about 300.
@@ -39,9 +39,11 @@ async fn assert_unharmed(site: &Site, due: Instant, allowance: Allowance) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_runs_once() {
-    let site = Site::start(Kind::Server, Inline, short_lease()).await;
+    let site = Site::start(Kind::Server, Inline, compact(short_lease())).await;
     let burst = site.prepare(with_flaw(Flaw::None, payments(CROWD, |it| Payment::new(it, SMALL)))).await;
     let running = site.begin(&[Payment::new("payer", SMALL).held()]).await;
+    let leases: Vec<i64> = site.storage.in_flight().await.into_values().collect();
+    assert!(leases.iter().any(|left| left.abs() < 60_000), "the audit sees a compact claim: {leases:?}");
     site.wire.stall();
     // Envoy finds all requests at once, so their timeouts end together.
     site.front.pause();
@@ -119,7 +121,7 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
-    let (site, speed) = (Site::start(Kind::Server, Inline, short_lease()).await, Speed::new(100, 1));
+    let (site, speed) = (Site::start(Kind::Server, Inline, compact(short_lease())).await, Speed::new(100, 1));
     let heavy = payments(100, |_| Payment::new("heavy", LARGE).held());
     let running = site.begin(&heavy).await;
     site.wire.set_speed(speed);
@@ -134,7 +136,7 @@ async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
-    let (site, speed) = (Site::start(Kind::Server, Inline, json!({})).await, Speed::new(100, 1));
+    let (site, speed) = (Site::start(Kind::Server, Inline, compact(json!({}))).await, Speed::new(100, 1));
     let heavy = payments(100, |_| Payment::new("heavy", LARGE));
     site.complete(&heavy).await;
     site.wire.set_speed(speed);
@@ -151,7 +153,7 @@ async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_returns() {
     // The shard has to hang for longer than a lease.
-    let site = Site::start(Kind::Cluster, Inline, json!({"defaults": {"lock_ttl": "2s"}})).await;
+    let site = Site::start(Kind::Cluster, Inline, compact(json!({"defaults": {"lock_ttl": "2s"}}))).await;
     let on_shard = |shard: usize| {
         let mut any = std::iter::repeat_with(|| Payment::new("payer", SMALL));
         any.find(|payment| site.storage.shard_of(payment) == shard).unwrap()

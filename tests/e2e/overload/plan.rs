@@ -87,6 +87,11 @@ impl Round {
         ]
     }
 
+    /// Every other round on Redis writes compact records.
+    pub fn is_compact(&self) -> bool {
+        self.kind != Kind::Embedded && self.seed.is_multiple_of(2)
+    }
+
     pub fn random(seed: u64) -> Round {
         let mut rng = Rng::new(seed);
         let kind = rng.pick(&[

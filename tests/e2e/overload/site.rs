@@ -114,6 +114,12 @@ pub async fn push(envoy: &mut Envoy, plugin: &Value, clients: &Clients) {
     clients.log().pushes[number].1 = Some(Instant::now());
 }
 
+/// Adds the record format of new installations to the settings of a site on Redis.
+pub fn compact(mut settings: Value) -> Value {
+    deep_merge(&mut settings, &json!({"store": {"redis": {"format": "compact"}}}));
+    settings
+}
+
 /// The store's settings in `envoy/redis-cluster.yaml`. The native module needs none.
 pub fn shipped_for_cluster() -> Value {
     if native::is_asked_for(0) {

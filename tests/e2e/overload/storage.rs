@@ -14,12 +14,24 @@ use testkit::*;
 use super::service::Payment;
 
 /// Lists each in-flight record with the milliseconds that are left of its lease.
+///
+/// The positions in a compact record are those of [`idempotency::store::redis::compact`].
 const IN_FLIGHT: &str = "
     local time, found = redis.call('TIME'), {}
+    local function lease_of(name)
+        if redis.call('TYPE', name).ok == 'hash' then
+            local record = redis.call('HMGET', name, 'state', 'lease_until')
+            return record[1] == 'in_flight' and record[2]
+        elseif redis.call('GETRANGE', name, 2, 2) == 'i' then
+            local record = redis.call('GET', name)
+            local text_bytes, texts = struct.unpack('>H', record, 69)
+            return (struct.unpack('>d', record, texts + text_bytes))
+        end
+    end
     for _, name in ipairs(redis.call('KEYS', '*')) do
-        local record = redis.call('HMGET', name, 'state', 'lease_until')
-        if record[1] == 'in_flight' then
-            table.insert(found, string.format('%s %.0f', name, record[2] - time[1] * 1000 - time[2] / 1000))
+        local lease_until = lease_of(name)
+        if lease_until then
+            table.insert(found, string.format('%s %.0f', name, lease_until - time[1] * 1000 - time[2] / 1000))
         end
     end
     return table.concat(found, '\\n')";

@@ -13,7 +13,7 @@ use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{DRAIN_TIME, Flaw, Outcome};
 use super::light::LightCaller;
 use super::plan::{BURST, Fault, Load, Round};
-use super::site::{Site, push, shipped_for_cluster};
+use super::site::{Site, compact, push, shipped_for_cluster};
 use super::storage::Kind;
 
 /// What a request sends to Redis beside its response, generously.
@@ -74,6 +74,7 @@ fn number(variable: &str) -> Option<u64> {
 async fn run(round: &Round, summary: &mut Summary) {
     let started = Instant::now();
     let settings = if round.kind == Kind::Cluster { shipped_for_cluster() } else { json!({}) };
+    let settings = if round.is_compact() { compact(settings) } else { settings };
     let mut site = Site::start(round.kind, round.execution, settings).await;
     let load = round.load();
     let (allowance, sending_time) = (allowance(round, &load), sending_time(round, &load));
