@@ -82,7 +82,8 @@ wanted() {
 
 # Each of these two takes a condition in Rust under which its bug applies.
 unbound_callbacks() {
-    edit src/worker/effort.rs 'self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS ||' "self.actions >= MAX_ACTIONS && !$1 ||"
+    edit src/worker/effort.rs 'self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS ||' \
+        "self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS && !$1 ||"
 }
 
 remove_window() {

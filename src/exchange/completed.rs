@@ -18,8 +18,8 @@ impl Request {
         encoded: Vec<u8>,
         cx: &mut StepContext<'_>,
     ) -> State {
-        let encoded = match cx.env.protection.open(&self.key, fingerprint, encoded) {
-            Ok(encoded) => cx.env.inflate(encoded).unwrap_or_default(),
+        let encoded = match cx.env.open(&self.key, fingerprint, encoded) {
+            Ok(encoded) => encoded,
             Err(OpenError::Sealed { status }) => {
                 cx.push(Effect::Warn(Warning::SealedRecord));
                 cx.count(Counter::Unreadable);

@@ -14,7 +14,9 @@ use crate::record::ClaimRef;
 use crate::record::Provenance;
 use crate::record::codec::DecodeError;
 use crate::record::compression::{MAX_INFLATED_BYTES, compress, inflate, is_compressed};
-use crate::record::encryption::Protection;
+use crate::record::encryption::{OpenError, Protection};
+use crate::request::fingerprint::Fingerprint;
+use crate::request::key::StoreKey;
 use crate::request::scope::have_one_caller;
 
 #[derive(Debug)]
@@ -44,8 +46,8 @@ pub struct ExchangeEnv {
     pub(super) waiters: Rc<Budget>,
     /// A body callback came while its request was held: `allow_on_headers_stop_iteration` is set.
     pub(super) has_seen_body: bool,
-    /// What the last step inflated of a gRPC message or a stored response, until the worker has counted it as work.
-    pub(crate) inflated_bytes: usize,
+    /// Bytes that were compressed or inflated, until the worker has counted them as effort.
+    work_bytes: usize,
     /// The time of day at the last tick, for logs only.
     pub unix_seconds: u64,
     /// Mean execution time per rule, in milliseconds.
@@ -76,7 +78,7 @@ impl ExchangeEnv {
             has_one_caller: have_one_caller(&config.rules),
             waiters: Budget::new(u64::from(config.limits.waiters)),
             has_seen_body: false,
-            inflated_bytes: 0,
+            work_bytes: 0,
             unix_seconds: 0,
             protection,
             records: Records::default(),
@@ -110,9 +112,29 @@ impl ExchangeEnv {
             return Ok(encoded);
         }
         let inflated = inflate(encoded);
-        let work = inflated.as_ref().map_or(MAX_INFLATED_BYTES, Vec::len);
-        self.inflated_bytes = self.inflated_bytes.saturating_add(work);
+        self.add_work(inflated.as_ref().map_or(MAX_INFLATED_BYTES, Vec::len));
         inflated
+    }
+
+    /// Decrypts and inflates a record's response.
+    pub(super) fn open(
+        &mut self,
+        key: &StoreKey,
+        fingerprint: &Fingerprint,
+        stored: Vec<u8>,
+    ) -> Result<Vec<u8>, OpenError> {
+        let opened = self.protection.open(key, fingerprint, stored)?;
+        self.inflate(opened).map_err(OpenError::Unreadable)
+    }
+
+    /// Notes that this many bytes were compressed or inflated.
+    pub(super) const fn add_work(&mut self, bytes: usize) {
+        self.work_bytes = self.work_bytes.saturating_add(bytes);
+    }
+
+    /// Returns the bytes that were compressed or inflated since the last call.
+    pub(crate) fn take_work(&mut self) -> usize {
+        std::mem::take(&mut self.work_bytes)
     }
 
     /// How long an execution under `rule` usually takes.

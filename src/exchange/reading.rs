@@ -228,7 +228,7 @@ impl Reading {
             return cx.refuse(problem, counter, Some(&self.request.rule));
         }
         self.hasher.update_body(unhashed);
-        cx.env.inflated_bytes = self.hasher.inflated_bytes();
+        cx.env.add_work(self.hasher.inflated_bytes());
         if let Cow::Owned(copy) = last {
             self.request.copy = self.request.target.is_some().then_some(copy);
         }

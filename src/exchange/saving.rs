@@ -240,8 +240,8 @@ impl Saving {
             Delivery::Stream { .. } => State::Done,
             Delivery::After { mut reply, is_body_in_write } => {
                 if is_body_in_write && let Write::Complete { response, .. } = &write {
-                    let opened = cx.env.protection.open(&claim.key, &claim.fingerprint, response.to_vec());
-                    take_body(&mut reply, cx.env.inflate(opened.unwrap_or_default()).unwrap_or_default());
+                    let opened = cx.env.open(&claim.key, &claim.fingerprint, response.to_vec());
+                    take_body(&mut reply, opened.unwrap_or_default());
                     if reply.body().is_empty() {
                         reply = not_kept(reply, cx);
                     }

@@ -40,11 +40,6 @@ pub(crate) fn is_grpc_web(headers: &HeaderBlock) -> bool {
     grpc_suffix(headers).is_some_and(is_web)
 }
 
-/// Whether the head of a response says that trailers follow its body (RFC 9110 section 6.6.2).
-pub(crate) fn announces_trailers(headers: &HeaderBlock) -> bool {
-    headers.first("trailer").is_some() || (is_grpc(headers) && !is_grpc_web(headers))
-}
-
 /// What follows `application/grpc` in the content-type.
 fn grpc_suffix(headers: &HeaderBlock) -> Option<&[u8]> {
     const GRPC: &[u8] = b"application/grpc";

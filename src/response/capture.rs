@@ -12,8 +12,8 @@ use super::refusal::{lone_head_refusal_mark, refusal_mark};
 use super::replay::with_grpc_status;
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
+use crate::http::grpc::ends_in_trailers;
 use crate::http::headers::HeaderBlock;
-use crate::http::protocol::announces_trailers;
 use crate::record::Reason;
 use crate::record::codec::ResponseEncoder;
 use crate::request::key::IdempotencyKey;
@@ -274,4 +274,9 @@ impl Capture {
             || (self.may_report_loss && begun.len() < TELLTALE_BYTES)
             || (!begun.is_empty() && may_become_intermediary(begun))
     }
+}
+
+/// Whether the head of a response says that trailers follow its body (RFC 9110 section 6.6.2).
+fn announces_trailers(headers: &HeaderBlock) -> bool {
+    headers.first("trailer").is_some() || ends_in_trailers(headers)
 }

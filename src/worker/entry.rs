@@ -68,7 +68,7 @@ impl Entry {
     }
 
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        refs.shared.effort.add_bytes(std::mem::take(&mut refs.env.inflated_bytes));
+        refs.shared.effort.add_bytes(refs.env.take_work());
         let Self { id, stream, replied, .. } = *self;
         let mut effects = Effects::new(refs.shared, id, stream, now, replied);
         exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
