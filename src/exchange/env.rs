@@ -98,12 +98,16 @@ impl ExchangeEnv {
         }
     }
 
-    /// Compresses a response for the store, if the record format asks for it.
-    pub(super) fn compress(&self, claim: &ClaimRef, encoded: Vec<u8>) -> Vec<u8> {
+    /// Compresses a response for the store, if the record format asks for it, and notes the work.
+    pub(super) fn compress(&mut self, claim: &ClaimRef, encoded: Vec<u8>) -> Vec<u8> {
         let is_compact =
             matches!(&self.config.store, StoreConfig::Redis(redis) if redis.format == RecordFormat::Compact);
         // A takeover may have found a hash, which earlier versions must be able to replay.
-        if is_compact && claim.attempt == 1 { compress(encoded) } else { encoded }
+        if !is_compact || claim.attempt != 1 {
+            return encoded;
+        }
+        self.add_work(encoded.len().min(MAX_INFLATED_BYTES));
+        compress(encoded)
     }
 
     /// Inflates a stored response if it is compressed, whatever the record format, and notes the work.

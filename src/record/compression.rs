@@ -76,6 +76,11 @@ pub(crate) fn compressed_status(encoded: &[u8]) -> Option<u16> {
     parts(encoded).map(|(status, ..)| status)
 }
 
+/// The most bytes that inflating this encoding writes; 0 unless it is compressed.
+pub(crate) fn inflated_length(encoded: &[u8]) -> usize {
+    parts(encoded).map_or(0, |(_, length, _)| length.min(MAX_INFLATED_BYTES))
+}
+
 /// Splits a compressed response into its status, its inflated length and its block.
 fn parts(encoded: &[u8]) -> Option<(u16, usize, &[u8])> {
     let (&[COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3], block) = encoded.split_first_chunk::<HEAD>()?

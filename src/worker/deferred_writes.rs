@@ -71,6 +71,11 @@ impl DeferredWrites {
         self.outbox.is_empty() && self.handovers.is_empty() && self.adopted.is_empty()
     }
 
+    /// Returns the bytes that the outbox has inflated since the last call.
+    pub fn take_inflated_bytes(&mut self) -> usize {
+        self.outbox.take_inflated_bytes()
+    }
+
     /// Changes the outbox and updates its metrics.
     fn change<H: Host, T>(
         &mut self,

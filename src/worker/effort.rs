@@ -4,6 +4,8 @@
 const MAX_ACTIONS: usize = 64;
 /// A reply counts once more for each part of this size, because it is copied several times.
 const BYTES_PER_ACTION: usize = 64 << 10;
+/// The bytes that spend a callback's effort by themselves.
+pub const MAX_BYTES: usize = MAX_ACTIONS * BYTES_PER_ACTION;
 /// The most events for exchanges.
 const MAX_STEPS: usize = 1024;
 
@@ -21,7 +23,7 @@ impl Effort {
         self.actions = self.actions.saturating_add(1 + bytes / BYTES_PER_ACTION);
     }
 
-    /// Counts the hashing or inflating of a body of this size.
+    /// Counts the hashing, compressing or inflating of a body of this size.
     pub const fn add_bytes(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
     }

@@ -68,7 +68,6 @@ impl Entry {
     }
 
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        refs.shared.effort.add_bytes(refs.env.take_work());
         let Self { id, stream, replied, .. } = *self;
         let mut effects = Effects::new(refs.shared, id, stream, now, replied);
         exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
@@ -77,6 +76,8 @@ impl Entry {
             self.staged = effects.staged;
         }
         self.out = self.out.saturating_add(effects.sent);
+        refs.shared.effort.add_bytes(refs.env.take_work());
+        refs.shared.effort.add_bytes(refs.shared.deferred.take_inflated_bytes());
     }
 
     /// Feeds an event in any other callback, and resumes what is no longer held.

@@ -66,6 +66,7 @@ impl<H: Host> Worker<H> {
         if !link.send(&mut self.shared.host, now, may_open) {
             self.shared.host.wake();
         }
+        self.shared.effort.add_bytes(link.inflated_bytes());
     }
 
     /// Sends the store operations queued by a stream callback.

@@ -134,6 +134,7 @@ impl<H: Host> Services<H> {
 
     pub fn flush_owed(&mut self, is_reachable: bool, now: Timestamp) {
         self.deferred.flush(&mut self.host, &mut self.store, is_reachable, now);
+        self.effort.add_bytes(self.deferred.take_inflated_bytes());
     }
 
     /// Routes a store reply. Returns it with its exchange, if one is waiting.
@@ -149,6 +150,7 @@ impl<H: Host> Services<H> {
         match by {
             By::Outbox(entry) => {
                 deferred.settle(host, entry, write_answer(answer), now);
+                self.effort.add_bytes(deferred.take_inflated_bytes());
                 self.is_flush_due = true;
                 None
             }

@@ -16,10 +16,11 @@ use idempotency::store::{Claim, ClaimReply, Store as _, Write, WriteReply};
 use serde_json::{Value, json};
 use simulation::Rng;
 use simulation::fake_cas::FakeCas;
-use simulation::proxy::{Memory, Message, Proxy};
+use simulation::proxy::{Memory, Message, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
 use crate::detached::{Executions, KINDS};
+use crate::redis::on_redis;
 use crate::{SECOND, configuration};
 
 const LOCATION: (&str, &str) = ("location", "/orders/7");
@@ -98,6 +99,37 @@ fn either_format_replays_what_either_format_stored() {
 }
 
 #[test]
+fn a_compressed_redirect_is_replayed() {
+    for is_sealed in [false, true] {
+        let (mut proxy, mut store) = (worker("compact", is_sealed), ReferenceStore::default());
+        for (path, status) in [("/pay", 307), ("/pay/", 201)] {
+            let id = proxy.send(&Request::post("k", "b").with(":path", path));
+            proxy.serve_from(&mut store);
+            proxy.respond_with(id, status, &[("location", "/pay/")], order());
+            proxy.serve_from(&mut store);
+        }
+        let compressed = store.0.values().filter(|record| {
+            matches!(&record.state, RecordState::Completed { response } if response.len() < order().len() / 2)
+        });
+        assert_eq!(compressed.count(), 2);
+        let id = proxy.post("k", "b");
+        proxy.serve_from(&mut store);
+        assert_eq!(proxy.outcome(id), format!("replayed 307 {}", order()));
+        assert_eq!((proxy.received[&id].line("location"), proxy.executions.len()), (Some("/pay/"), 2));
+    }
+}
+
+#[test]
+fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_reaches_redis() {
+    let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    redis.longest = 30;
+    proxy.respond_with(proxy.executions[0], 201, &[("location", &"/a".repeat(500))], "paid");
+    redis.pass(&mut proxy, 90 * SECOND);
+    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("409 response-not-kept", 1));
+}
+
+#[test]
 fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_allowed() {
     let damages: [fn(&mut Vec<u8>); 7] = [
         |stored| stored.truncate(5),
@@ -166,7 +198,7 @@ fn a_spilled_write_is_replayed_by_the_next_worker() {
     assert_eq!(retry(&mut new, &mut store).body, order().as_bytes());
 }
 
-fn claim_ref(byte: u8) -> ClaimRef {
+pub fn claim_ref(byte: u8) -> ClaimRef {
     ClaimRef {
         key: StoreKey::from_bytes([byte; 32]),
         owner: Owner::from_bytes([byte; 16]),
@@ -176,7 +208,7 @@ fn claim_ref(byte: u8) -> ClaimRef {
 }
 
 /// Returns a response with this body, and its compressed write.
-fn completion(body: &[u8]) -> (Vec<u8>, Write) {
+pub fn completion(body: &[u8]) -> (Vec<u8>, Write) {
     let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/7"[..])], None).unwrap();
     encoder.push(body);
     let response = encoder.finish();

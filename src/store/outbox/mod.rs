@@ -1,7 +1,7 @@
 //! Retries failed store writes until they are applied or stale.
 //!
 //! A failed store write never frees its claim, so its lease is renewed meanwhile. Memory is bounded, and what does not fit degrades: over
-//! the byte limit or its caller's share, a response becomes a tombstone, then a failure. Outcomes are dropped only beyond [`MAX_WRITES`]. Releases over their limit
+//! the byte limit or its caller's share, a response becomes a tombstone or its status, then a failure. Outcomes are dropped only beyond [`MAX_WRITES`]. Releases over their limit
 //! are dropped too: nothing ran, and the lease expires. At shutdown, pending writes are [`spilled`](Outbox::spill) for another worker on the same store.
 
 mod pace;
@@ -20,9 +20,11 @@ use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
 use crate::quota::budget::{Budget, Reservation};
+use crate::record::codec::is_tombstone;
+use crate::record::compression::inflated_length;
 use crate::record::{Reason, in_flight_ttl};
 use crate::request::caller::Caller;
-use crate::response::replay::tombstone_of;
+use crate::response::replay::{status_of, tombstone_of};
 
 /// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: u64 = 65_536;
@@ -122,6 +124,8 @@ pub struct Outbox {
     next_id: u64,
     releases: Rc<Budget>,
     bytes: Rc<Budget>,
+    /// What was inflated to make tombstones, until the worker has counted it as effort.
+    inflated_bytes: usize,
 }
 
 impl Outbox {
@@ -135,6 +139,7 @@ impl Outbox {
             next_id: 0,
             releases: Budget::new(MAX_RELEASES),
             bytes: Budget::new(max_bytes),
+            inflated_bytes: 0,
         }
     }
 
@@ -146,6 +151,11 @@ impl Outbox {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns the bytes that were inflated since the last call.
+    pub(crate) fn take_inflated_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.inflated_bytes)
     }
 
     pub fn clear(&mut self) {
@@ -190,7 +200,11 @@ impl Outbox {
         } else {
             fit(&write, claim.key.caller(), &self.bytes, tombstone_of)
         };
-        let write = smaller.inspect(|_| count(Counter::Tombstones)).unwrap_or(write);
+        if smaller.is_some() {
+            count(Counter::Tombstones);
+            self.inflated_bytes = self.inflated_bytes.saturating_add(inflated_bytes(&write));
+        }
+        let write = smaller.unwrap_or(write);
         count(Counter::OutboxQueued);
         let entry = Entry {
             claim,
@@ -283,6 +297,7 @@ impl Outbox {
                     && let Some(smaller) = degraded(&entry.write, length.saturating_sub(1), tombstone_of)
                 {
                     count(Counter::Tombstones);
+                    self.inflated_bytes = self.inflated_bytes.saturating_add(inflated_bytes(&entry.write));
                     entry.room.shrink_to(held_bytes(&smaller));
                     (entry.write, entry.rounds) = (smaller, 0);
                 }
@@ -359,12 +374,16 @@ fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>, reduce: Reduce) -> (O
     }
 }
 
-/// Reduces a response to a tombstone, or to a failure if that exceeds `room` bytes. Returns `None` for other writes.
+/// Reduces a response to what fits `room` bytes: a tombstone, its status, or else a failure. Returns `None` for other writes.
 fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
     let Write::Complete { response, record_ttl } = write else { return None };
-    let tombstone = reduce(response).unwrap_or_default();
-    Some(if tombstone.len() as u64 <= room {
-        Write::Complete { response: Rc::from(tombstone), record_ttl: *record_ttl }
+    let fits = |kept: &Vec<u8>| kept.len() as u64 <= room;
+    let tombstone = Some(reduce(response).unwrap_or_default()).filter(fits);
+    // A tombstone can be longer than its compressed response.
+    let kept =
+        tombstone.or_else(|| status_of(response).filter(|status| !is_tombstone(response) && fits(status)));
+    Some(if let Some(kept) = kept {
+        Write::Complete { response: Rc::from(kept), record_ttl: *record_ttl }
     } else {
         Write::Fail { reason: Reason::Truncated, failed_ttl: *record_ttl }
     })
@@ -383,6 +402,11 @@ impl Entry {
     fn needs_renewal(&self, now: Timestamp) -> bool {
         self.renew_at <= now && !self.is_release()
     }
+}
+
+/// The bytes that are inflated to degrade a write.
+fn inflated_bytes(write: &Write) -> usize {
+    if let Write::Complete { response, .. } = write { inflated_length(response) } else { 0 }
 }
 
 fn held_bytes(write: &Write) -> u64 {

@@ -35,6 +35,8 @@ const FRAMING: usize = 16;
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 /// A spill is one callback. After this many tombstones, it keeps only the status of a response that it would have to inflate.
 const MOST_INFLATED: u64 = 64;
+/// An adopted write counts once more for each part of this size that is inflated for its tombstone.
+const INFLATED_BYTES_PER_WRITE: usize = 16 << 10;
 
 /// An outbox as bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -102,7 +104,9 @@ impl Outbox {
     ) -> Option<usize> {
         let body = body_of(bytes);
         let mut reader = Reader(body.get(offset..)?);
-        for _ in 0..limit {
+        let (mut writes, inflated_before) = (0, self.inflated_bytes);
+        while writes + (self.inflated_bytes - inflated_before).div_ceil(INFLATED_BYTES_PER_WRITE) < limit {
+            writes += 1;
             let (caller, encoded) = next_entry(&mut reader)?;
             let Some(entry) = decode(caller, encoded) else { continue };
             let give_up = now.after(entry.remaining.min(entry.record_ttl));

@@ -25,6 +25,7 @@ use super::slot::{range_of_slot, slot_of};
 use super::transfer::{Arrival, Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, Step, Upload};
 use super::window::Class;
 use crate::clock::Timestamp;
+use crate::record::compression::inflated_length;
 use crate::request::caller::Caller;
 use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
@@ -259,6 +260,10 @@ impl PendingCommand {
         self.nonce = context.next_nonce();
         self.until = now.after(context.attempt_timeout()).min(self.deadline);
         let not_after = context.clock.after(range_of_slot(self.slot), now, self.until.since(now));
+        if let (Step::Outcome, Some(upload)) = (&self.step, self.upload()) {
+            context.inflatable_bytes =
+                context.inflatable_bytes.saturating_sub(inflated_length(upload.response));
+        }
         let Context { key_prefix, scripts, grace, sends_identity, .. } = &*context;
         let operation = match &self.command {
             Command::Operation { operation, .. } => operation,

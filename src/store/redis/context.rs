@@ -37,6 +37,8 @@ pub struct Context {
     pub(super) downloads: Rc<Budget>,
     /// When a script last ran.
     pub(super) replied_at: Option<Timestamp>,
+    /// How many more bytes may be inflated for the tombstones of outcomes. At 0, every job waits.
+    pub(crate) inflatable_bytes: usize,
     last_nonce: u64,
     /// By digest: the last nonce when a job learned that it has to send this script's text.
     missed: BTreeMap<&'static str, u64>,
@@ -57,6 +59,7 @@ impl Context {
             clock: RedisClock::default(),
             downloads: Budget::new(MAX_RESPONSE_BYTES as u64),
             replied_at: None,
+            inflatable_bytes: usize::MAX,
             last_nonce: 0,
             missed: BTreeMap::new(),
             causes: Vec::new(),

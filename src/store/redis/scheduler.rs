@@ -106,6 +106,9 @@ impl Scheduler {
 
     /// Returns the next job that the window has room for.
     pub fn pop(&mut self, context: &Context, now: Timestamp) -> Option<Attempt> {
+        if context.inflatable_bytes == 0 {
+            return None;
+        }
         self.admit_downloads(context);
         self.window.age(now);
         let mut demoted = 0;

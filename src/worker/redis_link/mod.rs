@@ -12,6 +12,7 @@ use std::time::Duration;
 use self::gateway::Gateway;
 use self::host_client::Client;
 use self::streams::Streams;
+use super::effort::MAX_BYTES;
 use super::host::{AnswerSize, CalloutId, Host, PipeId};
 use super::store::{Request, Ticket};
 use crate::clock::Timestamp;
@@ -125,13 +126,19 @@ impl Link {
             self.check_server(host, now);
         }
         let session = &mut self.session;
+        session.context.inflatable_bytes = MAX_BYTES;
         let is_done = match &mut self.transport {
             Transport::Streams(streams) => streams.send(host, session, now, may_open),
             Transport::Gateway(gateway) => gateway.send(host, session, now, may_open),
             Transport::Client(client) => client.send(host, session, now),
         };
         self.settle(host, now);
-        is_done
+        is_done && self.session.context.inflatable_bytes > 0
+    }
+
+    /// The bytes that the latest [`Self::send`] inflated.
+    pub const fn inflated_bytes(&self) -> usize {
+        MAX_BYTES.saturating_sub(self.session.context.inflatable_bytes)
     }
 
     fn check_server<H: Host>(&mut self, host: &H, now: Timestamp) {

@@ -1,0 +1,80 @@
+//! A short record can inflate to a long response, so a callback inflates only so many. Wakes are refused to keep the callbacks apart.
+
+use idempotency::config::load;
+use idempotency::metrics::{Counter, Gauge};
+use idempotency::store::outbox::{MAX_AT_ONCE, Outbox};
+use serde_json::json;
+use simulation::proxy::{Call, Memory};
+
+use crate::compression::{claim_ref, completion};
+use crate::redis::on_redis;
+use crate::{SECOND, configuration};
+
+const LARGE: usize = 256_000;
+/// This many large responses are 4 MiB.
+const MOST_LARGE: usize = 17;
+
+/// Each response is below the 64 KiB that count as one more reply.
+#[test]
+fn the_bytes_that_replays_inflate_add_up() {
+    let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    proxy.respond(proxy.executions[0], 201, "x".repeat(60_000));
+    redis.pass(&mut proxy, SECOND);
+    let retries: Vec<_> = (0..60).map(|_| proxy.post("k", "b")).collect();
+    proxy.host().refused.push(Call::Wake);
+    redis.serve(&mut proxy);
+    assert_eq!(retries.iter().filter(|id| proxy.received.contains_key(id)).count(), 34);
+    redis.pass(&mut proxy, SECOND);
+    assert!(retries.iter().all(|id| proxy.outcome(*id).starts_with("replayed 201")));
+    assert_eq!(proxy.executions.len(), 1);
+}
+
+#[test]
+fn failing_writes_get_their_tombstones_over_several_callbacks() {
+    const WRITES: usize = 100;
+    let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
+    let ids: Vec<_> = (0..WRITES).map(|key| proxy.post(&format!("k{key}"), "b")).collect();
+    redis.serve(&mut proxy);
+    redis.longest = 100;
+    for id in ids {
+        proxy.respond_with(id, 201, &[("location", "/7")], "x".repeat(LARGE));
+    }
+    proxy.host().refused.push(Call::Wake);
+    let (mut most_outcomes, mut most_degraded) = (0, 0);
+    for _ in 0..9_000 {
+        while let Some((pipe, commands)) = redis.take(&mut proxy) {
+            let outcomes = commands.windows(8).filter(|word| word == b"\noutcome").count();
+            let before = proxy.count(Counter::Tombstones);
+            proxy.receive_from(pipe, &redis.answer(&commands, proxy.memory.now()));
+            most_outcomes = most_outcomes.max(outcomes);
+            most_degraded = most_degraded.max((proxy.count(Counter::Tombstones) - before) as usize);
+        }
+        proxy.memory.pass(SECOND / 100);
+        proxy.worker.on_tick();
+    }
+    assert_eq!(most_outcomes, MOST_LARGE);
+    assert!((1..=MOST_LARGE).contains(&most_degraded), "{most_degraded}");
+    assert_eq!(proxy.gauge(Gauge::Outbox), 0);
+    for key in 0..WRITES {
+        let retry = proxy.post(&format!("k{key}"), "b");
+        redis.serve(&mut proxy);
+        assert_eq!(proxy.outcome(retry), "409 response-not-kept");
+        assert_eq!(proxy.received[&retry].line("location"), Some("/7"));
+    }
+    assert_eq!(proxy.executions.len(), WRITES);
+}
+
+#[test]
+fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
+    let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
+    let (_, write) = completion(&vec![b'x'; LARGE]);
+    let (mut left, mut full, now) = (Outbox::new(1 << 20), Outbox::new(1000), Memory::default().now());
+    for byte in 0..30 {
+        left.push(claim_ref(byte), write.clone(), &config.rules[0], now, &mut |_| {});
+    }
+    let spill = left.spill(&[], 1 << 20, now).bytes;
+    let next = full.adopt_part(&spill, 0, MAX_AT_ONCE, now, &mut |_| {}).unwrap();
+    assert_eq!(full.len(), 16);
+    assert_eq!((full.adopt_part(&spill, next, MAX_AT_ONCE, now, &mut |_| {}), full.len()), (None, 30));
+}
