@@ -257,3 +257,17 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
     }
     assert_eq!(with_headers, [36, 64]);
 }
+
+/// The record may be a hash, which earlier versions must be able to replay.
+#[test]
+fn the_response_of_a_takeover_is_not_compressed() {
+    let (mut crashed, mut store) = (worker("compact", false), ReferenceStore::default());
+    crashed.claim_from(&mut store, "b");
+    let mut next = crashed.another();
+    next.memory.pass(120 * SECOND);
+    next.memory.know_store();
+    next.worker.on_tick();
+    execute(&mut next, &mut store, "k", &order());
+    assert_eq!((next.count(Counter::Takeovers), next.executions.len()), (1, 1));
+    assert_eq!(StoredResponse::decode(response_in(&mut store)).unwrap().body, Some(order().as_bytes()));
+}
