@@ -188,3 +188,14 @@ fn the_documented_commands_suffice_for_compact_records() {
     }
     assert!(worker.claim(claim(&claim_ref(1, 2))) == replay(&large));
 }
+
+#[test]
+fn a_usual_execution_takes_the_shortcuts() {
+    let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
+    let mut worker = writer(&redis, &COMPACT_SCRIPTS);
+    worker.claim(claim(&holder)).unwrap();
+    assert_eq!(worker.write(&holder, completion(b"kept")), APPLIED);
+    let calls = redis.command(&["INFO", "commandstats"]);
+    assert!(calls.contains("cmdstat_set:calls=2,") && calls.contains("cmdstat_getrange:calls=1,"), "{calls}");
+    assert_eq!(worker.claim(claim(&claim_ref(1, 2))), replay(b"kept"));
+}

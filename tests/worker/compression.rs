@@ -271,3 +271,16 @@ fn the_response_of_a_takeover_is_not_compressed() {
     assert_eq!((next.count(Counter::Takeovers), next.executions.len()), (1, 1));
     assert_eq!(StoredResponse::decode(response_in(&mut store)).unwrap().body, Some(order().as_bytes()));
 }
+
+#[test]
+fn only_a_compact_writer_sends_its_identity_as_bytes() {
+    for (format, is_sent) in [("compact", true), ("hash", false)] {
+        let (mut proxy, mut redis) = on_redis(json!({"format": format}), json!({}));
+        assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+        proxy.respond(proxy.executions[0], 201, "kept");
+        let (_, commands) = redis.take(&mut proxy).unwrap();
+        let words = crate::redis::words_of_each(&commands).pop().unwrap();
+        let digits = idempotency::request::key::hex(words.last().unwrap());
+        assert_eq!(digits.as_bytes() == [words[6], words[7]].concat(), is_sent, "{format}");
+    }
+}

@@ -78,3 +78,16 @@ fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
     assert_eq!(full.len(), 16);
     assert_eq!((full.adopt_part(&spill, next, MAX_AT_ONCE, now, &mut |_| {}), full.len()), (None, 30));
 }
+
+#[test]
+fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
+    let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
+    let (_, write) = completion(&vec![b'x'; LARGE]);
+    let (mut left, mut full, now) = (Outbox::new(1 << 20), Outbox::new(1000), Memory::default().now());
+    for byte in 0..200 {
+        left.push(claim_ref(byte), write.clone(), &config.rules[0], now, &mut |_| {});
+    }
+    let spill = left.spill(&[], 1 << 20, now).bytes;
+    assert_eq!((full.adopt_part(&spill, 0, usize::MAX, now, &mut |_| {}), full.len()), (None, 200));
+    assert_eq!(full.take_inflated_bytes() >> 20, 16);
+}

@@ -297,7 +297,7 @@ fn parse(digits: &[u8]) -> usize {
     std::str::from_utf8(digits).unwrap().parse().unwrap()
 }
 
-fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
+pub fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
     let mut all = Vec::new();
     while !commands.is_empty() {
         let Ok((Value::Array(words), rest)) = decode(commands) else { panic!("{}", commands.escape_ascii()) };

@@ -1,4 +1,4 @@
--- The least that a completion does: it reads the time for its deadline and the record for its fence, and stores the response.
+-- The commands and arguments of a completion, without its logic: it reads the time and the record, and stores the response.
 local time = redis.call('TIME')
 redis.call('GETRANGE', KEYS[1], '0', '4095')
 redis.call('SET', KEYS[1], ARGV[8], 'PX', ARGV[7])

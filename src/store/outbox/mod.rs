@@ -26,6 +26,8 @@ use crate::record::{Reason, in_flight_ttl};
 use crate::request::caller::Caller;
 use crate::response::replay::{status_of, tombstone_of};
 
+/// A worker that ends can't pause. After this many bytes, it keeps only the status of a response that it would have to inflate.
+const MOST_INFLATED_BYTES: usize = 16 << 20;
 /// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: u64 = 65_536;
 /// The limit on all writes. Only `on_store_error: allow` adds outcomes throughout an outage.
@@ -154,7 +156,7 @@ impl Outbox {
     }
 
     /// Returns the bytes that were inflated since the last call.
-    pub(crate) fn take_inflated_bytes(&mut self) -> usize {
+    pub fn take_inflated_bytes(&mut self) -> usize {
         std::mem::take(&mut self.inflated_bytes)
     }
 
@@ -192,17 +194,19 @@ impl Outbox {
         if self.len() >= MAX_WRITES {
             return count(Counter::OutboxDropped);
         }
+        let inflated = inflated_bytes(&write);
+        let is_costly = inflated > 0 && self.inflated_bytes >= MOST_INFLATED_BYTES;
         let (smaller, room) = if write == Write::Release {
             let Ok(place) = self.releases.reserve(claim.key.caller(), 1) else {
                 return count(Counter::OutboxDropped);
             };
             (None, place)
         } else {
-            fit(&write, claim.key.caller(), &self.bytes, tombstone_of)
+            fit(&write, claim.key.caller(), &self.bytes, if is_costly { status_of } else { tombstone_of })
         };
         if smaller.is_some() {
             count(Counter::Tombstones);
-            self.inflated_bytes = self.inflated_bytes.saturating_add(inflated_bytes(&write));
+            self.inflated_bytes = self.inflated_bytes.saturating_add(if is_costly { 0 } else { inflated });
         }
         let write = smaller.unwrap_or(write);
         count(Counter::OutboxQueued);

@@ -57,6 +57,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         }
     }
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
+    if subjects.iter().any(|subject| subject.name == FLOOR && records::check_replay(subject).is_ok()) {
+        return Err("the floor replays, so it ran the filter's own scripts".into());
+    }
     Ok(json!({"settings": [measured.json()], "memory": memory, "redis_cpu": compare(&measured)}))
 }
 

@@ -37,7 +37,9 @@ impl<'a> Worker<'a> {
 
     pub fn with_scripts(redis: &'a RedisServer, call: Call, scripts: Scripts) -> Self {
         let mut context = Context::new(PREFIX.to_owned(), scripts, TIMEOUT);
-        context.send_identity();
+        if scripts != SCRIPTS {
+            context.send_identity();
+        }
         Self {
             redis,
             pipeline: Pipeline::default(),
