@@ -21,6 +21,8 @@ use crate::load::{Counter, Subject};
 use crate::upstream::ANSWER;
 use crate::wait;
 
+const EXECUTE_CLUSTER: &str = "idempotency-execute";
+
 /// Builds a plugin configuration with one rule. `rule` overrides the defaults.
 pub fn plugin(store: Value, rule: Value) -> Value {
     let mut whole = json!({
@@ -35,7 +37,7 @@ pub fn plugin(store: Value, rule: Value) -> Value {
         whole["execute_timeout"] = json!("20s");
     }
     if whole["execution"] == "detached" {
-        plugin["execute_cluster"] = json!("idempotency-execute");
+        plugin["execute_cluster"] = json!(EXECUTE_CLUSTER);
     }
     plugin["rules"] = json!([whole]);
     plugin
@@ -212,6 +214,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
     listener.routes = vec![match variant.action {
         Action::Forward => forward("origin"),
         Action::ForwardHttp2 => forward(HTTP2_CLUSTER),
+        Action::ForwardTwice => forward(EXECUTE_CLUSTER),
         Action::Answer => answer,
     }];
     listener.grpc_lua = variant.has_grpc_lua;

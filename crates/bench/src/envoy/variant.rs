@@ -18,6 +18,8 @@ pub enum Action {
     Forward,
     /// Forwards it to the cluster [`HTTP2_CLUSTER`].
     ForwardHttp2,
+    /// Forwards it to the service through the execution listener, as a detached execution does.
+    ForwardTwice,
     /// Imitates the service with `direct_response`.
     Answer,
 }
