@@ -3,6 +3,8 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use idempotency_records::ErrorKind;
+
 /// The exit code section of `--help`, also in docs/command.md.
 pub const HELP: &str = "Exit codes:\n  \
     0  success, possibly with warnings\n  \
@@ -62,6 +64,18 @@ impl Failure {
 
     pub fn changed(message: impl Into<String>) -> Self {
         Self { exit: Exit::Changed, message: message.into() }
+    }
+}
+
+impl From<idempotency_records::Error> for Failure {
+    fn from(error: idempotency_records::Error) -> Self {
+        let exit = match error.kind {
+            ErrorKind::Invalid => Exit::Usage,
+            ErrorKind::Store => Exit::StoreUnreachable,
+            ErrorKind::Refused => Exit::Refused,
+            ErrorKind::Changed => Exit::Changed,
+        };
+        Self { exit, message: error.message }
     }
 }
 

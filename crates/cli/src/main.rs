@@ -12,7 +12,6 @@ mod curl;
 mod envoy_parts;
 mod exit;
 mod explain;
-mod grpc;
 mod init;
 mod man;
 mod manifest;

@@ -2,19 +2,12 @@
 
 use std::path::PathBuf;
 
+use idempotency_records::session::{LOGIN_ADVICE, PASSWORD, URL, is_tls};
 use idempotency_redis_client::{Access, Certificates, Redis, Role};
-use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _};
+use redis::{ConnectionInfo, IntoConnectionInfo as _};
 
 use crate::exit::Failure;
 use crate::manifest::limits::read;
-
-/// The environment variable checked first for a password.
-pub const PASSWORD: &str = "REDIS_PASSWORD";
-/// The environment variable that replaces --redis.
-pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
-
-/// Where the user and the password are set.
-pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redis-password-file";
 
 /// The address of Redis and the credentials.
 #[derive(Debug, Default, clap::Args)]
@@ -77,7 +70,7 @@ impl RedisArgs {
         let role =
             if self.cluster { Role::ClusterNodes } else { Role::of(servers.len(), self.sentinel.clone()) };
         if role == Role::ClusterNodes && servers.iter().any(|server| server.redis_settings().db() != 0) {
-            let option = if self.cluster { "--cluster" } else { "several URLs without --sentinel" };
+            let option = self.cluster_option();
             return Err(Failure::usage(format!("{option}: a Redis Cluster has only database 0")));
         }
         let with_tls = servers.iter().filter(|server| is_tls(server)).count();
@@ -88,6 +81,11 @@ impl RedisArgs {
         }
         let certificates = self.tls.certificates(with_tls != 0)?;
         Ok(Access { servers, role, certificates, login_advice: LOGIN_ADVICE })
+    }
+
+    /// The option that makes this Redis a cluster, if it is one.
+    pub const fn cluster_option(&self) -> &'static str {
+        if self.cluster { "--cluster" } else { "several URLs without --sentinel" }
     }
 
     fn servers(&self) -> Result<Vec<ConnectionInfo>, Failure> {
@@ -150,10 +148,6 @@ impl TlsFiles {
             .map_err(|error| Failure::usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
         Ok(certificates)
     }
-}
-
-pub fn is_tls(server: &ConnectionInfo) -> bool {
-    matches!(server.addr(), ConnectionAddr::TcpTls { .. })
 }
 
 /// Splits only at the commas before a scheme, because a password or a path may contain others.

@@ -26,6 +26,7 @@ use idempotency::store::redis::{self, Operation};
 use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
+use idempotency_records::grpc;
 
 pub use self::args::Args;
 use self::covered::Covered;
@@ -36,8 +37,8 @@ use self::report::{Answer, Claimed, Report, Verdict};
 use self::request::Request;
 use self::rules::{judge_rules, why_bypassed};
 use crate::exit::{Exit, Failure};
+use crate::manifest;
 use crate::output::Output;
-use crate::{grpc, manifest};
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut config = manifest::load(&args.file, args.filter.as_deref())?.config;

@@ -8,7 +8,7 @@ use idempotency::response::reply::LocalReply;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::grpc::Status;
+use idempotency_records::grpc::Status;
 
 /// A response that the filter generates.
 #[derive(Serialize)]

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::scan;
-use super::session::{self, Session};
+use idempotency_records::scan::{pasted, shortened};
+
+use super::{scan, session};
 use crate::exit::Failure;
 
 /// How many digits of a store key the access log shows.
@@ -30,11 +31,11 @@ impl Line {
         let json = serde_json::from_str::<serde_json::Value>(line).ok();
         let listed = json.as_ref().and_then(|record| record.get("redis_key")?.as_str());
         let first = listed.or_else(|| line.split_whitespace().next())?;
-        let word = scan::pasted(first);
+        let word = pasted(first);
         let is_instance = word != first;
         // A count in the first column of a table looks like digits of a key too.
         let is_logged = word == line.trim() && word.len() >= LOGGED_DIGITS;
-        let beginning = scan::shortened(&[key_prefix, word].concat(), key_prefix);
+        let beginning = shortened(&[key_prefix, word].concat(), key_prefix);
         Some(Self { word: word.to_owned(), beginning: beginning.filter(|_| is_instance || is_logged) })
     }
 }
@@ -46,7 +47,7 @@ pub fn keys(lines: &str, key_prefix: &str, session: &session::Args) -> Result<Ke
     let found = if beginnings.is_empty() {
         BTreeMap::new()
     } else {
-        scan::completions(Session::open(session)?, key_prefix, &beginnings)?
+        scan::completions(session.open()?, key_prefix, &beginnings)?
     };
     let (mut keys, mut ambiguous) = (Vec::new(), 0);
     for Line { word, beginning } in &lines {

@@ -1,36 +1,18 @@
-//! Shows, confirms and changes records. Each change is one script that compares and writes atomically.
+//! Shows records, asks for a confirmation, and changes them.
 
-use std::io::Read as _;
-use std::time::Duration;
-
-use idempotency::clock::Timestamp;
-use idempotency::config::RecordFormat;
-use idempotency::record::Owner;
-use idempotency::record::compression::compress;
-use idempotency::record::encryption::Protection;
-use idempotency::store::ClaimRef;
-use idempotency::store::redis::compact::MAX_NOTE_BYTES;
-use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
-use redis::Value;
+use idempotency_records::change::{Change, Signature, apply};
+use idempotency_records::fetch;
+use idempotency_records::record::Found;
+use idempotency_records::session::Session;
 use serde_json::json;
 
 use super::batch::Keys;
 use super::list::table;
-use super::record::{DENIED, Found, State};
-use super::session::{Node, Session, describe};
-use super::{fetch, seal, show};
+use super::show;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::progress::Progress;
-
-const FENCE: &str = include_str!("scripts/fence.lua");
-const FORGET: &str = include_str!("scripts/forget.lua");
-const RESOLVE: &str = include_str!("scripts/resolve.lua");
-
-const COMPACT_RIGHTS: &str = "to change a compact record, the user needs the rights +getrange +strlen +set";
-/// How versions of Redis say that an ACL refused a script's command.
-const DENIALS: [&str; 2] = ["can't run this command", "no permissions"];
 
 /// Options that all changes share.
 #[derive(Debug, clap::Args)]
@@ -60,28 +42,13 @@ pub struct Args {
     note: String,
 }
 
-#[derive(Clone, Copy)]
-pub enum Change<'a> {
-    Forget {
-        /// Deletes the record even if its lease is valid.
-        force: bool,
-    },
-    Complete {
-        record_ttl: Duration,
-        response: &'a [u8],
-        protection: &'a Protection,
-    },
-}
-
 /// A change and its messages.
 pub struct Job<'a> {
     pub change: Change<'a>,
-    /// Returns the reason if the record forbids the change.
+    /// Returns the reason if an option doesn't fit the record.
     pub refuses: &'a dyn Fn(&Found) -> Option<String>,
     /// The question for one record, and for several.
     pub questions: [&'a str; 2],
-    /// The result for the JSON output and for the text output.
-    pub done: [&'a str; 2],
     /// Further fields of the JSON output.
     pub more: serde_json::Value,
 }
@@ -91,7 +58,7 @@ pub fn run(
     args: &Args,
     job: &Job<'_>,
     keys: &Keys,
-    session: &mut Session<'_>,
+    session: &mut Session,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let several = keys.from_stdin;
@@ -127,7 +94,9 @@ pub fn run(
     let mut progress = Progress::default();
     for (index, found) in wanted.iter().enumerate() {
         progress.tell(|| format!("{index} of {} records", wanted.len()));
-        match apply(session.node_of(&found.redis_key)?, found, &job.change, args) {
+        let signature = Signature { by: &args.by, note: &args.note };
+        match apply(session.node_of(&found.redis_key)?, found, &job.change, signature).map_err(Failure::from)
+        {
             Ok(()) => report(args, job, found, several, output),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
                 progress.end();
@@ -146,22 +115,14 @@ pub fn run(
 }
 
 /// Reads a record and checks that it can be changed.
-fn read(args: &Args, job: &Job<'_>, key: &str, session: &mut Session<'_>) -> Result<Found, Failure> {
+fn read(args: &Args, job: &Job<'_>, key: &str, session: &mut Session) -> Result<Found, Failure> {
     let Some(found) = fetch::read_one(session.node_of(key)?, key)? else {
         return Err(Failure::findings(format!("{key}: no record")));
     };
-    if found.is_denied() {
-        return Err(Failure::refused(format!("{key}: unreadable: {DENIED}. Nothing was changed")));
-    }
-    if args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {
+    if !found.is_denied() && args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {
         return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
     }
-    if let State::Unreadable { why } = &found.state {
-        return Err(Failure::refused(format!(
-            "{}: unreadable: {why}. A newer version may have written it, so this one changes nothing",
-            found.redis_key
-        )));
-    }
+    job.change.check(&found)?;
     match (job.refuses)(&found) {
         Some(why) => Err(Failure::refused(why)),
         None => Ok(found),
@@ -169,7 +130,7 @@ fn read(args: &Args, job: &Job<'_>, key: &str, session: &mut Session<'_>) -> Res
 }
 
 fn report(args: &Args, job: &Job<'_>, found: &Found, several: bool, output: &Output) {
-    let [word, sentence] = job.done;
+    let (word, sentence) = (job.change.done(), job.change.result());
     if output.json {
         let mut line =
             json!({ "done": word, "by": args.by, "note": args.note, "was": show::to_json(found, false) });
@@ -180,81 +141,4 @@ fn report(args: &Args, job: &Job<'_>, found: &Found, several: bool, output: &Out
     } else if !several {
         output.print(&format!("{sentence}\n"));
     }
-}
-
-/// Applies `change` only if the record is still the one that was shown.
-fn apply(node: &mut Node, found: &Found, change: &Change<'_>, args: &Args) -> Result<(), Failure> {
-    let (script, lease) = match change {
-        Change::Forget { force: true } => (FORGET, "any_lease"),
-        Change::Forget { force: false } => (FORGET, "lease_over"),
-        Change::Complete { .. } => (RESOLVE, "lease_over"),
-    };
-    let mut command = redis::cmd("EVAL");
-    command.arg([NOW_LUA, RECORD_LUA, FENCE, script].concat()).arg(1).arg(&found.redis_key);
-    command.arg(found.state.stored()).arg(&found.owner).arg(found.attempt).arg(lease);
-    if let Change::Complete { record_ttl, response, protection } = change {
-        let owner = new_owner()?;
-        let (key, fingerprint) = seal::identity(found)?;
-        let claim_ref = ClaimRef { key, owner: Owner::from_bytes(owner), fingerprint, attempt: 0 };
-        // Filters that can't inflate a response still read hashes.
-        let response = match found.form {
-            RecordFormat::Hash => response.to_vec(),
-            RecordFormat::Compact => compress(response.to_vec()),
-        };
-        let response = protection.seal(&claim_ref, response, Timestamp::default());
-        let millis = u64::try_from(record_ttl.as_millis()).unwrap_or(u64::MAX);
-        command
-            .arg(idempotency::request::key::hex(&owner))
-            .arg(millis)
-            .arg(response)
-            .arg(found.state.words());
-        command.arg(&args.by).arg(&args.note);
-    }
-    let is_compact = found.form == RecordFormat::Compact;
-    let answer: Value = node.query(&command).map_err(|failure| {
-        let is_denied = DENIALS.iter().any(|words| failure.message.contains(words));
-        let rights = if is_compact && is_denied { format!("; {COMPACT_RIGHTS}") } else { String::new() };
-        let message = format!("{failure}{rights}; the change may have been made: inspect the record again");
-        Failure { message, ..failure }
-    })?;
-    let why = match word(&answer) {
-        Some(b"applied") => return Ok(()),
-        Some(b"changed") => "the record is no longer the one that was shown",
-        Some(b"gone") => "the record is gone",
-        Some(b"alive") => "its lease was renewed, the request is executing",
-        Some(b"too_long") => {
-            return Err(Failure::usage(format!(
-                "--by and --note: a compact record holds {MAX_NOTE_BYTES} bytes of them together. Nothing was changed"
-            )));
-        }
-        // A script calls a record unreadable if it may not read it, too.
-        Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
-            return Err(Failure::store(format!(
-                "Redis at {}: {COMPACT_RIGHTS}. Nothing was changed",
-                node.name()
-            )));
-        }
-        Some(b"unreadable") => "the record is unreadable",
-        Some(_) | None => return Err(Failure::store(format!("{}: {}", node.name(), describe(&answer)))),
-    };
-    Err(Failure::changed(format!("changed meanwhile: {why}. Nothing was changed")))
-}
-
-fn is_readable(node: &mut Node, key: &str) -> Result<bool, Failure> {
-    Ok(fetch::read_one(node, key)?.is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
-}
-
-fn word(answer: &Value) -> Option<&[u8]> {
-    let Value::Array(values) = answer else { return None };
-    let [Value::BulkString(word)] = values.as_slice() else { return None };
-    Some(word)
-}
-
-/// Uses the kernel's random numbers, because owners are fencing tokens.
-fn new_owner() -> Result<[u8; 16], Failure> {
-    let mut owner = [0; 16];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut random| random.read_exact(&mut owner))
-        .map_err(|error| Failure::usage(format!("/dev/urandom: {error}")))?;
-    Ok(owner)
 }

@@ -1,9 +1,9 @@
 //! `idempotency forget`: removes records.
 
-use super::change::{self, Change, Job};
-use super::record::{Found, State};
-use super::session::Session;
-use super::{session, show, target};
+use idempotency_records::change::Change;
+
+use super::change::{self, Job};
+use super::{session, target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -26,24 +26,15 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let keys = args.target.keys(&args.session)?;
-    let refuses = |found: &Found| {
-        let State::InFlight { remaining } = found.state else { return None };
-        let why = format!(
-            "its lease holds for {} more: the request may be executing. --force deletes it anyway",
-            show::span(remaining)
-        );
-        (!args.force).then_some(why)
-    };
     let job = Job {
         change: Change::Forget { force: args.force },
-        refuses: &refuses,
+        refuses: &|_| None,
         questions: [
             "Remove this record, so that a retry with its key runs again?",
             "remove them, so that retries with their keys run again?",
         ],
-        done: ["forgotten", "Removed. The next request with this key runs."],
         // Scripts for version 0.1.0 read this member, which warned of its near cache.
         more: serde_json::json!({ "warning": null }),
     };
-    change::run(&args.change, &job, &keys, &mut Session::open(&args.session)?, output)
+    change::run(&args.change, &job, &keys, &mut args.session.open()?, output)
 }

@@ -1,9 +1,9 @@
 //! `idempotency inspect`: one record, in full.
 
+use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use super::session::Session;
-use super::{fetch, seal, session, show, target};
+use super::{session, show, target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -27,9 +27,13 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let keys = if args.reveal { Some(seal::keys(args.target.settings()?.as_ref())?) } else { None };
+    let keys = if args.reveal {
+        Some(seal::keys(args.target.settings()?.and_then(|settings| settings.protect).as_ref())?)
+    } else {
+        None
+    };
     let redis_key = args.target.key(&args.session)?;
-    let found = fetch::read_one(Session::open(&args.session)?.node_of(&redis_key)?, &redis_key)?;
+    let found = fetch::read_one(args.session.open()?.node_of(&redis_key)?, &redis_key)?;
     let Some(mut found) = found else {
         if output.json {
             output.print_json(&json!({ "redis_key": redis_key, "state": "absent" }));
@@ -39,7 +43,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Ok(Exit::Findings);
     };
     if let Some(keys) = &keys {
-        seal::reveal(&mut found, keys)?;
+        seal::reveal(&mut found, keys)
+            .map_err(Failure::from)
+            .map_err(|failure| Failure { message: format!("--reveal: {failure}"), ..failure })?;
     }
     if output.json {
         output.print_json(&show::to_json(&found, args.show_body));

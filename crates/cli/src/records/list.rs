@@ -8,11 +8,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use idempotency::config::StoreConfig;
 use idempotency::record::Reason;
+use idempotency_records::record::{Found, State};
+use idempotency_records::scan::pasted;
 use serde_json::json;
 
-use super::record::{Found, State};
-use super::session::{self, Session};
-use super::{scan, show};
+use super::{scan, session, show};
 use crate::exit::{Exit, Failure};
 use crate::manifest;
 use crate::output::{Output, STRONG};
@@ -104,7 +104,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let prefix = args.prefix()?;
     let (mut found, mut groups, mut listed, mut unreadable) = (Vec::new(), Groups::new(), 0_usize, 0_usize);
     let mut denied = 0_usize;
-    let scanned = scan::scan(Session::open(&args.session)?, &prefix, |record| {
+    let scanned = scan::scan(args.session.open()?, &prefix, |record| {
         denied += usize::from(record.is_denied());
         unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if !args.wants(&record) {
@@ -191,7 +191,7 @@ impl Args {
             },
         };
         let Some(digits) = &self.digits else { return Ok(prefix) };
-        let digits = scan::pasted(digits);
+        let digits = pasted(digits);
         let whole = digits.strip_prefix(&prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::usage(format!("{digits:?}: expected hexadecimal digits, such as eb19260d")));

@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use idempotency::config::Rule;
+use idempotency_records::change::Change;
+use idempotency_records::record::Found;
+use idempotency_records::session::Session;
+use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use super::answer::{self, Answer};
 use super::batch::Keys;
-use super::change::{self, Change, Job};
-use super::record::{Found, State};
-use super::session::Session;
-use super::{fetch, seal, session, show, target};
+use super::change::{self, Job};
+use super::{answer, session, target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -55,29 +56,21 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let settings = args.target.settings()?;
     let chosen = settings.as_ref().and_then(|settings| settings.rule.as_ref());
     // With a known rule, mistakes in the response are named before Redis is asked.
-    let mut answer =
-        chosen.filter(|_| !args.release).map(|rule| Answer::of(&args.answer, rule)).transpose()?;
-    let protection = seal::keys(settings.as_ref().filter(|_| !args.release))?;
+    let mut answer = chosen.filter(|_| !args.release).map(|rule| args.answer.answer(rule)).transpose()?;
+    let protection = seal::keys(
+        settings.as_ref().filter(|_| !args.release).and_then(|settings| settings.protect.as_ref()),
+    )?;
     let keys = args.target.keys(&args.session)?;
-    let mut session = Session::open(&args.session)?;
+    let mut session = args.session.open()?;
     if let (None, Some(settings), false) = (&answer, &settings, args.release) {
-        answer = Some(Answer::of(&args.answer, rule_of_records(settings, &keys, &mut session)?)?);
+        answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut session)?)?);
     }
     let rule = answer.as_ref().map(|answer| &answer.rule).or(chosen);
-    let refuses = |found: &Found| match found.state {
-        State::Failed { .. } | State::Abandoned { .. } => {
-            // Any rule may stand in for one that the configuration no longer has.
-            let (own, rule) = (settings.as_ref()?.rule_named(&found.rule)?, rule?);
-            (own.name != rule.name)
-                .then(|| format!("--rule: the record belongs to the rule {}, not to {}", own.name, rule.name))
-        }
-        State::InFlight { remaining } => Some(format!(
-            "its lease holds for {} more: the request may still be running",
-            show::span(remaining)
-        )),
-        State::Completed | State::Unreadable { .. } => {
-            Some("it is completed: there is nothing to resolve. `forget` removes it".to_owned())
-        }
+    let refuses = |found: &Found| {
+        // Any rule may stand in for one that the configuration no longer has.
+        let (own, rule) = (settings.as_ref()?.rule_named(&found.rule)?, rule?);
+        (own.name != rule.name)
+            .then(|| format!("--rule: the record belongs to the rule {}, not to {}", own.name, rule.name))
     };
     let question;
     let job = if let Some(answer) = &answer {
@@ -96,25 +89,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             answer.lines, answer.body_bytes
         );
         Job {
-            change: Change::Complete {
-                record_ttl: answer.rule.record_ttl,
-                response: &answer.encoded,
-                protection: &protection,
-            },
+            change: Change::Resolve { answer, protection: &protection },
             refuses: &refuses,
             questions: [&question; 2],
-            done: ["resolved", "Resolved. Retries with this key get this answer."],
             more,
         }
     } else {
         Job {
-            change: Change::Forget { force: false },
+            change: Change::Release,
             refuses: &refuses,
             questions: [
                 "Release this record, so that a retry runs the request again?",
                 "release them, so that retries run the requests again?",
             ],
-            done: ["released", "Released. The next request with this key runs."],
             more: serde_json::Value::Null,
         }
     };
@@ -125,7 +112,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn rule_of_records<'a>(
     settings: &'a target::Settings,
     keys: &Keys,
-    session: &mut Session<'_>,
+    session: &mut Session,
 ) -> Result<&'a Rc<Rule>, Failure> {
     let mut names = BTreeSet::new();
     for key in &keys.keys {

@@ -1,14 +1,14 @@
 //! Formats a record as text or JSON. The body is shown only on request.
 
 use std::fmt::Write as _;
-use std::time::{Duration, SystemTime};
 
 use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
+use idempotency_records::record::{Found, Resolved, State};
+use idempotency_records::show_response::{self, text};
+use idempotency_records::time::{millis, moment, span};
 use serde_json::{Value, json};
 
-use super::record::{Found, Resolved, State};
-use super::show_response::{self, text};
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
 /// Formats a record as the JSON described in docs/command.md.
@@ -127,26 +127,4 @@ pub fn state(state: &State) -> String {
         State::Failed { reason } => format!("{ERROR}failed{ERROR:#} ({})", reason.as_str()),
         State::Unreadable { why } => format!("{WARNING}unreadable{WARNING:#}: {why}"),
     }
-}
-
-/// Formats whole seconds, or milliseconds if under a second.
-pub fn span(duration: Duration) -> String {
-    let shown = if duration < Duration::from_secs(1) {
-        Duration::from_millis(millis(duration))
-    } else {
-        Duration::from_secs(duration.as_secs())
-    };
-    humantime::format_duration(shown).to_string()
-}
-
-fn moment(at_ms: u64) -> String {
-    /// The end of the year 9999, the last time that can be formatted.
-    const LAST: u64 = 253_402_300_799_999;
-    SystemTime::UNIX_EPOCH
-        .checked_add(Duration::from_millis(at_ms.min(LAST)))
-        .map_or_else(String::new, |at| humantime::format_rfc3339_millis(at).to_string())
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -12,13 +12,12 @@ use idempotency::config::{
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::{attribute_path, label, resolve_scope};
-
+use idempotency_records::scan::{pasted, shortened};
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
 use super::batch::{self, Keys};
-use super::scan;
-use super::session::{self, Session};
+use super::{scan, session};
 use crate::exit::Failure;
 use crate::manifest::{self, limits};
 
@@ -72,7 +71,7 @@ impl Settings {
 
 impl Args {
     fn redis_key(&self) -> Option<&str> {
-        self.record.as_deref().or(self.redis_key.as_deref()).map(scan::pasted)
+        self.record.as_deref().or(self.redis_key.as_deref()).map(pasted)
     }
 
     pub fn reads_stdin(&self) -> bool {
@@ -206,9 +205,9 @@ fn complete(
     settings: Option<&Settings>,
     session: &session::Args,
 ) -> Result<Option<String>, Failure> {
-    let Some(beginning) = scan::shortened(key, key_prefix(settings)) else { return Ok(None) };
+    let Some(beginning) = shortened(key, key_prefix(settings)) else { return Ok(None) };
     let mut found = Vec::new();
-    scan::scan(Session::open(session)?, &beginning, |record| found.push(record.redis_key))?;
+    scan::scan(session.open()?, &beginning, |record| found.push(record.redis_key))?;
     match found.as_slice() {
         [one] => Ok(Some(one.clone())),
         [] => {

@@ -7,11 +7,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use idempotency_records::session::{PASSWORD, URL};
 use rustix::process::{Pid, Signal};
 
 use super::folder::{ADMIN_ADDRESS, BOOTSTRAP, Folder};
 use crate::exit::Failure;
-use crate::redis_args::{PASSWORD, URL};
 
 /// How many lines may wait to be printed.
 const BACKLOG: usize = 4096;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use envoy_configuration::{EXECUTION, LINK, LUA, Parts, REDIS_CLUSTER, RUN};
 use idempotency::config::StoreConfig;
+use idempotency_records::session::PASSWORD;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -16,7 +17,6 @@ use super::Setup;
 use super::plugin::Plugin;
 use crate::envoy_parts::{self, Login};
 use crate::exit::Failure;
-use crate::redis_args::PASSWORD;
 use crate::validate::protects_grpc;
 
 pub const BOOTSTRAP: &str = "envoy.yaml";

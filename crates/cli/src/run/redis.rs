@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use idempotency_records::session::{Node, PASSWORD, URL};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 
 use crate::address::{Address, Protocol};
 use crate::exit::Failure;
-use crate::records::session::{self, Node, Session};
-use crate::redis_args::{PASSWORD, RedisArgs, TlsFiles, URL};
+use crate::records::session;
+use crate::redis_args::{RedisArgs, TlsFiles};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Redis")]
@@ -51,13 +52,13 @@ impl Args {
         let mut access =
             session::Args::new(RedisArgs::new(address.to_string(), user, password, self.tls.clone()));
         let is_cluster = {
-            let mut session = Session::open(&access)?;
+            let mut session = access.open()?;
             let seed = session.node_of("")?;
             seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0))?;
             self.cluster || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1")
         };
         access.redis.cluster = is_cluster;
-        let session = Session::open(&access)?;
+        let session = access.open()?;
         let names = names(&address, session.shards());
         let mut limits = Vec::new();
         for node in &mut session.into_nodes()? {
@@ -113,7 +114,7 @@ impl Redis {
 
     /// Opens a connection to each primary.
     pub fn primaries(&self) -> Result<Vec<Node>, Failure> {
-        Session::open(&self.access)?.into_nodes()
+        Ok(self.access.open()?.into_nodes()?)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Checks that the user of Redis may work with compact records.
 
 use idempotency::config::{Config, RecordFormat, StoreConfig};
+use idempotency_records::session::Node;
 
 use super::redis::Redis;
 use crate::exit::Failure;
-use crate::records::session::Node;
 
 /// The commands that only compact records need, with arguments that leave an absent key absent.
 const PROBES: [(&str, &[&str]); 4] =
@@ -43,12 +43,13 @@ fn compact_prefix(config: &Config) -> Option<&str> {
 fn missing(node: &mut Node, prefix: &str) -> Result<Vec<String>, Failure> {
     // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
     let key = format!("{prefix}{}", "0".repeat(64));
-    let mut probes = redis::pipe();
-    for (command, arguments) in PROBES {
-        probes.cmd(command).arg(&key).arg(arguments);
-    }
+    let replies = node.query_each(|probes| {
+        for (command, arguments) in PROBES {
+            probes.cmd(command).arg(&key).arg(arguments);
+        }
+    })?;
     let mut missing = Vec::new();
-    for ((command, _), answer) in PROBES.iter().zip(node.query_each(&mut probes)?) {
+    for ((command, _), answer) in PROBES.iter().zip(replies.each) {
         // Redis checks rights first, so a redirect or a full memory means that they are granted.
         let Some(denial) = answer.err().filter(|error| error.code() == Some("NOPERM")) else { continue };
         let is_for_command = denial.to_string().contains("to run the");

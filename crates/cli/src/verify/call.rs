@@ -2,12 +2,12 @@
 
 use idempotency::http::grpc::Code;
 use idempotency::request::grpc::unary_message;
+use idempotency_records::grpc::{self, Status};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue, TE};
 
 use super::fields::PROBE;
 use crate::curl::{Protocol, Transfer};
-use crate::grpc::{self, Status};
 
 /// Protobuf reserves this number, so no service has a field with it.
 const PROBE_FIELD: u32 = 19_999;

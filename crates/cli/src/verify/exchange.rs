@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flate2::read::MultiGzDecoder;
 use hyper::body::{Body as _, Bytes};
+use idempotency_records::grpc::Status;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap};
 use reqwest::{StatusCode, Version};
 use tokio::sync::{Barrier, watch};
@@ -17,7 +18,6 @@ use super::call;
 use super::client::describe;
 use super::request::Request;
 use super::timed_body::TimedBody;
-use crate::grpc::Status;
 
 const MAX_BODY_MIB: usize = 8;
 /// How long the requests of a race wait for one that can't connect.

@@ -1,4 +1,4 @@
-//! Fetches records from Redis: each key as a hash, and then those that are none as compact records.
+//! Fetches records from Redis: each key in the likelier form, and then the others in the other form.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use idempotency::config::RecordFormat;
 use idempotency::store::redis::compact;
 use redis::{Pipeline, RedisResult, Value};
 
-use super::record::{DENIED, Found, Stored, interpret};
-use super::session::{Node, has_moved};
-use crate::exit::Failure;
+use crate::Error;
+use crate::record::{DENIED, Found, Stored, interpret};
+use crate::session::{Node, has_moved};
 
 const FIELDS: [&str; 17] = [
     "v",
@@ -34,10 +34,10 @@ const FIELDS: [&str; 17] = [
 const FOREIGN: &str = "it is not a hash, nor a compact record of this version";
 
 /// Reads one record, including its response.
-pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Failure> {
-    let mut read = read(node, &[redis_key.to_owned()], true)?;
+pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Error> {
+    let mut read = read(node, &[redis_key], RecordFormat::Hash, true)?;
     if read.moved > 0 {
-        return Err(Failure::store(format!(
+        return Err(Error::store(format!(
             "Redis at {}: the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again",
             node.name()
         )));
@@ -52,12 +52,24 @@ pub struct Read {
     pub moved: usize,
 }
 
-/// Reads the records under `keys`, skipping missing ones. It takes one round trip, and a second if some are not hashes.
-pub fn read(node: &mut Node, keys: &[String], with_response: bool) -> Result<Read, Failure> {
+/// Reads the records under `keys`, skipping missing ones. It takes one round trip, and a second if some are not in the `likely` form.
+pub(crate) fn read(
+    node: &mut Node,
+    keys: &[&str],
+    likely: RecordFormat,
+    with_response: bool,
+) -> Result<Read, Error> {
     let mut read = Read::default();
-    let others = read.hashes(node, keys, with_response)?;
-    if !others.is_empty() {
-        read.strings(node, &others, with_response)?;
+    let others = match likely {
+        RecordFormat::Hash => read.hashes(node, keys, with_response)?,
+        RecordFormat::Compact => {
+            let others = read.strings(node, keys, with_response)?;
+            read.hashes(node, &others, with_response)?
+        }
+    };
+    for key in read.strings(node, &others, with_response)? {
+        let left = node.query(redis::cmd("PTTL").arg(key))?;
+        read.add(node, key, Err(FOREIGN), Ok(left), 0)?;
     }
     Ok(read)
 }
@@ -67,16 +79,14 @@ impl Read {
     fn hashes<'a>(
         &mut self,
         node: &mut Node,
-        keys: &'a [String],
+        keys: &[&'a str],
         with_response: bool,
-    ) -> Result<Vec<&'a str>, Failure> {
+    ) -> Result<Vec<&'a str>, Error> {
         let names: Vec<&str> = FIELDS.into_iter().chain(with_response.then_some("response")).collect();
-        let mut commands = redis::pipe();
-        for key in keys {
+        let (answers, now) = ask(node, keys, |commands, key| {
             commands.cmd("HMGET").arg(key).arg(&names);
             commands.cmd("HEXISTS").arg(key).arg("response").cmd("PTTL").arg(key);
-        }
-        let (answers, now) = ask(node, commands, keys.len())?;
+        })?;
         let mut others = Vec::new();
         for (key, [values, has_response, left]) in keys.iter().zip(answers) {
             match values {
@@ -92,24 +102,32 @@ impl Read {
                         now,
                     )?;
                 }
-                Err(error) if error.code() == Some("WRONGTYPE") => others.push(key.as_str()),
+                Err(error) if error.code() == Some("WRONGTYPE") => others.push(*key),
                 other => self.skip_if_moved(node, other)?,
             }
         }
         Ok(others)
     }
 
-    fn strings(&mut self, node: &mut Node, keys: &[&str], with_response: bool) -> Result<(), Failure> {
+    /// Returns the keys that hold something else.
+    fn strings<'a>(
+        &mut self,
+        node: &mut Node,
+        keys: &[&'a str],
+        with_response: bool,
+    ) -> Result<Vec<&'a str>, Error> {
         let last = if with_response { -1 } else { compact::HEAD_BYTES as i64 - 1 };
-        let mut commands = redis::pipe();
-        for key in keys {
+        let (answers, now) = ask(node, keys, |commands, key| {
             commands.cmd("GETRANGE").arg(key).arg(0).arg(last).cmd("PTTL").arg(key);
-        }
-        let (answers, now) = ask(node, commands, keys.len())?;
+        })?;
+        let mut others = Vec::new();
         for (key, [value, left]) in keys.iter().zip(answers) {
             let stored = match value {
                 Ok(Value::BulkString(value)) => unpack(&value, with_response).ok_or(FOREIGN),
-                Err(error) if error.code() == Some("WRONGTYPE") => Err(FOREIGN),
+                Err(error) if error.code() == Some("WRONGTYPE") => {
+                    others.push(*key);
+                    continue;
+                }
                 // Not a failure: the hashes beside it can still be listed.
                 Err(error) if error.code() == Some("NOPERM") => Err(DENIED),
                 other => {
@@ -119,7 +137,7 @@ impl Read {
             };
             self.add(node, key, stored, left, now)?;
         }
-        Ok(())
+        Ok(others)
     }
 
     /// Adds a record, or the reason why it is unreadable. `left` is the answer to PTTL.
@@ -130,7 +148,7 @@ impl Read {
         stored: Result<Stored, &str>,
         left: RedisResult<Value>,
         now: u64,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let expires_in = match left {
             Ok(Value::Int(-2)) => return Ok(()),
             Ok(Value::Int(millis)) => u64::try_from(millis).ok().map(Duration::from_millis),
@@ -144,14 +162,14 @@ impl Read {
     }
 
     /// Counts a redirection, and fails on any other answer.
-    fn skip_if_moved(&mut self, node: &Node, answer: RedisResult<Value>) -> Result<(), Failure> {
+    fn skip_if_moved(&mut self, node: &Node, answer: RedisResult<Value>) -> Result<(), Error> {
         match answer {
             Err(error) if has_moved(&error) => {
                 self.moved = self.moved.saturating_add(1);
                 Ok(())
             }
             Err(error) => Err(node.failure(&error)),
-            Ok(_) => Err(Failure::store(format!("Redis at {}: unexpected answer", node.name()))),
+            Ok(_) => Err(Error::store(format!("Redis at {}: unexpected answer", node.name()))),
         }
     }
 }
@@ -172,22 +190,20 @@ fn bytes(value: Value) -> Option<Vec<u8>> {
 /// The answers to the `N` commands for one key.
 type Answers<const N: usize> = [RedisResult<Value>; N];
 
-/// Sends `N` commands for each of `keys` keys. Returns their answers, and the time of Redis in milliseconds.
+/// Sends the `N` commands that `add` adds for each key. Returns their answers, and the time of Redis in milliseconds.
 fn ask<const N: usize>(
     node: &mut Node,
-    mut commands: Pipeline,
-    keys: usize,
-) -> Result<(Vec<Answers<N>>, u64), Failure> {
-    let mut answers = node.query_each(commands.cmd("TIME"))?.into_iter();
+    keys: &[&str],
+    add: impl Fn(&mut Pipeline, &str),
+) -> Result<(Vec<Answers<N>>, u64), Error> {
+    if keys.is_empty() {
+        return Ok((Vec::new(), 0));
+    }
+    let replies = node.query_each(|commands| keys.iter().for_each(|key| add(commands, key)))?;
+    let mut answers = replies.each.into_iter();
     let next = |_| answers.by_ref().take(N).collect::<Vec<_>>().try_into().ok();
-    let by_key = (0..keys).map(next).collect::<Option<Vec<Answers<N>>>>();
+    let by_key = keys.iter().map(next).collect::<Option<Vec<Answers<N>>>>();
     let by_key =
-        by_key.ok_or_else(|| Failure::store(format!("Redis at {}: answers are missing", node.name())))?;
-    let now = answers
-        .next()
-        .and_then(Result::ok)
-        .and_then(|time| redis::from_redis_value::<(u64, u64)>(time).ok())
-        .map(|(seconds, micros)| seconds.saturating_mul(1000).saturating_add(micros / 1000))
-        .ok_or_else(|| Failure::store(format!("Redis at {} gave no valid reply to TIME", node.name())))?;
-    Ok((by_key, now))
+        by_key.ok_or_else(|| Error::store(format!("Redis at {}: answers are missing", node.name())))?;
+    Ok((by_key, replies.now_ms))
 }

@@ -3,6 +3,17 @@
 /// A name in lower case, and its value.
 pub type Line = (String, String);
 
+/// What the operator knows the parts of a response as: options of the command, or fields of a form.
+#[derive(Clone, Copy)]
+pub struct Labels {
+    pub status: &'static str,
+    pub grpc_status: &'static str,
+    pub grpc_message: &'static str,
+    pub header: &'static str,
+    pub trailer: &'static str,
+    pub body: &'static str,
+}
+
 pub struct Response {
     pub status: u16,
     pub headers: Vec<Line>,

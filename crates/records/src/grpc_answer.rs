@@ -6,11 +6,8 @@ use idempotency::config::{Rule, StatusMeaning};
 use idempotency::http::grpc::{Code, encode_message};
 use idempotency::request::grpc::unary_message;
 
-use super::response::Response;
 use crate::grpc;
-
-/// The fields that `complete` sets.
-const OF_THE_STATUS: [&str; 2] = ["grpc-status", "grpc-message"];
+use crate::response::{Labels, Response};
 
 pub fn parse_code(text: &str) -> Result<Code, String> {
     let code = text.parse().map_or_else(|_| Code::from_name(text), Code::from_number);
@@ -18,17 +15,24 @@ pub fn parse_code(text: &str) -> Result<Code, String> {
 }
 
 /// Frames the message, and adds the content-type and the status.
-pub fn complete(response: &mut Response, code: Code, text: Option<&str>, rule: &Rule) -> Result<(), String> {
-    check_rule(code, rule)?;
-    check_metadata(response)?;
+pub(crate) fn complete(
+    response: &mut Response,
+    code: Code,
+    text: Option<&str>,
+    rule: &Rule,
+    labels: &Labels,
+) -> Result<(), String> {
+    let Labels { grpc_status, grpc_message, header, .. } = labels;
+    check_rule(code, rule, labels).map_err(|why| format!("{grpc_status}: {why}"))?;
+    check_metadata(response, labels)?;
     let content_type = response.content_type_or(grpc::CONTENT_TYPE);
     if !grpc::is_grpc(content_type.as_bytes()) {
-        return Err(
-            "--header: the content-type of a call is application/grpc, or application/grpc+FORMAT".to_owned()
-        );
+        return Err(format!(
+            "{header}: the content-type of a call is application/grpc, or application/grpc+FORMAT"
+        ));
     }
     response.body = match (code == Code::Ok, &response.body) {
-        (true, Some(message)) => Some(framed(message, &content_type)?),
+        (true, Some(message)) => Some(framed(message, &content_type, labels)?),
         (true, None) => {
             return Err(
                 "--grpc-status: OK needs the response's message in --body, or --data '' for an empty one"
@@ -37,7 +41,7 @@ pub fn complete(response: &mut Response, code: Code, text: Option<&str>, rule: &
         }
         (false, Some(_)) => {
             return Err(format!(
-                "--grpc-status: a call that ends with {code} has no body; give its text in --grpc-message"
+                "{grpc_status}: a call that ends with {code} has no body; give its text in {grpc_message}"
             ));
         }
         (false, None) => None,
@@ -47,29 +51,26 @@ pub fn complete(response: &mut Response, code: Code, text: Option<&str>, rule: &
     Ok(())
 }
 
-fn check_rule(code: Code, rule: &Rule) -> Result<(), String> {
+fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
     let name = &rule.name;
     let Some(calls) = &rule.grpc_calls else {
-        return Err(format!("--grpc-status: rule {name:?} doesn't protect gRPC calls, so use --status"));
+        return Err(format!("rule {name:?} doesn't protect gRPC calls, so use {}", labels.status));
     };
     if calls.meaning(code.number()) != StatusMeaning::Replay {
-        return Err(format!(
-            "--grpc-status: {code} is not one that rule {name:?} replays: see its grpc_replay_statuses"
-        ));
+        return Err(format!("{code} is not one that rule {name:?} replays: see its grpc_replay_statuses"));
     }
     let is_needed = |dropped: &&String| ["content-type", "grpc-status"].contains(&dropped.as_str());
     match rule.drop_response_headers.iter().find(is_needed) {
-        Some(dropped) => {
-            Err(format!("--grpc-status: rule {name:?} doesn't keep {dropped}, which a client needs"))
-        }
+        Some(dropped) => Err(format!("rule {name:?} doesn't keep {dropped}, which a client needs")),
         None => Ok(()),
     }
 }
 
-fn check_metadata(response: &Response) -> Result<(), String> {
+fn check_metadata(response: &Response, labels: &Labels) -> Result<(), String> {
+    let of_the_status = [("grpc-status", labels.grpc_status), ("grpc-message", labels.grpc_message)];
     for (name, value) in response.headers.iter().chain(&response.trailers) {
-        if OF_THE_STATUS.contains(&name.as_str()) {
-            return Err(format!("{name}: give it with --{name}"));
+        if let Some((_, label)) = of_the_status.iter().find(|(field, _)| field == name) {
+            return Err(format!("{name}: give it with {label}"));
         }
         let is_base64 = |part: &str| STANDARD_NO_PAD.decode(part.trim().trim_end_matches('=')).is_ok();
         if name.ends_with("-bin") && !value.split(',').all(is_base64) {
@@ -79,15 +80,18 @@ fn check_metadata(response: &Response) -> Result<(), String> {
     Ok(())
 }
 
-fn framed(message: &[u8], content_type: &str) -> Result<Vec<u8>, String> {
+fn framed(message: &[u8], content_type: &str, labels: &Labels) -> Result<Vec<u8>, String> {
     if grpc::is_protobuf(content_type.as_bytes()) && !grpc::has_fields(message) {
         return Err(if unary_message(message).is_ok() {
             "the message begins with gRPC's prefix: leave out its first 5 bytes, as `tail -c +6` does"
+                .to_owned()
         } else {
-            "the message is not binary protobuf: `protoc --encode` makes that of text. For another format, set content-type \
-             with --header"
-        }
-        .to_owned());
+            format!(
+                "the message is not binary protobuf: `protoc --encode` makes that of text. For another format, set content-type \
+             with {}",
+                labels.header
+            )
+        });
     }
     grpc::frame(message).ok_or_else(|| "the message is too long for gRPC".to_owned())
 }

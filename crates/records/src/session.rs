@@ -1,0 +1,275 @@
+//! Connections to the servers that hold records, and advice when one fails.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use idempotency_redis_client::blocking::{Client, Connection};
+use idempotency_redis_client::endpoint::{SLOTS, Shard, parse_shards};
+use idempotency_redis_client::{Access, Role};
+use redis::{
+    Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, Pipeline, RedisError, RedisResult,
+    ServerErrorKind, Value,
+};
+
+use crate::Error;
+use crate::time::millis;
+
+/// The environment variable checked first for a password.
+pub const PASSWORD: &str = "REDIS_PASSWORD";
+/// The environment variable that replaces --redis.
+pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
+
+/// Where the user and the password are set.
+pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redis-password-file";
+
+/// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending the replies.
+const ROUND_TRIP: Duration = Duration::from_micros(100);
+
+/// The way to Redis, and the patience with it.
+#[derive(Debug, Clone)]
+pub struct Store {
+    pub access: Access,
+    /// How long to wait for a connection, and for each answer.
+    pub timeout: Duration,
+    /// The option that has made it a cluster, for messages.
+    pub cluster_option: &'static str,
+}
+
+/// A server that holds records.
+pub struct Node {
+    peer: Peer,
+    connection: Connection,
+    busy: Duration,
+}
+
+/// The replies to a pipeline, and the time of Redis after it.
+pub struct Replies {
+    pub each: VecDeque<RedisResult<Value>>,
+    pub now_ms: u64,
+}
+
+/// Describes the server in error messages.
+struct Peer {
+    name: String,
+    timeout: Duration,
+    is_tls: bool,
+}
+
+/// Every server that holds records.
+pub struct Session {
+    store: Store,
+    client: Client,
+    /// The server in the URL, or the primary that the Sentinels name.
+    seed: Node,
+    /// Used only for a cluster.
+    primaries: Option<Vec<Primary>>,
+}
+
+/// A cluster node. The connection opens when one of its keys is first needed.
+struct Primary {
+    shard: Shard,
+    node: Option<Node>,
+}
+
+impl Session {
+    pub fn open(store: Store) -> Result<Self, Error> {
+        let client =
+            Client::new(&store.access, store.timeout).map_err(|error| Error::store(error.to_string()))?;
+        let (info, mut seed) = store.connect_to_seed(&client)?;
+        if store.access.role != Role::ClusterNodes {
+            return Ok(Self { store, client, seed, primaries: None });
+        }
+        let option = store.cluster_option;
+        let slots: Value = seed
+            .query(redis::cmd("CLUSTER").arg("SLOTS"))
+            .map_err(|failure| Error { message: format!("{option}: {failure}"), ..failure })?;
+        let shards = parse_shards(&slots, &info).ok_or_else(|| {
+            Error::store(format!("{}: CLUSTER SLOTS: {}", seed.peer.name, describe(&slots)))
+        })?;
+        let primaries = shards.into_iter().map(|shard| Primary { shard, node: None }).collect();
+        Ok(Self { store, client, seed, primaries: Some(primaries) })
+    }
+
+    /// The shards of a cluster; none for a single server.
+    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.primaries.iter().flatten().map(|primary| &primary.shard)
+    }
+
+    /// Fails unless all servers are available, because a partial result would mislead.
+    pub fn into_nodes(mut self) -> Result<Vec<Node>, Error> {
+        let Some(primaries) = self.primaries else {
+            // An error is ignored, because the ACL user may lack the permission for INFO.
+            let info: Result<String, Error> = self.seed.query(redis::cmd("INFO").arg("cluster"));
+            if info.is_ok_and(|info| info.contains("cluster_enabled:1")) {
+                let name = self.seed.peer.name;
+                return Err(Error::invalid(format!(
+                    "Redis at {name} is a part of a Redis Cluster: use --cluster"
+                )));
+            }
+            return Ok(vec![self.seed]);
+        };
+        let owned: usize =
+            primaries.iter().flat_map(|primary| &primary.shard.slots).map(ExactSizeIterator::len).sum();
+        if owned != SLOTS {
+            return Err(Error::store(format!(
+                "Redis at {}: {owned} of {SLOTS} slots of the cluster have a primary: the cluster is incomplete",
+                self.seed.peer.name
+            )));
+        }
+        primaries.iter().map(|primary| self.store.connect(&self.client, &primary.shard.primary)).collect()
+    }
+
+    /// The server that owns a key.
+    pub fn node_of(&mut self, key: &str) -> Result<&mut Node, Error> {
+        let Some(primaries) = &mut self.primaries else { return Ok(&mut self.seed) };
+        let slot: u16 = self.seed.query(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key))?;
+        let owner =
+            primaries.iter_mut().find(|primary| primary.shard.slots.iter().any(|own| own.contains(&slot)));
+        let owner = owner.ok_or_else(|| Error::store("no primary of the cluster owns the key's slot"))?;
+        let node = match owner.node.take() {
+            Some(node) => node,
+            None => self.store.connect(&self.client, &owner.shard.primary)?,
+        };
+        Ok(owner.node.insert(node))
+    }
+}
+
+impl Store {
+    /// Connects to the Sentinels' primary, or to the first server that answers.
+    fn connect_to_seed(&self, client: &Client) -> Result<(ConnectionInfo, Node), Error> {
+        let access = &self.access;
+        let candidates = match &access.role {
+            Role::Server | Role::ClusterNodes => access.servers.clone(),
+            Role::Sentinels(name) => vec![client.find_primary(name, &access.servers).map_err(|error| {
+                let failure = self.peer(&access.servers).failure(&error);
+                Error { message: format!("--sentinel {name}: {failure}"), ..failure }
+            })?],
+        };
+        let mut failures = Vec::new();
+        for info in candidates {
+            match self.connect(client, &info) {
+                Ok(node) => return Ok((info, node)),
+                Err(failure) => failures.push(failure.message),
+            }
+        }
+        Err(Error::store(failures.join("; ")))
+    }
+
+    fn connect(&self, client: &Client, info: &ConnectionInfo) -> Result<Node, Error> {
+        let peer = self.peer(std::slice::from_ref(info));
+        match client.connect(info) {
+            Ok(connection) => Ok(Node { peer, connection, busy: Duration::ZERO }),
+            Err(error) => Err(peer.failure(&error)),
+        }
+    }
+
+    fn peer(&self, servers: &[ConnectionInfo]) -> Peer {
+        let names: Vec<String> = servers.iter().map(|server| name_of(server.addr())).collect();
+        Peer { name: names.join(", "), timeout: self.timeout, is_tls: servers.iter().any(is_tls) }
+    }
+}
+
+impl Node {
+    pub fn name(&self) -> &str {
+        &self.peer.name
+    }
+
+    pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
+        self.connection.query(command).map_err(|error| self.peer.failure(&error))
+    }
+
+    /// Sends the commands that `add` adds at once. Each can fail separately.
+    pub fn query_each(&mut self, add: impl FnOnce(&mut Pipeline)) -> Result<Replies, Error> {
+        let mut commands = redis::pipe();
+        add(commands.cmd("TIME"));
+        let replies = self.connection.query_pipeline(commands.cmd("TIME").ignore_errors());
+        let mut each: VecDeque<RedisResult<Value>> =
+            Vec::into(replies.map_err(|error| self.peer.failure(&error))?);
+        let (began, ended) = (self.time(each.pop_front())?, self.time(each.pop_back())?);
+        self.busy += ended.saturating_sub(began) + ROUND_TRIP;
+        Ok(Replies { each, now_ms: millis(ended) })
+    }
+
+    fn time(&self, reply: Option<RedisResult<Value>>) -> Result<Duration, Error> {
+        let reply = reply.transpose().map_err(|error| self.failure(&error))?;
+        let time = reply.and_then(|reply| redis::from_redis_value::<(u32, u32)>(reply).ok());
+        time.map(|(seconds, micros)| {
+            Duration::from_secs(seconds.into()) + Duration::from_micros(micros.into())
+        })
+        .ok_or_else(|| Error::store(format!("Redis at {} gave no valid reply to TIME", self.name())))
+    }
+
+    /// Returns how long Redis has worked on scans and reads since the last call, by its own clock.
+    pub fn take_busy_time(&mut self) -> Duration {
+        std::mem::take(&mut self.busy)
+    }
+
+    pub fn failure(&self, error: &RedisError) -> Error {
+        self.peer.failure(error)
+    }
+}
+
+/// Whether Redis redirected the command to another server.
+pub fn has_moved(error: &RedisError) -> bool {
+    matches!(error.kind(), ErrorKind::Server(ServerErrorKind::Moved | ServerErrorKind::Ask))
+}
+
+impl Peer {
+    fn failure(&self, error: &RedisError) -> Error {
+        let code = error.code().unwrap_or_default();
+        let said = error.to_string();
+        let says = |words: &str| said.contains(words);
+        let what = match () {
+        () if error.is_timeout() => {
+            let timeout = humantime::format_duration(self.timeout);
+            // A Redis without TLS reads the handshake as an incomplete command, and waits.
+            let hint = if self.is_tls { ": if it does not speak TLS on this port, use redis:// or its TLS port" } else { "" };
+            format!("no answer within {timeout}{hint}")
+        }
+        () if has_moved(error) => "the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again".to_owned(),
+        () if code == "READONLY" => "this is a replica: give the primary's address".to_owned(),
+        () if code == "NOAUTH" || says("NOAUTH") => {
+            format!("it asks for a password: set {PASSWORD}, or name a file with --redis-password-file")
+        }
+        () if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed => format!(
+            "the user or the password is refused: {LOGIN_ADVICE} ({said})"
+        ),
+        () if code == "NOPERM" => {
+            format!("the user may not do this: give it the rights that docs/command.md lists ({said})")
+        }
+        () if error.is_connection_refusal() => {
+            format!("nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs")
+        }
+        () if says("UnknownIssuer") || says("BadSignature") => {
+            format!("its certificate was issued by an authority that is not trusted: name the authority's file with --redis-ca ({said})")
+        }
+        () if says("NotValidForName") => {
+            format!("its certificate is for another name: use that name in --redis ({said})")
+        }
+        () if says("CertificateRequired") || says("HandshakeFailure") => {
+            format!("it asks for a client's certificate: add --redis-client-cert and --redis-client-key ({said})")
+        }
+        () => said,
+    };
+        Error::store(format!("Redis at {}: {what}", self.name))
+    }
+}
+
+/// Describes an unexpected reply without revealing its content.
+pub fn describe(value: &Value) -> &'static str {
+    if matches!(value, Value::Nil) { "unexpected answer: nothing" } else { "unexpected answer" }
+}
+
+pub fn is_tls(server: &ConnectionInfo) -> bool {
+    matches!(server.addr(), ConnectionAddr::TcpTls { .. })
+}
+
+fn name_of(addr: &ConnectionAddr) -> String {
+    if let ConnectionAddr::Unix(path) = addr {
+        return path.display().to_string();
+    }
+    let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = addr else {
+        return "an unknown kind of address".to_owned();
+    };
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
