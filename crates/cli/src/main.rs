@@ -8,6 +8,7 @@ mod automaton;
 mod change;
 mod completions;
 mod confirm;
+mod console;
 mod curl;
 mod envoy_parts;
 mod exit;
@@ -62,6 +63,7 @@ enum Command {
     List(records::list::Args),
     Forget(records::forget::Args),
     Resolve(records::resolve::Args),
+    Console(console::Args),
     ServeStore(serve_store::Args),
     Completions(completions::Args),
     Man(man::Args),
@@ -83,6 +85,7 @@ fn main() -> ExitCode {
         Command::List(args) => records::list::run(args, &output),
         Command::Forget(args) => records::forget::run(args, &output),
         Command::Resolve(args) => records::resolve::run(args, &output),
+        Command::Console(args) => console::run(args, &output),
         Command::ServeStore(args) => serve_store::run(args, &output),
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),

@@ -7,7 +7,7 @@ mod envoy;
 pub mod envoy_binary;
 mod folder;
 mod hint;
-mod network;
+pub mod network;
 mod plugin;
 mod printer;
 mod redis;

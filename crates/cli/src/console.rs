@@ -1,0 +1,202 @@
+//! `idempotency console`: the arguments of the console, and its start.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use idempotency::config::{Config, StoreConfig};
+use idempotency_console::{Access, Options, ReadStats, TRACE_ID, Token, WriteAudit};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+use url::Url;
+
+use crate::exit::{Exit, Failure};
+use crate::manifest::{self, limits};
+use crate::output::{Output, STRONG};
+use crate::records::session;
+use crate::run::network::{self, parse_local};
+
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Serve pages on which to find, resolve, release and forget records.
+///
+/// It prints its address, which has the token that every access needs. Each change prints an audit line in JSON.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    idempotency console --redis redis://127.0.0.1 --config filter.json\n  \
+    idempotency console --config filter.json --admin http://127.0.0.1:9901 \\\n      \
+        --trace-url 'https://jaeger.internal/trace/{trace_id}'")]
+pub struct Args {
+    /// A plugin configuration, or a file that contains one: see `validate`. Without it, records can't be resolved.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The filter to use, if that file has several.
+    #[arg(long, value_name = "NAME", requires = "config")]
+    filter: Option<String>,
+    /// The value of `store.redis.key_prefix`, in place of --config [default: idem:].
+    #[arg(long, value_name = "TEXT", conflicts_with = "config")]
+    key_prefix: Option<String>,
+    /// The address of the pages; port 0 is any free port.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = parse_local)]
+    listen: SocketAddr,
+    /// Envoy's admin interface, for a chart of executions, replays and refusals.
+    #[arg(long, value_name = "URL", value_parser = parse_admin)]
+    admin: Option<Url>,
+    /// The address of a trace, in which {trace_id} stands for its id. Otherwise the id is appended.
+    #[arg(long, value_name = "URL", value_parser = parse_trace_url)]
+    trace_url: Option<String>,
+    /// A file with the token, in place of a random one. It is not printed.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// A host name under which operators open the console, besides localhost. Repeat it for several.
+    #[arg(long, value_name = "NAME", value_parser = parse_host)]
+    allow_host: Vec<String>,
+    /// Also append the audit lines to this file.
+    #[arg(long, value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    #[command(flatten)]
+    session: session::Args,
+}
+
+/// A console that has its port, and doesn't serve yet.
+pub struct Bound {
+    listener: TcpListener,
+    access: Access,
+    /// With the token, unless that comes from a file.
+    pub url: String,
+}
+
+impl Bound {
+    /// Makes a token if there is none.
+    pub fn at(address: SocketAddr, token: Option<Token>, names: Vec<String>) -> io::Result<Self> {
+        let listener = TcpListener::bind(address)?;
+        let address = listener.local_addr()?;
+        let mut url = format!("http://{}/", network::reachable(address));
+        let token = match token {
+            Some(token) => token,
+            None => Token::random().inspect(|token| url.extend(["?token=", token.as_str()]))?,
+        };
+        Ok(Self { listener, access: Access::new(token, address, names)?, url })
+    }
+
+    pub fn serve(self, options: Options, stop: impl Future) -> io::Result<()> {
+        idempotency_console::serve(self.listener, self.access, options, stop)
+    }
+}
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let load = args.config.clone().map(|file| {
+        let filter = args.filter.clone();
+        move || load(&file, filter.as_deref())
+    });
+    let key_prefix = match load.as_ref().map(|load| load()).transpose()? {
+        Some((_, key_prefix)) => key_prefix,
+        None => args.key_prefix.clone().unwrap_or_else(|| "idem:".to_owned()),
+    };
+    let options = Options {
+        store: args.session.store()?,
+        key_prefix,
+        config: load.map(|load| {
+            Box::new(move || load().map(|(config, _)| config).map_err(|failure| failure.message)) as _
+        }),
+        stats: args.admin.clone().map(stats_of),
+        trace_url: args.trace_url.clone(),
+        audit: audit(args.audit_log.as_deref())?,
+    };
+    let token = args.token_file.as_deref().map(read_token).transpose()?;
+    let console = Bound::at(args.listen, token, args.allow_host.clone())
+        .map_err(|error| Failure::usage(format!("--listen {}: {error}", args.listen)))?;
+    if !args.listen.ip().is_loopback() {
+        output.print_error("warning: the console has no TLS, so the network can read its token: use a tunnel, or a proxy with TLS");
+    }
+    let url = console.url.clone();
+    // Once the address is known, a signal must end the console in order.
+    let stop = async {
+        let (Ok(mut terminate), Ok(mut interrupt)) =
+            (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+        else {
+            return output.print_error("error: the console can't wait for signals");
+        };
+        if output.json {
+            output.print_json_line(&json!({ "event": "console", "url": url }));
+        } else {
+            output.print(&format!("The console is at {STRONG}{url}{STRONG:#}\n"));
+        }
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    console.serve(options, stop).map_err(|error| Failure::usage(format!("can't start: {error}")))?;
+    Ok(Exit::Ok)
+}
+
+/// Returns the configuration and its `key_prefix`.
+fn load(file: &Path, filter: Option<&str>) -> Result<(Config, String), Failure> {
+    let config = manifest::load(file, filter)?.config;
+    let StoreConfig::Redis(redis) = &config.store else {
+        return Err(Failure::usage(format!(
+            "{}: its store is shared_data, which can't be read from outside Envoy",
+            file.display()
+        )));
+    };
+    let key_prefix = redis.key_prefix.clone();
+    Ok((config, key_prefix))
+}
+
+fn read_token(file: &Path) -> Result<Token, Failure> {
+    Token::parse(&String::from_utf8_lossy(&limits::read(file)?))
+        .map_err(|why| Failure::usage(format!("--token-file {}: {why}", file.display())))
+}
+
+fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
+    let open = |path: &Path| {
+        let file = OpenOptions::new().append(true).create(true).open(path);
+        file.map_err(|error| Failure::usage(format!("--audit-log {}: {error}", path.display())))
+    };
+    let log = log.map(open).transpose()?;
+    Ok(Box::new(move |line| {
+        let line = format!("{line}\n");
+        let printed = io::stdout().write_all(line.as_bytes());
+        log.as_ref().map_or(printed, |mut log| log.write_all(line.as_bytes()))
+    }))
+}
+
+fn stats_of(mut admin: Url) -> ReadStats {
+    admin.set_path(&format!("{}/stats", admin.path().trim_end_matches('/')));
+    admin.set_query(Some("filter=idempotency"));
+    let settings =
+        ureq::Agent::config_builder().timeout_global(Some(ADMIN_TIMEOUT)).proxy(None).max_redirects(0);
+    let agent = settings.build().new_agent();
+    Box::new(move || {
+        let text =
+            agent.get(admin.as_str()).call().and_then(|response| response.into_body().read_to_string());
+        text.map_err(|error| error.to_string())
+    })
+}
+
+fn parse_admin(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(&if text.contains("://") { text.to_owned() } else { format!("http://{text}") }).ok();
+    url.filter(|url| url.scheme() == "http" && !url.authority().contains('@'))
+        .ok_or("expected http://HOST:PORT, such as http://127.0.0.1:9901")
+}
+
+fn parse_trace_url(text: &str) -> Result<String, &'static str> {
+    if !Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
+        return Err("expected http:// or https://, such as https://jaeger.internal/trace/{trace_id}");
+    }
+    let end = match () {
+        () if text.contains(TRACE_ID) => return Ok(text.to_owned()),
+        () if text.ends_with(['/', '=']) => "",
+        () => "/",
+    };
+    Ok([text, end, TRACE_ID].concat())
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    url::Host::parse(text)
+        .map(|host| host.to_string())
+        .map_err(|_| "expected a name without a port, such as console.internal")
+}

@@ -1,0 +1,37 @@
+// Fills a page in while its survey runs, and keeps the chart current.
+'use strict';
+
+const WHILE_BUSY_MS = 300;
+const FOR_THE_CHART_MS = 4000;
+
+function planRefresh() {
+  if (document.querySelector('[data-busy]')) {
+    setTimeout(refresh, WHILE_BUSY_MS);
+  } else if (document.getElementById('traffic')) {
+    setTimeout(refresh, FOR_THE_CHART_MS);
+  }
+}
+
+async function refresh() {
+  const address = new URL(location.href);
+  address.searchParams.set('poll', '');
+  const html = await fetch(address).then((response) => response.text()).catch(() => '');
+  const parts = new DOMParser().parseFromString(html, 'text/html').querySelectorAll('[data-live]');
+  if (parts.length === 0) {
+    document.getElementById('survey').textContent = 'The console no longer answers. Reload the page.';
+    return;
+  }
+  const focused = document.activeElement?.id;
+  for (const part of parts) {
+    const shown = document.getElementById(part.id);
+    if (!shown.isEqualNode(part)) {
+      shown.replaceWith(part);
+    }
+  }
+  if (focused && document.activeElement?.id !== focused) {
+    document.getElementById(focused)?.focus({ preventScroll: true });
+  }
+  planRefresh();
+}
+
+planRefresh();

@@ -1,0 +1,27 @@
+//! The line that each change leaves behind, because a deleted record can't keep who and why.
+
+use idempotency_records::change::{Change, Signature};
+use idempotency_records::record::Found;
+use idempotency_records::time::moment;
+use serde_json::{Value, json};
+
+use crate::clock;
+
+/// `is_confirmed` is false if Redis gave no answer, so that the change may or may not have been made. The line has no response.
+pub fn line(change: &Change<'_>, was: &Found, signature: Signature<'_>, is_confirmed: bool) -> Value {
+    let status = if let Change::Resolve { answer, .. } = change { Some(answer.status) } else { None };
+    json!({
+        "event": "audit",
+        "time": moment(clock::unix_ms()),
+        "done": change.done(),
+        "confirmed": is_confirmed,
+        "by": signature.by,
+        "note": signature.note,
+        "status": status,
+        "redis_key": was.redis_key,
+        "rule": was.rule,
+        "was": was.state.words(),
+        "owner": was.owner,
+        "attempt": was.attempt,
+    })
+}

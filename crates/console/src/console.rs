@@ -1,0 +1,72 @@
+//! What a console is started with, and what its pages share.
+
+use std::io;
+use std::sync::Arc;
+
+use idempotency::config::Config;
+use idempotency_records::session::Store;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::survey::Surveys;
+use crate::traffic::Traffic;
+
+/// Stands for a record's trace id in [`Options::trace_url`].
+pub const TRACE_ID: &str = "{trace_id}";
+
+/// Returns the filter's configuration as it is now, or a message for the operator.
+pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
+/// Returns the text of Envoy's `/stats`, or a message for the operator.
+pub type ReadStats = Box<dyn Fn() -> Result<String, String> + Send>;
+/// Writes the line about one change.
+pub type WriteAudit = Box<dyn Fn(&serde_json::Value) -> io::Result<()> + Send + Sync>;
+
+pub struct Options {
+    pub store: Store,
+    pub key_prefix: String,
+    /// Without one, records can be released and forgotten, but not resolved.
+    pub config: Option<LoadConfig>,
+    /// Without them, there is no chart.
+    pub stats: Option<ReadStats>,
+    /// The address of a trace, with [`TRACE_ID`].
+    pub trace_url: Option<String>,
+    pub audit: WriteAudit,
+}
+
+pub struct Console {
+    pub store: Store,
+    pub key_prefix: String,
+    pub surveys: Surveys,
+    pub traffic: Option<Arc<Traffic>>,
+    pub audit: WriteAudit,
+    pub csrf_token: String,
+    config: Option<LoadConfig>,
+    trace_url: Option<String>,
+}
+
+impl Console {
+    pub fn start(options: Options, csrf_token: String) -> Self {
+        let Options { store, key_prefix, config, stats, trace_url, audit } = options;
+        let surveys = Surveys::new(store.clone(), key_prefix.clone());
+        Self {
+            store,
+            key_prefix,
+            surveys,
+            traffic: stats.map(Traffic::watch),
+            audit,
+            csrf_token,
+            config,
+            trace_url,
+        }
+    }
+
+    /// The configuration, or why there is none.
+    pub fn config(&self) -> Result<Config, String> {
+        let load = self.config.as_ref().ok_or("Start the console with --config.")?;
+        load().map_err(|why| format!("The configuration can't be read: {why}"))
+    }
+
+    pub fn link_to_trace(&self, trace_id: &str) -> Option<String> {
+        let url = self.trace_url.as_ref().filter(|_| !trace_id.is_empty())?;
+        Some(url.replace(TRACE_ID, &utf8_percent_encode(trace_id, NON_ALPHANUMERIC).to_string()))
+    }
+}

@@ -1,0 +1,41 @@
+//! The pages behind `idempotency console`, on which an operator finds and resolves records.
+//!
+//! Each page connects to Redis as a command would, and uses the command's code. So the console holds no record, and can do nothing
+//! that the command can't.
+
+#![forbid(unsafe_code)]
+
+mod access;
+mod audit;
+mod clock;
+mod console;
+mod pages;
+mod survey;
+mod traffic;
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use axum::middleware::from_fn_with_state;
+
+pub use self::access::{Access, Token};
+use self::console::Console;
+pub use self::console::{LoadConfig, Options, ReadStats, TRACE_ID, WriteAudit};
+
+/// The most pages that wait for Redis at the same time.
+const MAX_PAGES: usize = 16;
+
+/// Serves the console on this thread. After `stop`, it returns when each change has its audit line.
+pub fn serve(listener: TcpListener, access: Access, options: Options, stop: impl Future) -> io::Result<()> {
+    let console = Arc::new(Console::start(options, access.csrf_token().to_owned()));
+    let routes = pages::routes(console).layer(from_fn_with_state(Arc::new(access), access::guard));
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().max_blocking_threads(MAX_PAGES).enable_all().build()?;
+    listener.set_nonblocking(true)?;
+    runtime.block_on(async {
+        tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).into_future());
+        stop.await;
+        Ok(())
+    })
+}

@@ -1,0 +1,141 @@
+//! The steps of a change: the form, its preview, and the change itself.
+
+use askama::Template;
+use axum::http::StatusCode;
+use idempotency::record::encryption::Protection;
+use idempotency_records::answer::Answer;
+use idempotency_records::change::{self, Change, Signature};
+use idempotency_records::record::Found;
+use idempotency_records::{Error, ErrorKind, seal};
+
+use super::form::{self, Fields};
+use super::record::Subject;
+use super::response::Stored;
+use super::{Notice, Page, render, words};
+use crate::audit;
+use crate::console::Console;
+
+/// A change that the record allows.
+struct Plan<'a> {
+    found: Found,
+    action: Action,
+    signature: Signature<'a>,
+}
+
+enum Action {
+    Resolve(Box<(Answer, Protection)>),
+    Release,
+    Forget,
+}
+
+#[derive(Template)]
+#[template(path = "preview.html")]
+struct Preview<'a> {
+    digits: &'a str,
+    plan: &'a Plan<'a>,
+    verb: &'static str,
+    /// For a resolution.
+    answer: Option<(&'a Answer, Stored)>,
+    fields: &'a Fields,
+    csrf_token: &'a str,
+}
+
+pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
+    let subject = Subject::read(console, digits)?;
+    let plan = match Plan::of(&subject, fields) {
+        Ok(plan) => plan,
+        Err(error) => return Ok(subject.page(Some(error.into()), fields)),
+    };
+    let (verb, answer) = match plan.change() {
+        Change::Resolve { answer, .. } => ("Resolve", Some((answer, Stored::of(&answer.encoded)))),
+        Change::Release => ("Release", None),
+        Change::Forget { .. } => ("Forget", None),
+    };
+    Ok(render(
+        StatusCode::OK,
+        &Preview { digits, plan: &plan, verb, answer, fields, csrf_token: &console.csrf_token },
+    ))
+}
+
+/// Returns from the preview to the form.
+pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
+    let subject = Subject::read(console, digits)?;
+    Ok(subject.page(unchanged(&subject, fields).err().map(Notice::from), fields))
+}
+
+pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
+    let mut subject = Subject::read(console, digits)?;
+    let applied = Plan::of(&subject, fields).and_then(|plan| plan.apply(&mut subject));
+    let is_applied = applied.is_ok();
+    let notice = applied.unwrap_or_else(Notice::from);
+    // What has become of the change matters more than that Redis has failed since.
+    let Ok(after) = Subject::read(console, digits) else { return Err(notice) };
+    let blank = Fields::signed_by(&fields.by);
+    Ok(after.page(Some(notice), if is_applied { &blank } else { fields }))
+}
+
+/// The record, if it is the one that the operator has seen.
+fn unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found, Error> {
+    let found = subject.found.as_ref().filter(|found| form::seen(found) == fields.seen);
+    found.ok_or_else(|| Error::changed("the record is no longer the one that was shown"))
+}
+
+impl<'a> Plan<'a> {
+    fn of(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
+        let found = unchanged(subject, fields)?.clone();
+        let action = match fields.action.as_str() {
+            "resolve" => {
+                let config = subject.config.as_ref().map_err(Error::refused)?;
+                let chosen = || subject.rules().iter().find(|rule| rule.name == fields.rule);
+                let rule = subject.own_rule().or_else(chosen);
+                let rule = rule.ok_or_else(|| {
+                    Error::invalid("Rule: choose the one that says what is kept, and how long")
+                })?;
+                Action::Resolve(Box::new((fields.answer(rule)?, seal::keys(config.protect.as_ref())?)))
+            }
+            "release" => Action::Release,
+            "forget" => Action::Forget,
+            _ => return Err(Error::invalid("Choose to resolve, release or forget the record")),
+        };
+        let plan = Self { found, action, signature: fields.signature()? };
+        plan.change().check(&plan.found)?;
+        Ok(plan)
+    }
+
+    fn change(&self) -> Change<'_> {
+        match &self.action {
+            Action::Resolve(parts) => Change::Resolve { answer: &parts.0, protection: &parts.1 },
+            Action::Release => Change::Release,
+            Action::Forget => Change::Forget { force: false },
+        }
+    }
+
+    fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Error> {
+        let (console, change) = (subject.console, self.change());
+        let applied = change::apply(
+            subject.session.node_of(&self.found.redis_key)?,
+            &self.found,
+            &change,
+            self.signature,
+        );
+        // Only a change that Redis has not confirmed may have been made all the same.
+        if let Some(refusal) = applied.as_ref().err().filter(|error| error.kind != ErrorKind::Store) {
+            return Err(refusal.clone());
+        }
+        let line = audit::line(&change, &self.found, self.signature, applied.is_ok());
+        let written = (console.audit)(&line);
+        applied?;
+        console.surveys.remove(subject.digits);
+        Ok(match written {
+            Ok(()) => Notice::new(StatusCode::OK, "Done", change.result()),
+            Err(error) => Notice::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "Done, but without an audit line",
+                format!(
+                    "{} The line could not be written ({error}), so keep it yourself: {line}",
+                    change.result()
+                ),
+            ),
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! The form for a change, and what it asks for.
+
+use std::rc::Rc;
+
+use axum::http::StatusCode;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use idempotency::config::Rule;
+use idempotency::http::grpc::Code;
+use idempotency::store::redis::compact::MAX_NOTE_BYTES;
+use idempotency_records::answer::{Answer, Draft};
+use idempotency_records::change::Signature;
+use idempotency_records::record::Found;
+use idempotency_records::response::Labels;
+use idempotency_records::{Error, grpc_answer};
+use serde::Deserialize;
+
+use super::Notice;
+use crate::access::is_same_secret;
+use crate::console::Console;
+
+/// The value of `kind` for a request that was no gRPC call.
+pub const PLAIN_HTTP: &str = "http";
+
+const LABELS: Labels = Labels {
+    status: "Status",
+    grpc_status: "gRPC status",
+    grpc_message: "gRPC message",
+    header: "Headers",
+    trailer: "Trailers",
+    body: "Body",
+};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Fields {
+    csrf: String,
+    /// The record that the operator has seen: see [`seen`].
+    pub seen: String,
+    pub action: String,
+    pub by: String,
+    pub note: String,
+    pub rule: String,
+    /// For a rule that protects gRPC calls: a gRPC status, or [`PLAIN_HTTP`].
+    pub kind: String,
+    pub status: String,
+    pub grpc_message: String,
+    pub headers: String,
+    pub trailers: String,
+    pub body: String,
+    /// Not empty if `body` is in base64.
+    pub base64: String,
+}
+
+/// What a change is fenced by.
+pub fn seen(found: &Found) -> String {
+    format!("{} {} {}", found.state.stored(), found.attempt, hex::encode(&found.owner))
+}
+
+impl Fields {
+    pub fn signed_by(by: &str) -> Self {
+        Self { by: by.to_owned(), ..Self::default() }
+    }
+
+    pub fn check_token(&self, console: &Console) -> Result<(), Notice> {
+        if is_same_secret(&self.csrf, &console.csrf_token) {
+            return Ok(());
+        }
+        let text = "It doesn't come from this console, or the console has restarted. Nothing was changed. Open the record again.";
+        Err(Notice::new(StatusCode::FORBIDDEN, "The form is not valid", text))
+    }
+
+    /// All that the operator has entered, to carry it through the preview.
+    pub fn entries(&self) -> [(&'static str, &str); 12] {
+        [
+            ("seen", &self.seen),
+            ("action", &self.action),
+            ("by", &self.by),
+            ("note", &self.note),
+            ("rule", &self.rule),
+            ("kind", &self.kind),
+            ("status", &self.status),
+            ("grpc_message", &self.grpc_message),
+            ("headers", &self.headers),
+            ("trailers", &self.trailers),
+            ("body", &self.body),
+            ("base64", &self.base64),
+        ]
+    }
+
+    pub fn signature(&self) -> Result<Signature<'_>, Error> {
+        let (by, note) = (self.by.trim(), self.note.trim());
+        if by.is_empty() || note.is_empty() {
+            return Err(Error::invalid("Who and Why: both are needed for the audit line"));
+        }
+        if by.len() + note.len() > MAX_NOTE_BYTES || by.chars().chain(note.chars()).any(char::is_control) {
+            return Err(Error::invalid(format!(
+                "Who and Why: one line each, and {MAX_NOTE_BYTES} bytes together"
+            )));
+        }
+        Ok(Signature { by, note })
+    }
+
+    pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Error> {
+        let grpc_status = self.grpc_status(rule)?;
+        let status = match grpc_status {
+            Some(_) => 200,
+            None => self
+                .status
+                .trim()
+                .parse()
+                .map_err(|_| Error::invalid("Status: expected a number, such as 201"))?,
+        };
+        let lines = |text: &str| {
+            text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect::<Vec<_>>()
+        };
+        let draft = Draft {
+            status,
+            grpc_status,
+            grpc_message: Some(self.grpc_message.as_str()).filter(|text| !text.is_empty()),
+            headers: &lines(&self.headers),
+            trailers: &lines(&self.trailers),
+            body: Some(self.body()?).filter(|body| !body.is_empty() || grpc_status == Some(Code::Ok)),
+            labels: LABELS,
+        };
+        Answer::of(draft, rule)
+    }
+
+    fn grpc_status(&self, rule: &Rule) -> Result<Option<Code>, Error> {
+        if self.kind == PLAIN_HTTP || (self.kind.is_empty() && rule.grpc_calls.is_none()) {
+            return Ok(None);
+        }
+        let advice = "gRPC status: choose one, or plain HTTP. A record doesn't show whether its request was a gRPC call";
+        grpc_answer::parse_code(&self.kind).map(Some).map_err(|_| Error::invalid(advice))
+    }
+
+    fn body(&self) -> Result<Vec<u8>, Error> {
+        if self.base64.is_empty() {
+            // A browser sends each line break as CR LF.
+            return Ok(self.body.replace("\r\n", "\n").into_bytes());
+        }
+        let digits: String = self.body.split_whitespace().collect();
+        STANDARD.decode(digits).map_err(|_| Error::invalid("Body: expected base64"))
+    }
+}

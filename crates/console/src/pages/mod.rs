@@ -1,0 +1,119 @@
+//! The pages, and their addresses. Each page is a plain function that may wait for Redis.
+
+mod change;
+mod form;
+mod lists;
+mod outlook;
+mod record;
+mod response;
+mod words;
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, Path, Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{get, post};
+use idempotency_records::{Error, ErrorKind};
+
+use crate::console::Console;
+
+type Shared = State<Arc<Console>>;
+
+/// A page, or the page that says why there is none.
+type Page = Result<Response, Notice>;
+
+pub fn routes(console: Arc<Console>) -> Router {
+    let asset = |kind, content| get(move || async move { ([(header::CONTENT_TYPE, kind)], content) });
+    let of_form = |page: fn(&Console, &str, &form::Fields) -> Page| {
+        post(move |State(console): Shared, Path(digits): Path<String>, Form(fields): Form<form::Fields>| {
+            blocking(move || fields.check_token(&console).and_then(|()| page(&console, &digits, &fields)))
+        })
+    };
+    Router::new()
+        .route(
+            "/",
+            get(|State(console): Shared, Query(asked)| blocking(move || lists::overview(&console, &asked))),
+        )
+        .route(
+            "/search",
+            get(|State(console): Shared, Query(asked)| blocking(move || lists::search(&console, &asked))),
+        )
+        .route(
+            "/records/{digits}",
+            get(|State(console): Shared, Path(digits): Path<String>| {
+                blocking(move || record::show(&console, &digits))
+            }),
+        )
+        .route("/records/{digits}/preview", of_form(change::preview))
+        .route("/records/{digits}/edit", of_form(change::edit))
+        .route("/records/{digits}/change", of_form(change::apply))
+        .route("/console.css", asset("text/css; charset=utf-8", include_str!("../../assets/console.css")))
+        .route(
+            "/console.js",
+            asset("text/javascript; charset=utf-8", include_str!("../../assets/console.js")),
+        )
+        .route("/icon.svg", asset("image/svg+xml", include_str!("../../assets/icon.svg")))
+        .fallback(async || Notice::no_page())
+        .with_state(console)
+}
+
+async fn blocking(page: impl FnOnce() -> Page + Send + 'static) -> Page {
+    let failed = |_| {
+        let text = "If you were changing a record, look at it again.";
+        Err(Notice::new(StatusCode::INTERNAL_SERVER_ERROR, "The console has failed", text))
+    };
+    tokio::task::spawn_blocking(page).await.unwrap_or_else(failed)
+}
+
+fn render(status: StatusCode, page: &impl Template) -> Response {
+    match page.render() {
+        Ok(html) => (status, Html(html)).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+/// A message at the top of a page, or a page of its own.
+#[derive(Template)]
+#[template(path = "notice.html")]
+pub struct Notice {
+    status: StatusCode,
+    title: &'static str,
+    text: String,
+}
+
+impl Notice {
+    fn new(status: StatusCode, title: &'static str, text: impl Into<String>) -> Self {
+        Self { status, title, text: text.into() }
+    }
+
+    fn no_page() -> Self {
+        Self::new(
+            StatusCode::NOT_FOUND,
+            "There is no such page",
+            "Search for a record, or go to the overview.",
+        )
+    }
+}
+
+impl From<Error> for Notice {
+    fn from(Error { kind, message }: Error) -> Self {
+        match kind {
+            ErrorKind::Invalid => Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message),
+            ErrorKind::Store => Self::new(StatusCode::SERVICE_UNAVAILABLE, "Redis is not available", message),
+            ErrorKind::Refused => Self::new(StatusCode::CONFLICT, "This change is not possible", message),
+            ErrorKind::Changed => {
+                let text = "Your change was not made. This is the record as it is now.";
+                Self::new(StatusCode::CONFLICT, "The record has changed meanwhile", text)
+            }
+        }
+    }
+}
+
+impl IntoResponse for Notice {
+    fn into_response(self) -> Response {
+        render(self.status, &self)
+    }
+}

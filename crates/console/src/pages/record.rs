@@ -1,0 +1,128 @@
+//! The page of one record.
+
+use std::rc::Rc;
+
+use askama::Template;
+use axum::http::StatusCode;
+use axum::response::Response;
+use idempotency::config::{Config, Rule};
+use idempotency::http::grpc::Code;
+use idempotency_records::change::Change;
+use idempotency_records::record::Found;
+use idempotency_records::scan::{DIGITS, is_hexadecimal};
+use idempotency_records::session::Session;
+use idempotency_records::{fetch, seal};
+
+use super::form::{self, Fields};
+use super::outlook::{self, Event};
+use super::response::Stored;
+use super::{Notice, Page, render, words};
+use crate::console::Console;
+
+/// A record as Redis has it now.
+pub struct Subject<'a> {
+    pub console: &'a Console,
+    pub digits: &'a str,
+    pub session: Session,
+    pub found: Option<Found>,
+    /// Or why there is none.
+    pub config: Result<Config, String>,
+}
+
+#[derive(Template)]
+#[template(path = "record.html")]
+struct RecordPage<'a> {
+    digits: &'a str,
+    notice: Option<Notice>,
+    record: Option<Record<'a>>,
+    fields: &'a Fields,
+    csrf_token: &'a str,
+}
+
+struct Record<'a> {
+    found: &'a Found,
+    seen: String,
+    time_line: Vec<Event>,
+    next_retry: String,
+    response: Option<Stored>,
+    trace_link: Option<String>,
+    /// Whether the configuration has its rule.
+    has_rule: bool,
+    /// The rules that may stand in for its own.
+    other_rules: Vec<&'a str>,
+    /// Empty unless it may be the record of a gRPC call.
+    grpc_statuses: Vec<&'static str>,
+    without_config: Option<&'a str>,
+    can_release: bool,
+    can_forget: bool,
+}
+
+pub fn show(console: &Console, digits: &str) -> Page {
+    Ok(Subject::read(console, digits)?.page(None, &Fields::default()))
+}
+
+impl<'a> Subject<'a> {
+    pub fn read(console: &'a Console, digits: &'a str) -> Result<Self, Notice> {
+        if digits.len() != DIGITS || !is_hexadecimal(digits) {
+            return Err(Notice::no_page());
+        }
+        let (key, mut session) =
+            ([&console.key_prefix, digits].concat(), Session::open(console.store.clone())?);
+        let found = fetch::read_one(session.node_of(&key)?, &key)?;
+        Ok(Self { console, digits, session, found, config: console.config() })
+    }
+
+    pub fn rules(&self) -> &[Rc<Rule>] {
+        self.config.as_ref().map_or(&[], |config| &config.rules)
+    }
+
+    pub fn own_rule(&self) -> Option<&Rc<Rule>> {
+        let name = &self.found.as_ref()?.rule;
+        self.rules().iter().find(|rule| rule.name == *name)
+    }
+
+    /// The page, whose form has `fields`.
+    pub fn page(&self, notice: Option<Notice>, fields: &Fields) -> Response {
+        let plain = if self.found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let status = notice.as_ref().map_or(plain, |notice| notice.status);
+        let record = self.found.as_ref().map(|found| self.describe(found));
+        render(
+            status,
+            &RecordPage { digits: self.digits, notice, record, fields, csrf_token: &self.console.csrf_token },
+        )
+    }
+
+    fn describe<'b>(&'b self, found: &'b Found) -> Record<'b> {
+        let (rule, response) = (self.own_rule(), self.response(found));
+        let candidates = rule.map_or(self.rules(), std::slice::from_ref);
+        let may_be_grpc = candidates.iter().any(|rule| rule.grpc_calls.is_some());
+        let can_release = Change::Release.check(found).is_ok();
+        Record {
+            found,
+            seen: form::seen(found),
+            time_line: outlook::time_line(found),
+            next_retry: outlook::next_retry(found, response.as_ref(), rule.map(Rc::as_ref)),
+            response,
+            trace_link: self.console.link_to_trace(&found.trace),
+            has_rule: rule.is_some(),
+            other_rules: candidates
+                .iter()
+                .filter(|_| rule.is_none())
+                .map(|rule| rule.name.as_str())
+                .collect(),
+            grpc_statuses: Code::ALL.into_iter().filter(|_| may_be_grpc).map(Code::name).collect(),
+            without_config: self.config.as_ref().err().map(String::as_str),
+            can_release,
+            can_forget: !can_release && Change::Forget { force: false }.check(found).is_ok(),
+        }
+    }
+
+    /// A sealed response stays so unless the console's environment has its key.
+    fn response(&self, found: &Found) -> Option<Stored> {
+        let mut opened = found.clone();
+        if let Ok(keys) = seal::keys(self.config.as_ref().ok().and_then(|config| config.protect.as_ref())) {
+            let _ = seal::reveal(&mut opened, &keys);
+        }
+        opened.response.as_deref().map(Stored::of)
+    }
+}

@@ -1,0 +1,41 @@
+//! A stored response, as a page shows it.
+
+use idempotency::record::compression::inflated;
+use idempotency::record::encryption::sealed_with;
+use idempotency_records::show_response::{self, text};
+
+/// The most characters of a body that a page shows.
+const MAX_BODY_CHARACTERS: usize = 65_536;
+
+pub enum Stored {
+    Open(Open),
+    Sealed { status: u16, key: String },
+    Unreadable { why: String },
+}
+
+pub struct Open {
+    pub status: u16,
+    /// Each with its label, which is empty if it continues the previous line.
+    pub lines: Vec<(&'static str, String)>,
+    /// `None` if it was not kept.
+    pub body: Option<String>,
+    pub is_cut: bool,
+}
+
+impl Stored {
+    pub fn of(encoded: &[u8]) -> Self {
+        let inflated = inflated(encoded);
+        let response = match show_response::decode(&inflated) {
+            Ok(response) => response,
+            Err(error) => return Self::Unreadable { why: error.to_string() },
+        };
+        let status = response.status;
+        if let Some(key) = sealed_with(&response) {
+            return Self::Sealed { status, key: text(key.as_bytes()) };
+        }
+        let whole = show_response::body(&response);
+        let body: Option<String> =
+            whole.as_ref().map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
+        Self::Open(Open { status, lines: show_response::lines(&response), is_cut: body != whole, body })
+    }
+}

@@ -1,0 +1,52 @@
+//! How the pages put states, times and numbers.
+
+use std::time::Duration;
+
+use idempotency::record::Reason;
+use idempotency_records::record::State;
+use idempotency_records::time::{moment, span};
+
+/// The digits by which the access log names a record.
+pub fn short(digits: &str) -> &str {
+    digits.get(..8).unwrap_or(digits)
+}
+
+pub fn state(word: &str) -> &str {
+    if word == "in_flight" { "running" } else { word }
+}
+
+pub const fn reason(state: &State) -> &'static str {
+    if let State::Failed { reason } = state { reason.as_str() } else { "" }
+}
+
+pub const fn cause(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Status(_) => "The service responded with an error.",
+        Reason::Timeout => "The service did not respond in time.",
+        Reason::Reset => "The connection to the service was lost.",
+        Reason::Truncated => "The response of the service was incomplete.",
+        Reason::ClientGone => "The client disconnected before the service had responded.",
+        Reason::Intermediary => "Another proxy in front of the service lost the request.",
+        Reason::Replaced => "Another filter replaced the response of the service.",
+        Reason::Redirected => "The request was lost in an internal redirect.",
+    }
+}
+
+/// Such as `2026-12-24 18:00:00 UTC`.
+pub fn time(at_ms: &u64) -> String {
+    let exact = moment(*at_ms).replace('T', " ");
+    format!("{} UTC", exact.split('.').next().unwrap_or_default())
+}
+
+/// The two largest units of a duration.
+pub fn duration(duration: &Duration) -> String {
+    span(*duration).split(' ').take(2).collect::<Vec<_>>().join(" ")
+}
+
+/// With a comma between thousands.
+pub fn number(number: &u64) -> String {
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", self::number(&thousands), number % 1000),
+    }
+}

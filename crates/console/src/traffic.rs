@@ -1,0 +1,179 @@
+//! Samples the filter's counters in one Envoy, and draws their rates.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::clock;
+use crate::console::ReadStats;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The time that the chart shows grows from the first to the second.
+const MIN_SPAN: Duration = Duration::from_secs(10);
+const SPAN: Duration = Duration::from_secs(300);
+/// The size of the chart in the units of its SVG.
+const WIDTH: f64 = 300.0;
+const HEIGHT: f64 = 100.0;
+
+/// Each line's name, and the counters that it sums. A name that ends with a dot stands for a group.
+const LINES: [(&str, &[&str]); 3] = [
+    ("executions", &["executed"]),
+    ("replays", &["replayed"]),
+    (
+        "refusals",
+        &[
+            "conflicts",
+            "mismatches",
+            "failed_replies",
+            "not_kept_replies",
+            "store_full",
+            "execution_unavailable",
+            "over_share",
+            "rejected.",
+        ],
+    ),
+];
+
+type Counts = [u64; LINES.len()];
+
+#[derive(Default)]
+pub struct Traffic(Mutex<Samples>);
+
+#[derive(Default)]
+struct Samples {
+    counts: VecDeque<(Instant, Counts)>,
+    /// Why the latest sample is missing.
+    failure: Option<String>,
+}
+
+pub struct Chart {
+    pub lines: Vec<Line>,
+    /// The rate at the upper edge, per second.
+    pub top: u64,
+    pub span: Duration,
+    pub failure: Option<String>,
+}
+
+pub struct Line {
+    pub name: &'static str,
+    /// The sum over the chart.
+    pub total: u64,
+    pub points: String,
+}
+
+impl Traffic {
+    /// Takes samples until the result is dropped.
+    pub fn watch(read: ReadStats) -> Arc<Self> {
+        let traffic = Arc::new(Self::default());
+        let watched = Arc::downgrade(&traffic);
+        thread::spawn(move || {
+            while let Some(traffic) = watched.upgrade() {
+                traffic.add(read(), clock::now());
+                thread::sleep(INTERVAL);
+            }
+        });
+        traffic
+    }
+
+    fn add(&self, stats: Result<String, String>, now: Instant) {
+        let counts =
+            stats.and_then(|text| counts(&text).ok_or_else(|| "it has no counters of the filter".to_owned()));
+        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.counts.retain(|(at, _)| now.duration_since(*at) < SPAN);
+        samples.failure = counts.map(|counts| samples.counts.push_back((now, counts))).err();
+    }
+
+    pub fn chart(&self, now: Instant) -> Chart {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pairs = || samples.counts.iter().zip(samples.counts.iter().skip(1));
+        let steps_of = |line: usize| {
+            pairs().filter_map(move |((from, before), (to, after))| {
+                let (before, after) = (*before.get(line)?, *after.get(line)?);
+                // Counters restart with Envoy.
+                let growth = after.checked_sub(before).unwrap_or(after);
+                Some((*to, growth, growth as f64 / to.duration_since(*from).as_secs_f64()))
+            })
+        };
+        let top = (0..LINES.len()).flat_map(steps_of).map(|(.., rate)| rate.ceil()).fold(1.0, f64::max);
+        let span =
+            samples.counts.get(1).map_or(MIN_SPAN, |(first, _)| now.duration_since(*first).max(MIN_SPAN));
+        let point = |(at, _, rate): (Instant, u64, f64)| {
+            let age = now.duration_since(at).div_duration_f64(span);
+            format!("{:.1},{:.1} ", WIDTH * (1.0 - age), HEIGHT * (1.0 - rate / top))
+        };
+        let line = |(index, (name, _)): (usize, (&'static str, _))| Line {
+            name,
+            total: steps_of(index).map(|(_, growth, _)| growth).fold(0, u64::saturating_add),
+            points: steps_of(index).map(point).collect(),
+        };
+        Chart {
+            lines: LINES.into_iter().enumerate().map(line).collect(),
+            top: top as u64,
+            span,
+            failure: samples.failure.clone(),
+        }
+    }
+}
+
+/// Reads the counters of both builds. `None` if there are none.
+fn counts(stats: &str) -> Option<Counts> {
+    let counters: Vec<(&str, u64)> = stats
+        .lines()
+        .filter_map(|line| {
+            let (name, value) = line.split_once(": ")?;
+            let name =
+                ["wasmcustom.", "dynamicmodulescustom."].iter().find_map(|build| name.strip_prefix(build))?;
+            Some((name.strip_prefix("idempotency.")?, value.parse().ok()?))
+        })
+        .collect();
+    let sum = |(_, parts): (&str, &[&str])| {
+        let is_part = |name: &str| {
+            parts.iter().any(|part| name == *part || (part.ends_with('.') && name.starts_with(part)))
+        };
+        counters
+            .iter()
+            .filter(|(name, _)| is_part(name))
+            .map(|(_, value)| *value)
+            .fold(0, u64::saturating_add)
+    };
+    (!counters.is_empty()).then(|| LINES.map(sum))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stats(executed: u64) -> Result<String, String> {
+        let others =
+            "wasmcustom.idempotency.rule.pay.executed: 9\nwasmcustom.idempotency.mismatches.recipe: 9\n";
+        let refused = format!("dynamicmodulescustom.idempotency.rejected.missing_key: {}\n", executed / 10);
+        Ok(format!("wasmcustom.idempotency.executed: {executed}\n{refused}{others}"))
+    }
+
+    #[test]
+    fn the_chart_has_rates_and_outlives_a_restart_of_envoy() {
+        let (traffic, start) = (Traffic::default(), clock::now());
+        for (second, stats) in [(0, stats(100)), (2, stats(120)), (4, Err("gone".into())), (6, stats(20))] {
+            traffic.add(stats, start + Duration::from_secs(second));
+        }
+        let Chart { lines, top, failure, .. } = traffic.chart(start + Duration::from_secs(6));
+        assert_eq!((top, failure), (10, None));
+        assert_eq!(lines.iter().map(|line| line.total).collect::<Vec<_>>(), [40, 0, 4]);
+        assert_eq!(lines[0].points, "180.0,0.0 300.0,50.0 ");
+    }
+
+    #[test]
+    fn old_samples_are_dropped_and_a_failure_is_told() {
+        let (traffic, start) = (Traffic::default(), clock::now());
+        for second in 0..1_000 {
+            traffic.add(stats(second), start + Duration::from_secs(second));
+        }
+        traffic.add(Ok("server.live: 1\n".into()), start + Duration::from_secs(1_000));
+        let chart = traffic.chart(start + Duration::from_secs(1_000));
+        assert_eq!(
+            (chart.lines[0].total, chart.failure.as_deref()),
+            (298, Some("it has no counters of the filter"))
+        );
+    }
+}
