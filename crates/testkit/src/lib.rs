@@ -10,6 +10,7 @@
 
 pub mod client;
 pub mod config_cases;
+pub mod console;
 pub mod deployment;
 pub mod envoy;
 pub mod execution;
@@ -22,6 +23,7 @@ pub mod merge;
 pub mod mesh;
 pub mod mesh_site;
 pub mod native;
+pub mod operator;
 pub mod origin;
 pub mod port;
 pub mod process;
@@ -46,6 +48,7 @@ use uuid::Uuid;
 pub use client::{
     Client, ClientError, H1, H2, H2Stream, Pending, Protocol, Request, Response, burst, refusal, send_once,
 };
+pub use console::Console;
 pub use deployment::{
     Deployment, Running, Store, ask, ask_until_decided, assert_replayed, assert_runs_once, begin,
     first_payment, linked, new_payment, on_redis,
@@ -59,6 +62,7 @@ pub use execution::{
 pub use gateway::{TOKEN, Upstash, Webdis, with_gateway};
 pub use link::{Pace, linked_to_cluster, with_changed_link, with_direct_link, with_link};
 pub use merge::deep_merge;
+pub use operator::Operator;
 pub use origin::{Barrier, Behaviour, Origin, Reply, Seen};
 pub use port::{Port, Server};
 pub use process::Process;
