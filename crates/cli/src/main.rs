@@ -17,6 +17,7 @@ mod init;
 mod man;
 mod manifest;
 mod module;
+mod network;
 mod output;
 mod progress;
 mod records;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::folder::{ADMIN_ADDRESS, ADMIN_SOCKET, Folder};
-use super::network;
+use crate::network;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

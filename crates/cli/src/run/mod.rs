@@ -7,7 +7,6 @@ mod envoy;
 pub mod envoy_binary;
 mod folder;
 mod hint;
-pub mod network;
 mod plugin;
 mod printer;
 mod redis;
@@ -32,6 +31,7 @@ use crate::address::Address;
 use crate::exit::{Exit, Failure};
 use crate::init::{self, Scope, Size};
 use crate::manifest::File;
+pub(crate) use crate::network;
 use crate::output::Output;
 
 /// Protect a service: start Envoy with the filter in front of it.

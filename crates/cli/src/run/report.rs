@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
 use super::printer::Printer;
-use super::{Setup, hint, network};
+use super::{Setup, hint};
 use crate::address::Address;
 use crate::exit::{Exit, Failure};
+use crate::network;
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 use crate::validate::{active, execution::timeout_of};
 

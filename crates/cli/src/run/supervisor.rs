@@ -15,9 +15,10 @@ use super::plugin::Plugin;
 use super::report::Report;
 use super::signals::Signals;
 use super::watch::Watch;
-use super::{Setup, change, network, rights};
+use super::{Setup, change, rights};
 use crate::exit::{Exit, Failure};
 use crate::manifest::File;
+use crate::network;
 
 /// The time between two looks at the signals, the file or Envoy's statistics.
 const TICK: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Checks the addresses on which Envoy listens, and whether the service can be reached.
+//! Checks the addresses on which Envoy and the console listen, and whether the service can be reached.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _};
