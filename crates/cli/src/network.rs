@@ -59,12 +59,17 @@ pub fn reachable(address: SocketAddr) -> SocketAddr {
     }
 }
 
-fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
-    TcpListener::bind(address).map_err(|error| {
-        Failure::usage(if error.kind() == ErrorKind::AddrInUse {
-            format!("{address} is already in use: stop the program that listens there, or choose another port with {option}")
-        } else {
-            format!("can't listen on {address} ({error}): choose another address with {option}")
-        })
+/// Says why the address of this option can't be bound.
+pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Failure {
+    Failure::usage(if error.kind() == ErrorKind::AddrInUse {
+        format!(
+            "{address} is already in use: stop the program that listens there, or choose another port with {option}"
+        )
+    } else {
+        format!("can't listen on {address} ({error}): choose another address with {option}")
     })
+}
+
+fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
+    TcpListener::bind(address).map_err(|error| unavailable(option, address, &error))
 }

@@ -12,6 +12,7 @@ use crate::network;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Clone)]
 pub struct Admin {
     socket: PathBuf,
     address_file: PathBuf,
@@ -39,10 +40,15 @@ impl Admin {
 
     /// The statistics whose names match a regular expression.
     pub fn stats(&self, pattern: &str) -> Option<Stats> {
-        let pattern = percent_encoding::utf8_percent_encode(pattern, percent_encoding::NON_ALPHANUMERIC);
-        let text = self.call("GET", &format!("/stats?filter={pattern}"))?;
+        let text = self.stats_text(pattern)?;
         let pairs = text.lines().filter_map(|line| line.split_once(": "));
         Some(Stats(pairs.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect()))
+    }
+
+    /// The same as Envoy prints them.
+    pub fn stats_text(&self, pattern: &str) -> Option<String> {
+        let pattern = percent_encoding::utf8_percent_encode(pattern, percent_encoding::NON_ALPHANUMERIC);
+        self.call("GET", &format!("/stats?filter={pattern}"))
     }
 
     /// Closes the port for clients, and refuses new requests on open connections. Running requests go on.

@@ -3,6 +3,7 @@
 mod access_log;
 mod admin;
 mod change;
+mod console;
 mod envoy;
 pub mod envoy_binary;
 mod folder;
@@ -19,6 +20,7 @@ mod watch;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use self::console::Reserved;
 use self::envoy::Envoy;
 use self::folder::Folder;
 use self::plugin::Plugin;
@@ -62,6 +64,10 @@ pub struct Args {
     /// Open Envoy's admin interface, which has the metrics, at this address.
     #[arg(long, value_name = "HOST:PORT", value_parser = network::parse_local)]
     admin: Option<SocketAddr>,
+    /// Also serve the console, in which to find and resolve failed requests. It needs Redis. Without an address, it takes a free
+    /// port of 127.0.0.1.
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:0", value_parser = network::parse_local)]
+    console: Option<SocketAddr>,
     #[command(flatten)]
     execution: init::Execution,
     #[command(flatten)]
@@ -96,6 +102,8 @@ fn serve(args: &Args, report: &Report) -> Result<Exit, Failure> {
     let setup = Setup { args, upstream, redis: args.redis.connect()? };
     let plugin = Plugin::load(&file, &setup)?;
     rights::check(setup.redis.as_ref(), &plugin.config)?;
+    let console =
+        args.console.map(|address| Reserved::at(address, setup.redis.as_ref(), &plugin)).transpose()?;
     network::check_free(args.listen, args.admin)?;
     network::check_no_loop(args.listen, &setup.upstream)?;
     let binary = envoy_binary::find()?;
@@ -105,5 +113,5 @@ fn serve(args: &Args, report: &Report) -> Result<Exit, Failure> {
     let folder = Folder::create(&setup, &plugin)?;
     let envoy = Envoy::start(&binary, &folder, setup.redis.as_ref().and_then(Redis::password))?;
     let watch = args.config.as_deref().and_then(|path| Watch::new(path, file.bytes));
-    Supervisor::new(&setup, plugin, envoy, &folder, signals, report).run(watch)
+    Supervisor::new(&setup, plugin, envoy, &folder, signals, report).run(console, watch)
 }

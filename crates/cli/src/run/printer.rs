@@ -1,55 +1,101 @@
 //! Prints on a thread of its own, so that a reader that stalls holds up neither Envoy nor a stop.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::time::Duration;
 
 /// How many events may wait to be printed. Further ones are dropped.
 const BACKLOG: usize = 4096;
-/// How long the end of the command waits for the reader.
+/// How long the end of the command, or an express line, waits for the reader.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub struct Printer<T> {
-    queue: SyncSender<T>,
+    express: Express<T>,
     dropped: Arc<AtomicUsize>,
     /// It is disconnected when the thread has ended.
     running: Receiver<()>,
+}
+
+/// The way for rare lines that are never dropped, and overtake the events.
+pub struct Express<T> {
+    /// `None` only wakes the thread.
+    events: SyncSender<Option<T>>,
+    lines: Sender<Box<dyn FnOnce() + Send>>,
+    unprinted: Arc<AtomicUsize>,
 }
 
 impl<T: Send + 'static> Printer<T> {
     /// `loss` makes the event that says how many were dropped.
     pub fn start(mut print: impl FnMut(T) + Send + 'static, loss: fn(usize) -> T) -> Self {
         let (queue, events) = mpsc::sync_channel(BACKLOG);
+        let (lines, express_lines) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let (alive, running) = mpsc::channel();
         let dropped = Arc::new(AtomicUsize::new(0));
         let unreported = Arc::clone(&dropped);
         std::thread::spawn(move || {
             let _alive = alive;
+            let mut print = |event: Option<T>| {
+                express_lines.try_iter().for_each(|write| write());
+                event.into_iter().for_each(&mut print);
+            };
             for event in &events {
                 print(event);
                 // One report for each backlog leaves most of a slow reader's time to the events.
                 events.try_iter().take(BACKLOG).for_each(&mut print);
                 match unreported.swap(0, Ordering::SeqCst) {
                     0 => {}
-                    count => print(loss(count)),
+                    count => print(Some(loss(count))),
                 }
             }
         });
-        Self { queue, dropped, running }
+        Self { express: Express { events: queue, lines, unprinted: Arc::default() }, dropped, running }
     }
 
     /// Never waits.
     pub fn print(&self, event: T) {
-        if self.queue.try_send(event).is_err() {
+        if self.express.events.try_send(Some(event)).is_err() {
             self.dropped.fetch_add(1, Ordering::SeqCst);
         }
     }
 
+    /// Drop it before [`Self::finish`].
+    pub fn express(&self) -> Express<T> {
+        let Express { events, lines, unprinted } = &self.express;
+        Express { events: events.clone(), lines: lines.clone(), unprinted: Arc::clone(unprinted) }
+    }
+
+    /// Whether an express line still waits for the reader.
+    pub fn has_express_lines(&self) -> bool {
+        self.express.unprinted.load(Ordering::SeqCst) > 0
+    }
+
     /// Waits until everything is printed, unless the reader stalls.
     pub fn finish(self) {
-        drop(self.queue);
+        drop(self.express);
         let _ = self.running.recv_timeout(PATIENCE);
+    }
+}
+
+impl<T> Express<T> {
+    /// Calls `write` between two events, and returns its result. If the reader stalls, this fails, and `write` is called later.
+    pub fn print(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let written = self.send(write).recv_timeout(PATIENCE);
+        written.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the output is not read")))
+    }
+
+    fn send(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> Receiver<io::Result<()>> {
+        let ((result, written), unprinted) = (mpsc::channel(), Arc::clone(&self.unprinted));
+        unprinted.fetch_add(1, Ordering::SeqCst);
+        let _ = self.lines.send(Box::new(move || {
+            let outcome = write();
+            unprinted.fetch_sub(1, Ordering::SeqCst);
+            let _ = result.send(outcome);
+        }));
+        // If the queue is full, one of its events does the same.
+        let _ = self.events.try_send(None);
+        written
     }
 }
 
@@ -68,5 +114,22 @@ mod tests {
         let dropped: usize = events.iter().filter_map(|event| event.err()).sum();
         assert!(printed.is_sorted() && printed.len() <= BACKLOG + 1);
         assert_eq!(printed.len() + dropped, 3 * BACKLOG);
+    }
+
+    #[test]
+    fn an_express_line_overtakes_a_full_backlog_and_its_sender_learns_the_result() {
+        let (pipe, reader) = mpsc::sync_channel(0);
+        let same_pipe = pipe.clone();
+        let printer = Printer::start(move |event| pipe.send(event).unwrap(), |_| "loss");
+        let closed = printer.express().send(|| Err(io::ErrorKind::BrokenPipe.into()));
+        assert!(closed.recv().unwrap().is_err());
+
+        (0..3 * BACKLOG).for_each(|_| printer.print("request"));
+        let written = printer.express().send(move || same_pipe.send("audit").map_err(io::Error::other));
+        assert!(printer.has_express_lines());
+        drop(printer);
+        let lines: Vec<&str> = reader.iter().collect();
+        assert!(lines[..2].contains(&"audit") && lines.contains(&"loss"));
+        written.recv().unwrap().unwrap();
     }
 }

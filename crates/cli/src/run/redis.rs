@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use idempotency_records::session::{Node, PASSWORD, URL};
+use idempotency_records::session::{Node, PASSWORD, Store, URL};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 
 use crate::address::{Address, Protocol};
@@ -110,6 +110,11 @@ impl Args {
 impl Redis {
     pub fn password(&self) -> Option<&str> {
         self.address.password.as_deref()
+    }
+
+    /// The way to the records.
+    pub fn store(&self) -> Result<Store, Failure> {
+        self.access.store()
     }
 
     /// Opens a connection to each primary.

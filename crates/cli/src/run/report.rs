@@ -1,9 +1,11 @@
 //! Everything that `run` prints: lines for people, or one JSON object for each event.
 
 use std::fmt::Write as _;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 
 use idempotency::config::{Config, Mode, OnAbandoned, RecordFormat, Rule, StoreConfig};
+use idempotency_console::WriteAudit;
 use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
@@ -66,6 +68,7 @@ impl Report {
         config: &Config,
         listen: SocketAddr,
         admin: Option<SocketAddr>,
+        console: Option<&str>,
     ) {
         let (url, upstream) = (format!("http://{listen}"), setup.upstream.to_string());
         let admin = admin.map(|admin| format!("http://{admin}"));
@@ -78,7 +81,8 @@ impl Report {
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
         let admin_note = admin.as_ref().map(|admin| format!("Envoy's admin interface is at {admin}"));
-        for note in admin_note.iter().chain(&notes) {
+        let console_note = console.map(|url| format!("the console is at {STRONG}{url}{STRONG:#}"));
+        for note in admin_note.iter().chain(&console_note).chain(&notes) {
             let _ = write!(text, "\n  {note}");
         }
         if let Some(curl) = &curl {
@@ -93,6 +97,7 @@ impl Report {
         let fields = json!({
             "url": url,
             "admin": admin,
+            "console": console,
             "upstream": upstream,
             "store": if setup.redis.is_some() { "redis" } else { "embedded" },
             "sustained_keys_per_second": rate,
@@ -101,6 +106,33 @@ impl Report {
             "notes": notes,
         });
         self.event("listening", fields, &text);
+    }
+
+    /// Warns of the ports for operators that other machines reach.
+    pub fn open_ports(&self, setup: &Setup<'_>) {
+        let is_open =
+            |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
+        if is_open(setup.args.admin) {
+            self.warning("everybody who reaches --admin can stop Envoy: keep that address away from clients");
+        }
+        if is_open(setup.args.console) {
+            self.warning(
+                "--console has no TLS, so the network can read its token: use a tunnel to 127.0.0.1",
+            );
+        }
+    }
+
+    /// Prints the console's audit lines, which are JSON also without `--json`.
+    pub fn audit(&self) -> WriteAudit {
+        let express = self.printer.express();
+        Box::new(move |line| {
+            let line = format!("{line}\n");
+            express.print(move || io::stdout().write_all(line.as_bytes()))
+        })
+    }
+
+    pub fn owes_audit_lines(&self) -> bool {
+        self.printer.has_express_lines()
     }
 
     pub fn request(&self, request: &Request<'_>) {

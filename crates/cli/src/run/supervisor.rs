@@ -9,6 +9,7 @@ use idempotency::config::Config;
 
 use super::access_log::{Contact, Entry};
 use super::admin::Admin;
+use super::console::{Console, Reserved};
 use super::envoy::{Envoy, Line};
 use super::folder::Folder;
 use super::plugin::Plugin;
@@ -39,6 +40,7 @@ pub struct Supervisor<'a> {
     report: &'a Report,
     envoy: Envoy,
     admin: Admin,
+    console: Option<Console>,
     signals: Signals,
     /// The configuration with which Envoy started.
     first: Config,
@@ -87,6 +89,7 @@ impl<'a> Supervisor<'a> {
             report,
             envoy,
             admin,
+            console: None,
             signals,
             first,
             plugin,
@@ -99,8 +102,8 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Returns when Envoy has ended.
-    pub fn run(mut self, watch: Option<Watch>) -> Result<Exit, Failure> {
-        match self.start().and_then(|()| self.serve(watch)) {
+    pub fn run(mut self, console: Option<Reserved>, watch: Option<Watch>) -> Result<Exit, Failure> {
+        match self.start(console).and_then(|()| self.serve(watch)) {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::Deadline) => Err(Failure::usage(format!(
                 "Envoy did not start within {} s{}",
@@ -116,7 +119,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    fn start(&mut self) -> Result<(), Interruption> {
+    fn start(&mut self, console: Option<Reserved>) -> Result<(), Interruption> {
         let listen = self.wait(Some(PATIENCE), Admin::listening)?;
         if self.wait(Some(PATIENCE), filter_answers)?.rejected > 0 {
             self.relay(TICK)?;
@@ -131,12 +134,17 @@ impl<'a> Supervisor<'a> {
             })?;
         }
         let admin = self.admin.address();
-        self.report.listening(self.setup, &self.plugin.config, listen, admin);
+        let opened =
+            console.map(|console| console.open(&self.plugin, self.admin.clone(), self.report.audit()));
+        let url = opened.iter().flatten().map(|console| console.url.as_str()).next();
+        self.report.listening(self.setup, &self.plugin.config, listen, admin, url);
+        // The service is protected without it, too.
+        self.console = opened.transpose().unwrap_or_else(|error| {
+            self.report.warning(&format!("the console can't start: {error}"));
+            None
+        });
         self.report_warnings(&[]);
-        if admin.is_some_and(|admin| !admin.ip().is_loopback()) {
-            self.report
-                .warning("everybody who reaches --admin can stop Envoy: keep that address away from clients");
-        }
+        self.report.open_ports(self.setup);
         if network::reach(&self.setup.upstream).is_err() {
             self.report_contact(Contact::NoConnection);
         }
@@ -177,6 +185,9 @@ impl<'a> Supervisor<'a> {
             return Ok(());
         }
         let old = std::mem::replace(&mut self.plugin, plugin);
+        if let Some(console) = &self.console {
+            console.follow(&self.plugin);
+        }
         self.report.reloaded(name);
         for consequence in change::consequences(&old.config, &self.plugin.config) {
             self.report.warning(&consequence);
@@ -211,17 +222,20 @@ impl<'a> Supervisor<'a> {
     /// Lets the running requests finish and be stored, and ends Envoy.
     fn stop(mut self) -> Result<Exit, Failure> {
         self.held_log = None;
+        let mut console = self.console.take();
+        console.iter_mut().for_each(Console::close);
         let mut is_closed = self.admin.close_for_clients().is_some();
         // A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
         let _ = self.relay(TICK);
         self.signals.take();
         self.report.stopping();
         // Two looks in a row, because the workers learn a moment later that they must refuse requests.
-        let mut was_idle = false;
+        let (mut was_idle, report) = (false, self.report);
         let drained = self.wait(Some(self.longest), |admin| {
             is_closed = is_closed || admin.close_for_clients().is_some();
             let is_idle = is_closed && admin.stats(WORK_STATS).is_some_and(|stats| stats.sum("") == 0);
-            (std::mem::replace(&mut was_idle, is_idle) && is_idle).then_some(())
+            let is_audited = console.iter().all(Console::has_ended) && !report.owes_audit_lines();
+            (std::mem::replace(&mut was_idle, is_idle) && is_idle && is_audited).then_some(())
         });
         let is_stored = match drained {
             Ok(()) => true,
@@ -238,6 +252,10 @@ impl<'a> Supervisor<'a> {
             let message =
                 "stopped before all results were stored: those requests may have run, as after a crash";
             return Err(Failure::findings(message.to_owned()));
+        }
+        drop(console);
+        if self.report.owes_audit_lines() {
+            return Err(Failure::findings("stopped before all audit lines were printed".to_owned()));
         }
         self.report.stopped();
         Ok(Exit::Ok)

@@ -52,6 +52,8 @@ fn each_mistake_gets_one_line_without_a_secret() {
         (&["--redis", &format!("{redis}/2")], "other", 2, "only use database 0"),
         (&["--redis", &redis, "--redis-password-file", &scratch.put("empty", "\n")], "", 2, "is empty"),
         (&["--redis-user", "idem"], "", 2, "add --redis URL"),
+        (&["--console"], "", 2, "--console can't read the records in Envoy's memory: add --redis URL"),
+        (&["--redis", &redis, "--console", &busy], "other", 2, "choose another port with --console"),
         (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
         (&["--config", &native], "", 2, "name the server with --redis URL"),
     ] {

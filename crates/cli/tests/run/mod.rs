@@ -1,5 +1,6 @@
 //! `idempotency run` with a real Envoy, and `idempotency init`.
 
+mod console;
 mod grpc;
 mod init;
 mod mistakes;

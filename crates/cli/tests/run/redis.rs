@@ -101,7 +101,8 @@ async fn one_node_of_a_cluster_is_enough() {
     let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
     let address = format!("redis://{}", cluster.addrs()[0]);
     let running =
-        Running::start(&url(&origin), &["--scope", "header:x-account-id", "--redis", &address]).await;
+        Running::start(&url(&origin), &["--scope", "header:x-account-id", "--redis", &address, "--console"])
+            .await;
     running.wait_output("records are in the Redis Cluster at").await;
     running.wait_output("or loses Redis for longer than lock_ttl").await;
     for number in 0..20 {
@@ -110,6 +111,7 @@ async fn one_node_of_a_cluster_is_enough() {
         assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
         assert_eq!(origin.executions_of(&key), 1);
     }
+    running.console().await.overview().await.expect(200, "20 completed");
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
     assert!(!bootstrap.contains("connect_timeout: 0.1s"), "a remote node needs longer");
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));

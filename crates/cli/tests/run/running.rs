@@ -8,8 +8,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::envoy::binary;
 use testkit::{
-    Client, Origin, PATIENCE, Pending, Process, Protocol, Request, Response, eventually, poll_until,
-    send_once,
+    Client, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response, eventually,
+    poll_until, send_once,
 };
 
 use crate::records::command::command;
@@ -70,6 +70,13 @@ impl Running {
         let pending = Client::connect(self.addr, Protocol::Http1).await.start(request).await.unwrap();
         origin.wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE).await;
         pending
+    }
+
+    /// Opens the console whose address is among the start lines.
+    pub async fn console(&self) -> Operator {
+        let output = self.output();
+        Operator::sign_in(output.lines().find_map(|line| line.strip_prefix("  the console is at ")).unwrap())
+            .await
     }
 
     /// The folder with Envoy's configuration, while it exists.

@@ -77,7 +77,8 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         ["--redis-ca", &certificate, "--redis-client-cert", &certificate, "--redis-client-key", &key],
     ];
     let authority = format!("localhost:{}", service.port);
-    let running = Running::start_with(&format!("https://{authority}"), &arguments.concat(), |command| {
+    let arguments = [arguments.as_flattened(), &["--console"]].concat();
+    let running = Running::start_with(&format!("https://{authority}"), &arguments, |command| {
         command.env("SSL_CERT_FILE", &roots).env_remove("SSL_CERT_DIR");
     })
     .await;
@@ -94,6 +95,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     let [(name, head)] = <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
     assert_eq!(name.as_deref(), Some("localhost"));
     assert!(head.contains(&format!("host: {authority}")), "{head:?}");
+    running.console().await.overview().await.expect(200, "1 completed");
 
     let files = std::fs::read_dir(running.folder().unwrap()).unwrap().map(|entry| entry.unwrap().path());
     for path in files.filter(|path| path.is_file()).chain([running.envoy().join("cmdline")]) {

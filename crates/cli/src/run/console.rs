@@ -1,0 +1,106 @@
+//! The console of `run --console`, on a thread of its own.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread::{self, JoinHandle};
+
+use idempotency::config::{self, StoreConfig};
+use idempotency_console::{Options, WriteAudit};
+use idempotency_records::session::Store;
+use tokio::sync::oneshot;
+
+use super::admin::Admin;
+use super::plugin::Plugin;
+use super::redis::Redis;
+use crate::console::Bound;
+use crate::exit::Failure;
+use crate::network;
+
+/// A console that has its port, and waits for Envoy.
+pub struct Reserved {
+    bound: Bound,
+    store: Store,
+    key_prefix: String,
+}
+
+/// A console that serves. Its drop waits for the changes that are under way, so that each gets its audit line.
+pub struct Console {
+    pub url: String,
+    /// The configuration that Envoy runs with, as JSON, because a `Config` can't pass to another thread.
+    config: Arc<Mutex<String>>,
+    /// Its drop stops the console.
+    open: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl Reserved {
+    pub fn at(address: SocketAddr, redis: Option<&Redis>, plugin: &Plugin) -> Result<Self, Failure> {
+        let (Some(redis), StoreConfig::Redis(store)) = (redis, &plugin.config.store) else {
+            return Err(Failure::usage(
+                "--console can't read the records in Envoy's memory: add --redis URL",
+            ));
+        };
+        let bound = Bound::at(address, None, Vec::new())
+            .map_err(|error| network::unavailable("--console", address, &error))?;
+        // A reload can't change the prefix.
+        Ok(Self { bound, store: redis.store()?, key_prefix: store.key_prefix.clone() })
+    }
+
+    pub fn open(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
+        let Self { bound, store, key_prefix } = self;
+        let config = Arc::new(Mutex::new(plugin.json.clone()));
+        let current = Arc::clone(&config);
+        let load = move || {
+            let json = current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            config::load(json.as_bytes()).map_err(|errors| errors.to_string())
+        };
+        let stats = move || admin.stats_text("idempotency").ok_or_else(|| "it doesn't answer".to_owned());
+        let options = Options {
+            store,
+            key_prefix,
+            config: Some(Box::new(load)),
+            stats: Some(Box::new(stats)),
+            trace_url: None,
+            audit,
+        };
+        let (url, (open, closed), (serves, serving)) =
+            (bound.url.clone(), oneshot::channel(), mpsc::channel());
+        let stop = async move {
+            let _ = serves.send(());
+            closed.await
+        };
+        let thread = thread::Builder::new().spawn(move || bound.serve(options, stop))?;
+        if serving.recv().is_err() {
+            return Err(thread
+                .join()
+                .ok()
+                .and_then(Result::err)
+                .unwrap_or_else(|| io::ErrorKind::Other.into()));
+        }
+        Ok(Console { url, config, open: Some(open), thread: Some(thread) })
+    }
+}
+
+impl Console {
+    /// Call it when Envoy has taken this configuration.
+    pub fn follow(&self, plugin: &Plugin) {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&plugin.json);
+    }
+
+    /// Closes the port. Changes that are under way go on.
+    pub fn close(&mut self) {
+        self.open = None;
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        self.close();
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}

@@ -1,0 +1,60 @@
+//! `run --console`: the console knows the running Envoy, and prints through the command.
+
+use std::time::Duration;
+
+use testkit::{Operator, Origin, Redis, Reply, eventually, new_payment, refusal};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+
+const FIRST: &str = "\
+store: { redis: { key_prefix: 'shop:' } }
+defaults: { scope: [{ header: x-account-id }], execution: detached }
+rules:
+- { name: pay, match: { path: { prefix: /pay } } }
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
+    let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
+    origin.respond("/refund", Reply::status(500));
+    let (address, file) = (format!("redis://{}", redis.addr()), scratch.put("idempotency.yaml", FIRST));
+    let arguments = ["--config", &file, "--redis", &address, "--console", "--json"];
+    let mut running = Running::start(&url(&origin), &arguments).await;
+    let operator = Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
+
+    // Envoy has the rule neither at its start, nor as the file has it in the end.
+    let second = format!("{FIRST}- {{ name: refund, record_ttl: 2h }}\n");
+    std::fs::write(&file, &second).unwrap();
+    running.wait_output("reloaded").await;
+    std::fs::write(&file, second.replace("2h", "9h").replace("x-account-id", "x-tenant")).unwrap();
+    running.wait_output("reload_failed").await;
+
+    let (key, refund) = new_payment("/refund");
+    assert_eq!(running.ask(&refund).await.status, 500);
+    let refused = running.ask(&refund).await;
+    assert_eq!(refused.kind(), refusal(424, "failed"));
+    let record = operator.find(&refused.text()).await;
+    let answer =
+        [("action", "resolve"), ("by", "ada"), ("note", "booked"), ("status", "201"), ("body", "refunded")];
+    operator.change(&record, &answer).await.expect(200, "Done");
+    let [audit] = <[_; 1]>::try_from(running.events("audit")).expect("the line precedes the page");
+    assert_eq!([&audit["by"], &audit["note"], &audit["rule"]], ["ada", "booked", "refund"]);
+    let seconds: u32 =
+        redis.ask(&["TTL", audit["redis_key"].as_str().unwrap()]).await.trim().parse().unwrap();
+    assert!((3600..=7200).contains(&seconds), "{seconds}");
+
+    eventually("the chart has a replay", async || {
+        let retry = running.ask(&refund).await;
+        assert_eq!((retry.status, retry.text().as_str()), (201, "refunded"));
+        // Samples are seconds apart, and each page scans Redis.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let chart = operator.get("/").await.part("traffic");
+        chart.contains("replays: ") && !chart.contains("replays: 0")
+    })
+    .await;
+    assert_eq!(origin.executions_of(&key), 1);
+
+    running.signal(libc::SIGINT);
+    assert_eq!(running.exit_code().await, Some(0));
+}
