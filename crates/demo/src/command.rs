@@ -1,4 +1,4 @@
-//! Starts `idempotency run`, which `make run` has built beside this program.
+//! Starts the `idempotency` command, which `make` has built beside this program.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -15,11 +15,17 @@ pub struct Started {
     _folder: TempDir,
 }
 
-/// The command line without a choice of rules.
-pub fn in_front_of(upstream: &str, [listen, admin]: [SocketAddr; 2]) -> Command {
+pub fn subcommand(name: &str) -> Command {
     let program = std::env::current_exe().expect("the demo's path").with_file_name("idempotency");
     let mut command = Command::new(program);
-    command.args(["run", "--upstream", upstream]);
+    command.arg(name);
+    command
+}
+
+/// The command line without a choice of rules.
+pub fn in_front_of(upstream: &str, [listen, admin]: [SocketAddr; 2]) -> Command {
+    let mut command = subcommand("run");
+    command.args(["--upstream", upstream]);
     command.args(["--listen", &listen.to_string(), "--admin", &admin.to_string()]);
     command
 }

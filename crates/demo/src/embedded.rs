@@ -56,10 +56,7 @@ async fn clients_that_disconnect(story: &mut Story) {
     story.page.chapter(
         "A client disconnects during the request: the outcome is unknown, so there is no second run",
     );
-    let slow = pay("/payments/slow?ms=10000", "order-6", 600);
-    disconnect(story, &slow, "order-6").await;
-    eventually("the filter notices", async || story.metric("retained.client_gone").await > 0).await;
-    story.play(0, &slow, Refused(424, "failed", Some("client_gone")), 1).await;
+    leave_and_retry(story, "order-6", 600).await;
 
     story.page.chapter("The same under a rule with execution: detached: the service finishes, and the retry gets its response");
     let order = pay("/detached/payments", "order-7", 700);
@@ -70,6 +67,14 @@ async fn clients_that_disconnect(story: &mut Story) {
     let decided = async || Some(story.envoys[0].ask(&order).await).filter(|answer| answer.status != 409);
     let replay = poll_until(PATIENCE, "the response is stored", decided).await;
     story.play(0, &order, Replayed(&replay), 1).await;
+}
+
+/// Disconnects during an inline payment, whose record then has failed.
+pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
+    let slow = pay("/payments/slow?ms=10000", key, amount);
+    disconnect(story, &slow, key).await;
+    eventually("the filter notices", async || story.metric("retained.client_gone").await > 0).await;
+    story.play(0, &slow, Refused(424, "failed", Some("client_gone")), 1).await;
 }
 
 /// Sends a request, and disconnects once it is executed.

@@ -1,6 +1,6 @@
 //! `make run`, `make run-redis` and `make run-cluster`: real Envoys with the filter in front of a demo payments service, and a
 //! story for each store. Every response and execution count is checked; the exit status is 1 if one differs.
-//! `make run UPSTREAM=HOST:PORT` puts the filter in front of a service of the user's.
+//! `make run UPSTREAM=HOST:PORT` puts the filter in front of a service of the user's. `make console` shows the console.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -11,10 +11,12 @@
 
 mod cluster;
 mod command;
+mod console;
 mod embedded;
 mod page;
 mod proxy;
 mod redis;
+mod running;
 mod service;
 mod story;
 
@@ -29,38 +31,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use command::Started;
 use proxy::Proxy;
+use running::{Envoys, Running, ended};
 use service::Service;
 use story::{Story, name};
-
-/// What keeps running after the story.
-struct Running {
-    envoys: Envoys,
-    /// What the user can try.
-    invitation: String,
-    _others: Box<dyn std::any::Any>,
-}
-
-enum Envoys {
-    OfTheCommand(Started),
-    /// Started by the demo, to kill one or to load the native module, which the command doesn't contain.
-    Own(Vec<Envoy>),
-}
-
-impl Envoys {
-    fn proxies(&self) -> Vec<Proxy> {
-        match self {
-            Self::OfTheCommand(started) => vec![started.proxy.clone()],
-            Self::Own(envoys) => envoys.iter().map(Proxy::from).collect(),
-        }
-    }
-
-    fn are_running(&mut self) -> bool {
-        match self {
-            Self::OfTheCommand(started) => started.is_running(),
-            Self::Own(envoys) => envoys.iter_mut().all(Envoy::is_running),
-        }
-    }
-}
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -77,6 +50,7 @@ async fn main() -> ExitCode {
         println!("\n{}\n\nPress Ctrl-C to stop.", running.invitation);
         tokio::select! {
             () = ended(&mut running.envoys) => return ExitCode::FAILURE,
+            () = &mut running.meanwhile => {}
             () = stopped() => {}
         }
     }
@@ -96,6 +70,7 @@ async fn play() -> Option<Running> {
     match std::env::args().nth(1).as_deref() {
         Some("redis") => on_redis().await,
         Some("cluster") => on_redis_cluster().await,
+        Some("console") => with_the_console().await,
         _ => on_the_embedded_store().await,
     }
 }
@@ -118,13 +93,6 @@ async fn stopped() {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
         _ = hangup.recv() => {}
-    }
-}
-
-/// Waits until an Envoy exits.
-async fn ended(envoys: &mut Envoys) {
-    while envoys.are_running() {
-        tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
 
@@ -171,7 +139,7 @@ async fn in_front_of(upstream: &str) -> Running {
     }
     let started = Started::start(command, addresses).await;
     print!("{}", started.proxy.log_text());
-    Running { envoys: Envoys::OfTheCommand(started), invitation: String::new(), _others: Box::new(()) }
+    Running::new(Envoys::OfTheCommand(started), String::new(), ())
 }
 
 async fn natively_in_front_of(upstream: &str) -> Running {
@@ -185,7 +153,7 @@ async fn natively_in_front_of(upstream: &str) -> Running {
          Use the path and the body of a POST or PATCH of your service. Requests without an Idempotency-Key or an\n\
          x-account-id are refused; envoy/embedded.yaml has the rules."
     );
-    Running { envoys: Envoys::Own(vec![envoy]), invitation, _others: Box::new(()) }
+    Running::new(Envoys::Own(vec![envoy]), invitation, ())
 }
 
 async fn on_the_embedded_store() -> Option<Running> {
@@ -262,6 +230,23 @@ async fn on_redis_cluster() -> Option<Running> {
     conclude(story, Envoys::Own(envoys), invitation, cluster).await
 }
 
+async fn with_the_console() -> Option<Running> {
+    let (service, redis) = (Service::start(), Redis::start().await);
+    let clusters = [("payments", &[service.origin().addr()][..]), ("redis", &[redis.addr()])];
+    let envoys = vec![Envoy::shipped(shipped(console::CONFIGURATION, &clusters)).start().await];
+    let (mut story, envoy) = (introduce(service, &envoys), Proxy::from(&envoys[0]));
+    println!("Redis             {}\nconfiguration     {}", redis.addr(), console::CONFIGURATION);
+    let console = console::start(&redis, &envoy);
+    let case = console::tell(&mut story).await;
+    if is_once() {
+        case.resolve(&mut story, &console).await;
+    }
+    let invitation = case.invitation(&envoy, &console);
+    let mut running = conclude(story, Envoys::Own(envoys), invitation, redis).await?;
+    running.meanwhile = Box::pin(console::trickle(envoy, console));
+    Some(running)
+}
+
 fn introduce(service: Service, envoys: &[Envoy]) -> Story {
     for (via, envoy) in envoys.iter().enumerate() {
         println!("Envoy {}           http://{}", name(via), envoy.addr());
@@ -288,5 +273,5 @@ async fn conclude(
     store: impl std::any::Any,
 ) -> Option<Running> {
     let met = story.conclude().await;
-    met.then(|| Running { envoys, invitation, _others: Box::new((story.service, store)) })
+    met.then(|| Running::new(envoys, invitation, (story.service, store)))
 }

@@ -1,7 +1,6 @@
 //! The demo payments service. It knows nothing about idempotency: it executes and counts every request that reaches it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -10,8 +9,12 @@ use tokio::sync::watch;
 
 const USUAL_PORT: u16 = 8080;
 
+/// Each payment, with the id of its request.
+type Ledger = Mutex<Vec<(String, Value)>>;
+
 pub struct Service {
     origin: Origin,
+    ledger: Arc<Ledger>,
     /// While it is true, `/payments` executes and does not answer.
     held: watch::Sender<bool>,
 }
@@ -21,14 +24,14 @@ impl Service {
     pub fn start() -> Self {
         let port = if Port::is_free(USUAL_PORT) { Port::at(USUAL_PORT) } else { Port::new() };
         let origin = Origin::serve(port.listen());
-        let (held, payments) = (watch::Sender::new(false), Arc::new(AtomicUsize::new(0)));
-        let (hold, books) = (held.subscribe(), origin.clone());
+        let (held, ledger) = (watch::Sender::new(false), Arc::<Ledger>::default());
+        let (hold, books, payments) = (held.subscribe(), origin.clone(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, nth| {
             let (hold, books, payments) = (hold.clone(), books.clone(), Arc::clone(&payments));
             async move { answer(&seen, nth, hold, &books, &payments).await }
         });
         origin.on("/", behaviour);
-        Self { origin, held }
+        Self { origin, ledger, held }
     }
 
     /// The service that Envoy forwards to.
@@ -49,6 +52,10 @@ impl Service {
         self.origin.executions(|seen| seen.method == "POST")
     }
 
+    pub fn latest_payment(&self) -> Value {
+        self.ledger.lock().expect("the ledger").last().expect("a payment").1.clone()
+    }
+
     /// Makes `/payments` execute but withhold its responses until [`Service::let_go`].
     pub fn hold(&self) {
         self.held.send_replace(true);
@@ -64,16 +71,26 @@ async fn answer(
     nth: usize,
     mut hold: watch::Receiver<bool>,
     books: &Origin,
-    payments: &AtomicUsize,
+    payments: &Ledger,
 ) -> Reply {
     let (path, query) = seen.path.split_once('?').unwrap_or((&seen.path, ""));
     if (seen.method.as_str(), path) == ("GET", "/runs") {
         return reply(200, &report(books));
     }
+    if let ("GET", Some(request)) = (seen.method.as_str(), path.strip_prefix("/ledger/")) {
+        let ledger = payments.lock().expect("the ledger");
+        return match ledger.iter().find(|(id, _)| id == request) {
+            Some((_, payment)) => reply(200, payment),
+            None => reply(404, &json!({"error": "this request charged nothing"})),
+        };
+    }
     let pay = || {
-        let id = format!("pay-{}", payments.fetch_add(1, Ordering::Relaxed) + 1);
+        let mut ledger = payments.lock().expect("the ledger");
+        let id = format!("pay-{}", ledger.len() + 1);
         let sent: Value = serde_json::from_slice(&seen.body).unwrap_or_default();
-        reply(201, &json!({"id": id, "amount": sent["amount"]})).header("location", format!("/payments/{id}"))
+        let payment = json!({"id": id, "amount": sent["amount"]});
+        ledger.push((seen.header("x-request-id").unwrap_or_default().to_owned(), payment.clone()));
+        reply(201, &payment).header("location", format!("/payments/{id}"))
     };
     match path {
         "/payments" | "/detached/payments" => {
