@@ -8,6 +8,7 @@ mod envoy;
 pub mod envoy_binary;
 mod folder;
 mod hint;
+mod notes;
 mod plugin;
 mod printer;
 mod redis;

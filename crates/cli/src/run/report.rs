@@ -4,20 +4,18 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 
-use idempotency::config::{Config, Mode, OnAbandoned, RecordFormat, Rule, StoreConfig};
+use idempotency::config::Config;
 use idempotency_console::WriteAudit;
 use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
+use super::notes::{after_a_crash, after_a_disconnect, capacity, enforced, store};
 use super::printer::Printer;
 use super::{Setup, hint};
 use crate::address::Address;
 use crate::exit::{Exit, Failure};
 use crate::network;
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
-use crate::validate::{active, execution::timeout_of};
-
-const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
 pub struct Report {
     printer: Printer<Event>,
@@ -218,87 +216,4 @@ impl Report {
     fn problem(&self, name: &'static str, fields: Value, text: &str) {
         self.printer.print(Event { name, fields, text: text.to_owned(), is_problem: true });
     }
-}
-
-fn enforced(config: &Config) -> impl Iterator<Item = &Rule> {
-    active(config).filter(|rule| rule.mode == Mode::Enforce)
-}
-
-fn store(setup: &Setup<'_>) -> String {
-    match &setup.redis {
-        Some(redis) if redis.is_cluster => format!("records are in the Redis Cluster at {}", redis.address),
-        Some(redis) => format!("records are in Redis at {}", redis.address),
-        None => {
-            "records are in memory, so a retry after a restart runs again; --redis URL keeps them".to_owned()
-        }
-    }
-}
-
-/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
-const fn redis_record_bytes(format: RecordFormat) -> f64 {
-    match format {
-        RecordFormat::Hash => 2300.0,
-        RecordFormat::Compact => 1450.0,
-    }
-}
-
-/// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
-fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>) {
-    let sentence = |rate: f64, note: &str| format!("the store sustains {rate:.1} new keys per second {note}");
-    let (Some(redis), StoreConfig::Redis(store)) = (&setup.redis, &config.store) else {
-        let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
-        return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));
-    };
-    let Some(record_ttl) = active(config).map(|rule| rule.record_ttl).max() else { return (None, None) };
-    let rate_of = |records: f64| records / record_ttl.as_secs_f64();
-    let record_bytes = redis_record_bytes(store.format);
-    let limits = [
-        (
-            redis.max_bytes.map(|bytes| bytes as f64 / record_bytes),
-            "with responses of 1 KiB (maxmemory of Redis)",
-        ),
-        (
-            store.max_bytes.map(|bytes| bytes as f64 / 1024.0),
-            "with responses of 1 KiB (store.redis.max_bytes)",
-        ),
-        (store.max_records.map(f64::from), "(store.redis.max_records)"),
-    ];
-    let known = limits.into_iter().filter_map(|(records, note)| Some((rate_of(records?), note)));
-    if let Some((rate, note)) = known.min_by(|one, other| one.0.total_cmp(&other.0)) {
-        return (Some(rate), Some(sentence(rate, note)));
-    }
-    let rate = f64::from(crate::init::RATE);
-    let needed = rate / rate_of(GIBIBYTE / record_bytes);
-    let note = format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
-    (None, Some(sentence(rate, &note)))
-}
-
-fn after_a_crash(config: &Config) -> Option<String> {
-    let taking_over = enforced(config).filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
-    let mishap = match config.store {
-        StoreConfig::Redis(_) => "Envoy crashes during a request, or loses Redis for longer than lock_ttl",
-        StoreConfig::SharedData(_) => "Envoy crashes during a request",
-    };
-    let Some(lease) = taking_over.map(|rule| rule.lock_ttl).min() else {
-        let note =
-            format!("on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept");
-        return enforced(config).next().map(|_| note);
-    };
-    Some(format!(
-        "on_abandoned is takeover: if {mishap}, a retry after {} runs it again; with retain \
-         (--on-abandoned retain) it gets 424",
-        humantime::format_duration(lease)
-    ))
-}
-
-fn after_a_disconnect(config: &Config) -> Option<String> {
-    let inline: Vec<&str> =
-        enforced(config).filter(|rule| timeout_of(rule).is_none()).map(|rule| rule.name.as_str()).collect();
-    (!inline.is_empty()).then(|| {
-        format!(
-            "execution is inline ({}): a client that times out cancels its request, and only `execution: detached` gives its \
-             retry the response",
-            inline.join(", ")
-        )
-    })
 }
