@@ -45,6 +45,7 @@ pub async fn tell(story: &mut Story) -> Case {
     story.page.chapter("A handler charges the card and then fails");
     let request = pay("/payments/charge-then-fail", "order-3", 4900);
     story.play(0, &request, Executed(500), 1).await;
+    story.decided(&request).await;
     let refusal = story.play(0, &request, Refused(424, "failed", Some("status")), 1).await;
     Case { request, refusal, payment: story.service.latest_payment() }
 }

@@ -1,6 +1,6 @@
 //! `make run`: one Envoy with the embedded store, and each situation that the filter handles.
 
-use testkit::{PATIENCE, eventually, poll_until};
+use testkit::PATIENCE;
 
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
@@ -64,8 +64,7 @@ async fn clients_that_disconnect(story: &mut Story) {
     disconnect(story, &order, "order-7").await;
     story.play(0, &order, Refused(409, "in-flight", None), 1).await;
     story.service.let_go();
-    let decided = async || Some(story.envoys[0].ask(&order).await).filter(|answer| answer.status != 409);
-    let replay = poll_until(PATIENCE, "the response is stored", decided).await;
+    let replay = story.decided(&order).await;
     story.play(0, &order, Replayed(&replay), 1).await;
 }
 
@@ -73,7 +72,7 @@ async fn clients_that_disconnect(story: &mut Story) {
 pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
     let slow = pay("/payments/slow?ms=10000", key, amount);
     disconnect(story, &slow, key).await;
-    eventually("the filter notices", async || story.metric("retained.client_gone").await > 0).await;
+    story.decided(&slow).await;
     story.play(0, &slow, Refused(424, "failed", Some("client_gone")), 1).await;
 }
 

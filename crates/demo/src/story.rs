@@ -52,6 +52,12 @@ impl Story {
         response
     }
 
+    /// Retries a request unseen until its outcome is stored, and returns the first answer that is not 409.
+    pub async fn decided(&self, request: &Request) -> Response {
+        let decided = async || Some(self.envoys[0].ask(request).await).filter(|answer| answer.status != 409);
+        poll_until(PATIENCE, "the outcome is stored", decided).await
+    }
+
     /// Retries a request while it gets `refusal`, then expects it to execute.
     pub async fn play_after(
         &mut self,
