@@ -39,10 +39,16 @@ pub struct Answer {
 }
 
 impl Answer {
-    pub fn of(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
+    /// Fails if the rule replays nothing.
+    pub fn check_rule(rule: &Rule) -> Result<(), Error> {
         if rule.mode == Mode::Shadow {
             return Err(Error::refused("the rule is in shadow mode: its responses are never replayed"));
         }
+        Ok(())
+    }
+
+    pub fn of(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
+        Self::check_rule(rule)?;
         let Draft { labels, grpc_status, .. } = draft;
         let Response { status, headers, body, trailers } = draft.response(rule)?;
         let body = body.unwrap_or_default();

@@ -46,6 +46,8 @@ pub struct Args {
 
 impl Args {
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Failure> {
+        // This refusal has its own exit code, and comes before any mistake in the options.
+        Answer::check_rule(rule)?;
         if self.grpc_status.is_none() && rule.grpc_calls.is_some() && !self.plain_http {
             return Err(Failure::usage(format!(
                 "--status: rule {:?} protects gRPC calls, whose clients can't read an HTTP response. Use --grpc-status, or add \

@@ -73,6 +73,8 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
         resolve(&redis, &calls, &record, answer).expect(2, says);
     }
     resolve(&redis, &plain, &record, &["--grpc-status", "5"]).expect(2, "doesn't protect gRPC calls");
+    let shadow = Config::payments(json!({"grpc": "protect", "mode": "shadow"}));
+    resolve(&redis, &shadow, &record, &["--status", "201"]).expect(4, "shadow mode");
     assert_eq!(redis.record(&record), before);
 
     let http = ["--status", "201", "--plain-http", "--data", "paid", "--trailer", "X-Sum: 7"];
