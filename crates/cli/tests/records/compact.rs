@@ -53,8 +53,8 @@ fn a_listing_reads_only_heads_in_one_more_round_trip() {
     let stats = redis.command(&["INFO", "stats", "commandstats"]);
     let sent = stats.lines().find_map(|line| line.strip_prefix("total_net_output_bytes:")).unwrap();
     assert!(sent.parse::<usize>().unwrap() < 10 * HEAD_BYTES + 10_000, "{sent}");
-    // Each round trip for records ends with TIME.
-    assert!(stats.contains("cmdstat_time:calls=2,") && !stats.contains("cmdstat_eval"), "{stats}");
+    // Each round trip begins and ends with TIME: one for the keys, and one for each form.
+    assert!(stats.contains("cmdstat_time:calls=6,") && !stats.contains("cmdstat_eval"), "{stats}");
 }
 
 #[test]
