@@ -71,7 +71,7 @@ impl From<idempotency_records::Error> for Failure {
     fn from(error: idempotency_records::Error) -> Self {
         let exit = match error.kind {
             ErrorKind::Invalid => Exit::Usage,
-            ErrorKind::Store => Exit::StoreUnreachable,
+            ErrorKind::Store | ErrorKind::Denied => Exit::StoreUnreachable,
             ErrorKind::Refused => Exit::Refused,
             ErrorKind::Changed => Exit::Changed,
         };

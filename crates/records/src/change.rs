@@ -12,17 +12,17 @@ use redis::Value;
 
 use crate::answer::Answer;
 use crate::record::{DENIED, Found, State};
-use crate::session::{Node, describe};
+use crate::session::{Node, describe, lacks_right};
 use crate::time::{millis, span};
-use crate::{Error, fetch, seal};
+use crate::{Error, ErrorKind, fetch, seal};
 
 const FENCE: &str = include_str!("scripts/fence.lua");
 const FORGET: &str = include_str!("scripts/forget.lua");
 const RESOLVE: &str = include_str!("scripts/resolve.lua");
 
 const COMPACT_RIGHTS: &str = "to change a compact record, the user needs the rights +getrange +strlen +set";
-/// How versions of Redis say that an ACL refused a script's command.
-const DENIALS: [&str; 2] = ["can't run this command", "no permissions"];
+/// The end of the message about a script that has failed.
+pub const UNCONFIRMED: &str = "; the change may have been made: inspect the record again";
 
 #[derive(Clone, Copy)]
 pub enum Change<'a> {
@@ -121,9 +121,9 @@ pub fn apply(
     }
     let is_compact = found.form == RecordFormat::Compact;
     let answer: Value = node.query(&command).map_err(|failure| {
-        let is_denied = DENIALS.iter().any(|words| failure.message.contains(words));
+        let is_denied = lacks_right(&failure.message);
         let rights = if is_compact && is_denied { format!("; {COMPACT_RIGHTS}") } else { String::new() };
-        let message = format!("{failure}{rights}; the change may have been made: inspect the record again");
+        let message = format!("{failure}{rights}{UNCONFIRMED}");
         Error { message, ..failure }
     })?;
     let why = match word(&answer) {
@@ -138,10 +138,8 @@ pub fn apply(
         }
         // A script calls a record unreadable if it may not read it, too.
         Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
-            return Err(Error::store(format!(
-                "Redis at {}: {COMPACT_RIGHTS}. Nothing was changed",
-                node.name()
-            )));
+            let message = format!("Redis at {}: {COMPACT_RIGHTS}. Nothing was changed", node.name());
+            return Err(Error { kind: ErrorKind::Denied, message });
         }
         Some(b"unreadable") => "the record is unreadable",
         Some(_) | None => return Err(Error::store(format!("{}: {}", node.name(), describe(&answer)))),

@@ -12,8 +12,10 @@ pub struct Error {
 pub enum ErrorKind {
     /// The operator has given something wrong.
     Invalid,
-    /// Redis can't be reached, or refuses a command.
+    /// Redis can't be reached, or has failed.
     Store,
+    /// Redis has turned a command down, so it won't execute it later.
+    Denied,
     /// The change would be unsafe.
     Refused,
     /// The record has changed since it was shown.

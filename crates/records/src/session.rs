@@ -209,6 +209,11 @@ impl Node {
     }
 }
 
+/// Whether a message has the words in which a version of Redis says that an ACL refused a command.
+pub(crate) fn lacks_right(message: &str) -> bool {
+    ["can't run this command", "no permissions"].iter().any(|words| message.contains(words))
+}
+
 /// Whether Redis redirected the command to another server.
 pub fn has_moved(error: &RedisError) -> bool {
     matches!(error.kind(), ErrorKind::Server(ServerErrorKind::Moved | ServerErrorKind::Ask))
@@ -251,7 +256,9 @@ impl Peer {
         }
         () => said,
     };
-        Error::store(format!("Redis at {}: {what}", self.name))
+        let is_denied = matches!(code, "READONLY" | "OOM") || lacks_right(&what);
+        let kind = if is_denied { crate::ErrorKind::Denied } else { crate::ErrorKind::Store };
+        Error { kind, message: format!("Redis at {}: {what}", self.name) }
     }
 }
 

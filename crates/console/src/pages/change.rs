@@ -4,9 +4,10 @@ use askama::Template;
 use axum::http::StatusCode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
-use idempotency_records::change::{self, Change, Signature};
+use idempotency_records::change::{self, Change, Signature, UNCONFIRMED};
 use idempotency_records::record::Found;
-use idempotency_records::{Error, ErrorKind, seal};
+use idempotency_records::session::Node;
+use idempotency_records::{Error, ErrorKind, fetch, seal};
 
 use super::form::{self, Fields};
 use super::record::Subject;
@@ -65,9 +66,9 @@ pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
 
 pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
     let mut subject = Subject::read(console, digits)?;
-    let applied = Plan::of(&subject, fields).and_then(|plan| plan.apply(&mut subject));
+    let applied = Plan::of(&subject, fields).map_err(Notice::from).and_then(|plan| plan.apply(&mut subject));
     let is_applied = applied.is_ok();
-    let notice = applied.unwrap_or_else(Notice::from);
+    let (Ok(notice) | Err(notice)) = applied;
     // What has become of the change matters more than that Redis has failed since.
     let Ok(after) = Subject::read(console, digits) else { return Err(notice) };
     let blank = Fields::signed_by(&fields.by);
@@ -91,7 +92,9 @@ impl<'a> Plan<'a> {
                 let rule = rule.ok_or_else(|| {
                     Error::invalid("Rule: choose the one that says what is kept, and how long")
                 })?;
-                Action::Resolve(Box::new((fields.answer(rule)?, seal::keys(config.protect.as_ref())?)))
+                let keys =
+                    seal::keys(config.protect.as_ref()).map_err(|error| Error::refused(error.message))?;
+                Action::Resolve(Box::new((fields.answer(rule)?, keys)))
             }
             "release" => Action::Release,
             "forget" => Action::Forget,
@@ -110,17 +113,28 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Error> {
+    fn is_intact(&self, node: &mut Node) -> bool {
+        let now = fetch::read_one(node, &self.found.redis_key).ok().flatten();
+        now.is_some_and(|now| form::seen(&now) == form::seen(&self.found))
+    }
+
+    fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Notice> {
         let (console, change) = (subject.console, self.change());
-        let applied = change::apply(
-            subject.session.node_of(&self.found.redis_key)?,
-            &self.found,
-            &change,
-            self.signature,
-        );
-        // Only a change that Redis has not confirmed may have been made all the same.
-        if let Some(refusal) = applied.as_ref().err().filter(|error| error.kind != ErrorKind::Store) {
-            return Err(refusal.clone());
+        let node = subject.session.node_of(&self.found.redis_key)?;
+        let applied = change::apply(node, &self.found, &change, self.signature);
+        if let Err(error) = &applied {
+            match error.kind {
+                ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed => {
+                    return Err(error.clone().into());
+                }
+                // A script can be stopped after its first write.
+                ErrorKind::Denied if self.is_intact(node) => {
+                    let text = error.message.replace(UNCONFIRMED, ". Nothing was changed");
+                    return Err(Notice::new(StatusCode::FORBIDDEN, "Redis doesn't allow this change", text));
+                }
+                // It may have been made, so it gets its line.
+                ErrorKind::Denied | ErrorKind::Store => {}
+            }
         }
         let line = audit::line(&change, &self.found, self.signature, applied.is_ok());
         let written = (console.audit)(&line);

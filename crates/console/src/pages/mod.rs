@@ -102,7 +102,9 @@ impl From<Error> for Notice {
     fn from(Error { kind, message }: Error) -> Self {
         match kind {
             ErrorKind::Invalid => Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message),
-            ErrorKind::Store => Self::new(StatusCode::SERVICE_UNAVAILABLE, "Redis is not available", message),
+            ErrorKind::Store | ErrorKind::Denied => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "Redis is not available", message)
+            }
             ErrorKind::Refused => Self::new(StatusCode::CONFLICT, "This change is not possible", message),
             ErrorKind::Changed => {
                 let text = "Your change was not made. This is the record as it is now.";
