@@ -20,7 +20,7 @@ fn field<'a>(response: &StoredResponse<'a>, wanted: &str) -> Option<&'a [u8]> {
     fields.find(|(name, _)| *name == wanted.as_bytes()).map(|(_, value)| *value)
 }
 
-fn grpc_status(response: &StoredResponse<'_>) -> Option<Status> {
+pub fn grpc_status(response: &StoredResponse<'_>) -> Option<Status> {
     Status::read(|name| field(response, name))
 }
 

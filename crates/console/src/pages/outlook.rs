@@ -6,7 +6,7 @@ use idempotency::response::refusal::Problem;
 use idempotency_records::record::{Found, State};
 use idempotency_records::time::millis;
 
-use super::response::Stored;
+use super::response::{Open, Stored};
 use super::words::{cause, duration, time};
 
 /// An entry of a record's time line.
@@ -76,13 +76,19 @@ pub fn time_line(found: &Found) -> Vec<Event> {
 pub fn next_retry(found: &Found, response: Option<&Stored>, rule: Option<&Rule>) -> String {
     let refusal = |problem: Problem, default: u16| {
         let status = rule.map_or(default, |rule| problem.status(&rule.refusals.statuses));
-        format!("It gets {status} {}, and does not run.", problem.kind())
+        let may_be_call = rule.is_some_and(|rule| rule.grpc_calls.is_some());
+        let call =
+            if may_be_call { format!(" (a gRPC call: {})", problem.grpc_code()) } else { String::new() };
+        format!("It gets {status} {}{call}, and does not run.", problem.kind())
     };
     let in_flight = || match rule.filter(|rule| rule.in_flight == InFlight::Wait) {
         Some(rule) => format!("It waits for the response for up to {}.", duration(&rule.wait_timeout)),
         None => refusal(Problem::InFlight { retry_after: 0 }, 409),
     };
-    let replay = |status| format!("It gets the stored response with status {status}, and does not run.");
+    let replay = |open: &Open| match &open.grpc_status {
+        Some(status) => format!("It gets the stored response with gRPC status {status}, and does not run."),
+        None => format!("It gets the stored response with status {}, and does not run.", open.status),
+    };
     match (&found.state, response) {
         _ if rule.is_some_and(|rule| rule.mode != Mode::Enforce) => {
             "It runs, because its rule is not enforced.".to_owned()
@@ -92,11 +98,15 @@ pub fn next_retry(found: &Found, response: Option<&Stored>, rule: Option<&Rule>)
             refusal(Problem::Abandoned, 424)
         }
         (State::Abandoned { .. }, _) => {
-            format!("It runs again, as attempt {}.", found.attempt.saturating_add(1))
+            // In a cluster, or after an outage, the owner first gets a grace.
+            let attempt = found.attempt.saturating_add(1);
+            format!(
+                "It runs again, as attempt {attempt}. For a few seconds, it may first be treated as a duplicate."
+            )
         }
         (State::Failed { reason }, _) => refusal(Problem::Failed { reason: *reason }, 424),
         (State::Completed, _) if found.response_pending.is_some() => in_flight(),
-        (State::Completed, Some(Stored::Open(open))) if open.body.is_some() => replay(open.status),
+        (State::Completed, Some(Stored::Open(open))) if open.body.is_some() => replay(open),
         (State::Completed, Some(Stored::Open(open))) => refusal(
             Problem::ResponseNotKept { status: open.status, headers: Vec::new(), end: ClaimEnd::Complete },
             409,

@@ -2,6 +2,7 @@
 
 use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
+use idempotency_records::grpc::Status;
 use idempotency_records::show_response::{self, text};
 
 /// The most characters of a body that a page shows.
@@ -15,6 +16,7 @@ pub enum Stored {
 
 pub struct Open {
     pub status: u16,
+    pub grpc_status: Option<Status>,
     /// Each with its label, which is empty if it continues the previous line.
     pub lines: Vec<(&'static str, String)>,
     /// `None` if it was not kept.
@@ -36,6 +38,7 @@ impl Stored {
         let whole = show_response::body(&response);
         let body: Option<String> =
             whole.as_ref().map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
-        Self::Open(Open { status, lines: show_response::lines(&response), is_cut: body != whole, body })
+        let (grpc_status, lines) = (show_response::grpc_status(&response), show_response::lines(&response));
+        Self::Open(Open { status, grpc_status, lines, is_cut: body != whole, body })
     }
 }
