@@ -103,14 +103,11 @@ impl Fields {
 
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Error> {
         let grpc_status = self.grpc_status(rule)?;
-        let status = match grpc_status {
-            Some(_) => 200,
-            None => self
-                .status
-                .trim()
-                .parse()
-                .map_err(|_| Error::invalid("Status: expected a number, such as 201"))?,
-        };
+        let (status, body) = (self.status(grpc_status)?, self.body(grpc_status)?);
+        // Retries would get `response-not-kept`.
+        if grpc_status.is_none() && body.is_empty() && !self.trailers.trim().is_empty() {
+            return Err(Error::invalid("Trailers: Envoy can't send them without a body"));
+        }
         let lines = |text: &str| {
             text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect::<Vec<_>>()
         };
@@ -120,7 +117,7 @@ impl Fields {
             grpc_message: Some(self.grpc_message.as_str()).filter(|text| !text.is_empty()),
             headers: &lines(&self.headers),
             trailers: &lines(&self.trailers),
-            body: Some(self.body()?).filter(|body| !body.is_empty() || grpc_status == Some(Code::Ok)),
+            body: Some(body).filter(|body| !body.is_empty() || grpc_status == Some(Code::Ok)),
             labels: LABELS,
         };
         Answer::of(draft, rule)
@@ -134,12 +131,29 @@ impl Fields {
         grpc_answer::parse_code(&self.kind).map(Some).map_err(|_| Error::invalid(advice))
     }
 
-    fn body(&self) -> Result<Vec<u8>, Error> {
-        if self.base64.is_empty() {
-            // A browser sends each line break as CR LF.
-            return Ok(self.body.replace("\r\n", "\n").into_bytes());
+    fn status(&self, grpc_status: Option<Code>) -> Result<u16, Error> {
+        match (grpc_status, self.status.trim()) {
+            (Some(_), "" | "200") => Ok(200),
+            (Some(_), _) => Err(Error::invalid("Status: only plain HTTP has one")),
+            (None, _) if !self.grpc_message.is_empty() => {
+                Err(Error::invalid("gRPC message: plain HTTP has none"))
+            }
+            (None, status) => {
+                status.parse().map_err(|_| Error::invalid("Status: expected a number, such as 201"))
+            }
         }
-        let digits: String = self.body.split_whitespace().collect();
-        STANDARD.decode(digits).map_err(|_| Error::invalid("Body: expected base64"))
+    }
+
+    fn body(&self, grpc_status: Option<Code>) -> Result<Vec<u8>, Error> {
+        let decoded = STANDARD.decode(self.body.split_whitespace().collect::<String>());
+        if !self.base64.is_empty() {
+            return decoded.map_err(|_| Error::invalid("Body: expected base64"));
+        }
+        // Some texts in base64 also pass for protobuf, and would be replayed as they are.
+        if grpc_status == Some(Code::Ok) && decoded.is_ok_and(|message| !message.is_empty()) {
+            return Err(Error::invalid("Body: this looks like base64, so tick the box below it"));
+        }
+        // A browser sends each line break as CR LF.
+        Ok(self.body.replace("\r\n", "\n").into_bytes())
     }
 }
