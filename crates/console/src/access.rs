@@ -50,6 +50,11 @@ impl Token {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// A space comes from pasting the token into the form, or from a `+` of the token in a typed address.
+    fn is_meant_by(&self, given: &str) -> bool {
+        is_same_secret(given.trim(), &self.0) || is_same_secret(given.replace(' ', "+"), &self.0)
+    }
 }
 
 /// What a request must show.
@@ -117,7 +122,7 @@ impl Access {
             );
         }
         match Query::try_from_uri(request.uri()).ok().map(|Query(SignIn { token })| token) {
-            Some(token) if is_same_secret(token.trim(), self.token.as_str()) => Some(self.sign_in(request)),
+            Some(token) if self.token.is_meant_by(&token) => Some(self.sign_in(request)),
             Some(_) => Some(ask_for_token(true)),
             None => (!self.has_cookie(headers)).then(|| ask_for_token(false)),
         }
