@@ -87,6 +87,11 @@ impl Bound {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let is_pipe =
+        |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
+    if args.config.as_deref().is_some_and(is_pipe) {
+        return Err(Failure::usage("--config: each page reads it again, so name a regular file"));
+    }
     let load = args.config.clone().map(|file| {
         let filter = args.filter.clone();
         move || load(&file, filter.as_deref())
