@@ -10,6 +10,7 @@
 )]
 
 mod configuration;
+mod console;
 mod install;
 mod records;
 mod run;

@@ -9,5 +9,5 @@ mod grpc;
 mod inspect;
 mod list;
 mod races;
-mod seal;
-mod ways;
+pub mod seal;
+pub mod ways;

@@ -107,7 +107,7 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
 }
 
 /// Three primaries and no replica.
-fn cluster() -> Vec<RedisServer> {
+pub fn cluster() -> Vec<RedisServer> {
     let buses: Vec<Port> = (0..3).map(|_| Port::new()).collect();
     let node = |bus: &Port| {
         let options = "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-require-full-coverage no";

@@ -1,0 +1,43 @@
+//! The console doesn't start with a wrong argument, and names it.
+
+use serde_json::json;
+use testkit::RedisServer;
+
+use crate::records::command::{Config, run, run_with};
+
+#[test]
+fn a_wrong_argument_is_named() {
+    let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
+    let (url, taken, file) = (redis.url(), redis.addr().to_string(), config.file());
+    let embedded = config.put("embedded.json", testkit::default_plugin().to_string().as_bytes());
+    let (broken, missing) = (config.put("broken.json", b"{\"rules\": 1}"), format!("{file}.d/missing"));
+    let (short, words) =
+        (config.put("short", b"s3cret-s3cret-s\n"), config.put("words", b"s3cret s3cret s3cret"));
+    for (arguments, says) in [
+        (&["--token-file", &short][..], "at least 16"),
+        (&["--token-file", &words], "one word"),
+        (&["--token-file", &missing], "missing"),
+        (&["--listen", "127.0.0.1:99999"], "expected HOST:PORT"),
+        (&["--listen", &taken], "--listen"),
+        (&["--config", &missing], "missing"),
+        (&["--config", &broken], "rules"),
+        (&["--config", &embedded], "shared_data"),
+        (&["--config", &file, "--key-prefix", "a:"], "cannot be used with"),
+        (&["--filter", "a"], "--config"),
+        (&["--admin", &format!("https://{taken}")], "expected http://HOST:PORT"),
+        (&["--trace-url", "javascript:{trace_id}"], "expected http:// or https://"),
+        (&["--allow-host", "console.internal:8080"], "without a port"),
+        (&["--audit-log", &missing], "--audit-log"),
+        (&["--timeout", "0s"], "--timeout"),
+    ] {
+        let ended = run(&[&["console", "--redis", &url], arguments].concat()).expect(2, says);
+        assert!(!ended.err.contains("s3cret"), "{ended:?}");
+    }
+    run(&["console"]).expect(2, "--redis");
+
+    // Each page reads the configuration again, which a pipe can't serve. The port is taken, so the console ends in any case.
+    for pipe in ["-", "/dev/stdin"] {
+        let arguments = ["console", "--redis", &url, "--listen", &taken, "--config", pipe];
+        run_with(&arguments, &std::fs::read(&file).unwrap(), |_| {}).expect(2, "name a regular file");
+    }
+}

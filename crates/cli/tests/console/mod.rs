@@ -1,0 +1,10 @@
+//! `idempotency console` over HTTP: the real command against a real Redis, without a browser.
+
+mod access;
+mod arguments;
+mod changes;
+mod envoy;
+mod lists;
+mod on_call;
+mod record;
+mod stores;
