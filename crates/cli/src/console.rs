@@ -14,9 +14,9 @@ use url::Url;
 
 use crate::exit::{Exit, Failure};
 use crate::manifest::{self, limits};
+use crate::network::{self, parse_local};
 use crate::output::{Output, STRONG};
 use crate::records::session;
-use crate::run::network::{self, parse_local};
 
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 
