@@ -40,14 +40,15 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         let body = "\n{\n  \"card\": \"4111 ü\"\n}";
         let fields = [("headers", "X-Card: 4111\n\nset-cookie: a=4111"), ("body", body), ("by", " ann ")];
         let form = operator.form(&failed, &RESOLVE).await.with(&fields);
-        let preview = operator.submit(&form).await.expect(200, "x-card: 4111");
+        let preview = operator.submit(&form).await.expect(200, "x-card: 4111").expect(200, "For 1 day,");
         assert!(preview.part("left-out").ends_with("set-cookie"));
         let back = operator.submit(&preview.form().to("edit")).await.form();
         assert_eq!(back.fields["body"].replace("\r\n", "\n"), body);
         operator.preview(&failed, &RELEASE).await;
         assert_eq!((redis.record(&failed), operator.audited("done")), (before, vec![]));
 
-        operator.submit(&preview.form()).await.expect(200, "Resolved by ann").expect(200, "ticket 7");
+        let page = operator.submit(&preview.form()).await.expect(200, "ticket 7");
+        page.expect(200, "Outcome unknown The service responded with an error. Resolved by ann");
         let stored = inspect(&redis, &failed);
         assert_eq!(
             stored["response"]["headers"],

@@ -1,6 +1,7 @@
 //! Compares the pages with what a real Envoy does, and counts the executions after each change.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use idempotency::http::grpc::Code;
@@ -215,6 +216,8 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
 
 async fn wait_for_chart(operator: &OnCall, has: &str) {
     eventually(has, async || {
+        // Samples are seconds apart, and each page takes CPU time.
+        tokio::time::sleep(Duration::from_millis(100)).await;
         let page = operator.get("/?poll").await;
         page.html.contains(has) || page.part("traffic").contains(has)
     })

@@ -1,6 +1,7 @@
 //! What has happened to a record, and what its next retry will get.
 
 use idempotency::config::{InFlight, Mode, OnAbandoned, Rule};
+use idempotency::record::Reason;
 use idempotency::response::outcome::ClaimEnd;
 use idempotency::response::refusal::Problem;
 use idempotency_records::record::{Found, State};
@@ -8,6 +9,8 @@ use idempotency_records::time::millis;
 
 use super::response::{Open, Stored};
 use super::words::{cause, duration, time};
+
+const ABANDONED: &str = "The lease ended without an outcome.";
 
 /// An entry of a record's time line.
 pub struct Event {
@@ -41,8 +44,8 @@ pub fn time_line(found: &Found) -> Vec<Event> {
             ]
         }
         (State::Abandoned { since }, _) => {
-            let text = "The lease ended without an outcome. The request may have taken effect.";
-            vec![claimed(), event(Some(now.saturating_sub(millis(*since))), "Abandoned", text)]
+            let text = format!("{ABANDONED} The request may have taken effect.");
+            vec![claimed(), event(Some(now.saturating_sub(millis(*since))), "Abandoned", &text)]
         }
         (State::Failed { reason }, _) => {
             vec![
@@ -56,7 +59,7 @@ pub fn time_line(found: &Found) -> Vec<Event> {
             let resolution = event(Some(resolved.at_ms), &format!("Resolved by {by}"), &resolved.note);
             vec![
                 claimed(),
-                event(None, "Outcome unknown", &resolved.from),
+                event(None, "Outcome unknown", &before_resolution(&resolved.from)),
                 Event { is_ahead: false, ..resolution },
             ]
         }
@@ -70,6 +73,16 @@ pub fn time_line(found: &Found) -> Vec<Event> {
     };
     events.extend(found.expires_in.map(expiry));
     events
+}
+
+/// `from` has the words of a state.
+fn before_resolution(from: &str) -> String {
+    let is_meant = |reason: &Reason| State::Failed { reason: *reason }.words() == from;
+    match Reason::ALL.into_iter().find(is_meant) {
+        Some(reason) => cause(reason).to_owned(),
+        None if from == "abandoned" => ABANDONED.to_owned(),
+        None => format!("Its state was: {from}."),
+    }
 }
 
 /// Without its rule, this assumes the default settings.

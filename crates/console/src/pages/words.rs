@@ -38,9 +38,14 @@ pub fn time(at_ms: &u64) -> String {
     format!("{} UTC", exact.split('.').next().unwrap_or_default())
 }
 
-/// The two largest units of a duration.
+/// The two largest units of a duration, such as `2 days 3h`.
 pub fn duration(duration: &Duration) -> String {
-    span(*duration).split(' ').take(2).collect::<Vec<_>>().join(" ")
+    let spaced = |part: &str| {
+        ["day", "month", "year"]
+            .iter()
+            .fold(part.to_owned(), |part, unit| part.replace(unit, &format!(" {unit}")))
+    };
+    span(*duration).split(' ').take(2).map(spaced).collect::<Vec<_>>().join(" ")
 }
 
 /// With a comma between thousands.
