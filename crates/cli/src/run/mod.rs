@@ -34,7 +34,7 @@ use crate::address::Address;
 use crate::exit::{Exit, Failure};
 use crate::init::{self, Scope, Size};
 use crate::manifest::File;
-pub(crate) use crate::network;
+use crate::network;
 use crate::output::Output;
 
 /// Protect a service: start Envoy with the filter in front of it.
