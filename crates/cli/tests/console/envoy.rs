@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::*;
 
 use super::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
-use crate::records::command::Config;
+use crate::records::command::{Config, run};
 
 /// The longest timeout with the shortest grace before a takeover.
 const PACE: Pace = Pace { timeout: "3s", op_timeout: "1.2s" };
@@ -151,6 +151,13 @@ impl Site<'_> {
         self.operator.change(&paid.record, &FORGET).await.expect(200, "Removed");
         self.retry(&paid, 200, 2).await;
 
+        // Unlike the form, the command takes trailers without a body.
+        let bare = self.pay("usual", Reply::status(500)).await;
+        let (url, config) = (self.redis.url(), Config::whole(plugin("hash")));
+        let resolve = ["resolve", "--yes", "--redis", &url, "--config", &config.file(), &bare.record];
+        run(&[&resolve[..], &["--status", "201", "--trailer", "x-sum: 7"]].concat()).expect(0, "Resolved");
+        self.retry(&bare, 409, 1).await;
+
         let unpaid = self.pay("usual", Reply::status(500)).await;
         self.operator.change(&unpaid.record, &RELEASE).await.expect(200, "Released");
         assert!(self.retry(&unpaid, 200, 2).await.ran());
@@ -206,10 +213,10 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
         assert_eq!(site.send(&Request::post("/usual")).await.status, 400);
     }))
     .await;
-    assert_eq!(origin.executions(|_| true), listeners.len() + 44);
+    assert_eq!(origin.executions(|_| true), listeners.len() + 46);
     // The conflicts vary with the retries that have met the grace.
-    let refusals = 34 + envoy.metric("conflicts").await;
-    wait_for_chart(operator, &format!("executions: 44 replays: 18 refusals: {refusals}")).await;
+    let refusals = 36 + envoy.metric("conflicts").await;
+    wait_for_chart(operator, &format!("executions: 46 replays: 18 refusals: {refusals}")).await;
     envoy.kill9();
     wait_for_chart(&OnCall::start(&redis.url(), &arguments).await, "No figures from Envoy's admin").await;
 }

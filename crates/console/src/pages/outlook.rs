@@ -119,7 +119,7 @@ pub fn next_retry(found: &Found, response: Option<&Stored>, rule: Option<&Rule>)
         }
         (State::Failed { reason }, _) => refusal(Problem::Failed { reason: *reason }, 424),
         (State::Completed, _) if found.response_pending.is_some() => in_flight(),
-        (State::Completed, Some(Stored::Open(open))) if open.body.is_some() => replay(open),
+        (State::Completed, Some(Stored::Open(open))) if open.is_replayed => replay(open),
         (State::Completed, Some(Stored::Open(open))) => refusal(
             Problem::ResponseNotKept { status: open.status, headers: Vec::new(), end: ClaimEnd::Complete },
             409,

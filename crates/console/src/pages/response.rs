@@ -22,6 +22,7 @@ pub struct Open {
     /// `None` if it was not kept.
     pub body: Option<String>,
     pub is_cut: bool,
+    pub is_replayed: bool,
 }
 
 impl Stored {
@@ -39,6 +40,10 @@ impl Stored {
         let body: Option<String> =
             whole.as_ref().map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
         let (grpc_status, lines) = (show_response::grpc_status(&response), show_response::lines(&response));
-        Self::Open(Open { status, grpc_status, lines, is_cut: body != whole, body })
+        // Only gRPC can do without a body in front of its trailers.
+        let is_replayed = response
+            .body
+            .is_some_and(|body| !body.is_empty() || response.trailers.is_empty() || grpc_status.is_some());
+        Self::Open(Open { status, grpc_status, lines, is_replayed, is_cut: body != whole, body })
     }
 }
