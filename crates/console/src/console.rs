@@ -8,15 +8,13 @@ use idempotency_records::session::Store;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::survey::Surveys;
-use crate::traffic::Traffic;
+use crate::traffic::{ReadStats, Traffic};
 
 /// Stands for a record's trace id in [`Options::trace_url`].
 pub const TRACE_ID: &str = "{trace_id}";
 
 /// Returns the filter's configuration as it is now, or a message for the operator.
 pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
-/// Returns the text of Envoy's `/stats`, or a message for the operator.
-pub type ReadStats = Box<dyn Fn() -> Result<String, String> + Send>;
 /// Writes the line about one change.
 pub type WriteAudit = Box<dyn Fn(&serde_json::Value) -> io::Result<()> + Send + Sync>;
 

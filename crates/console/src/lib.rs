@@ -21,7 +21,8 @@ use axum::middleware::from_fn_with_state;
 
 pub use self::access::{Access, Token};
 use self::console::Console;
-pub use self::console::{LoadConfig, Options, ReadStats, TRACE_ID, WriteAudit};
+pub use self::console::{LoadConfig, Options, TRACE_ID, WriteAudit};
+pub use self::traffic::ReadStats;
 
 /// The most pages that wait for Redis at the same time.
 const MAX_PAGES: usize = 16;

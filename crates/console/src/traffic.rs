@@ -6,7 +6,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::clock;
-use crate::console::ReadStats;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time that the chart shows grows from the first to the second.
@@ -34,6 +33,9 @@ const LINES: [(&str, &[&str]); 3] = [
         ],
     ),
 ];
+
+/// Returns the text of Envoy's `/stats`, or a message for the operator.
+pub type ReadStats = Box<dyn Fn() -> Result<String, String> + Send>;
 
 type Counts = [u64; LINES.len()];
 
