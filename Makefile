@@ -84,6 +84,11 @@ run-redis: setup setup-redis build-demo $(MODULE) ## run the demo with two Envoy
 run-cluster: setup setup-redis build-demo $(MODULE) ## run the demo on a Redis Cluster of six nodes, and kill one of them; ONCE=1
 	@$(DEMO) cluster
 
+.PHONY: console
+console: setup setup-redis build-demo $(MODULE) ## show the console on the demo's data, with a failed charge to resolve; ONCE=1
+	@cargo build $(DEMO_BUILD) --bin idempotency
+	@$(DEMO) console
+
 .PHONY: check-config
 check-config: ## check a plugin configuration, or a whole Envoy file: make check-config FILE.json
 	@[ -n "$$FILE" ] || { echo 'usage: make check-config FILE.json (or FILE="a path with spaces.json")' >&2; exit 2; }
@@ -355,10 +360,10 @@ validate: setup build
 planted:
 	@tests/planted-bugs.sh
 
-# Run the demo once, with the dependencies that the tests have built.
+# Run the demo and its console once, with the dependencies that the tests have built.
 .PHONY: story
 story:
-	@$(MAKE) run ONCE=1 DEMO_BUILD='$(TEST_BUILD)' DEMO_FOLDER=debug
+	@$(MAKE) run console ONCE=1 DEMO_BUILD='$(TEST_BUILD)' DEMO_FOLDER=debug
 
 # Check the dashboard's queries. Grafana draws observability/dashboard.json.
 .PHONY: dashboard-image
