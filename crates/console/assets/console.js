@@ -1,4 +1,4 @@
-// Fills a page in while its survey runs, and keeps the chart current.
+// Fills a page in while its survey runs, keeps the chart current, and sends a change only once.
 'use strict';
 
 const WHILE_BUSY_MS = 300;
@@ -18,7 +18,9 @@ async function refresh() {
   const html = await fetch(address).then((response) => response.text()).catch(() => '');
   const parts = new DOMParser().parseFromString(html, 'text/html').querySelectorAll('[data-live]');
   if (parts.length === 0) {
-    document.getElementById('survey').textContent = 'The console no longer answers. Reload the page.';
+    const notice = Object.assign(document.createElement('p'), { className: 'notice bad', role: 'alert' });
+    notice.textContent = 'The console no longer answers, so this page is out of date. Reload it.';
+    document.getElementById('survey').replaceChildren(notice);
     return;
   }
   const focused = document.activeElement?.id;
@@ -33,5 +35,12 @@ async function refresh() {
   }
   planRefresh();
 }
+
+// The second click of a double click would be told that the record has changed meanwhile, and that its change was not made.
+document.getElementById('confirm')?.addEventListener('click', (event) => {
+  if (event.detail > 1) {
+    event.preventDefault();
+  }
+});
 
 planRefresh();
