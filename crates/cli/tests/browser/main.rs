@@ -1,0 +1,18 @@
+//! The console in Chromium, as an operator uses it. Screenshots go to `target/screenshots/`.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    missing_docs
+)]
+
+mod browser;
+mod chromium;
+mod hostile;
+mod looks;
+mod overview;
+mod resolving;
+mod shop;

@@ -1,0 +1,158 @@
+//! The overview, which changes while an operator uses it.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use testkit::*;
+use tokio::io::{AsyncReadExt as _, copy};
+use tokio::net::TcpStream;
+
+use crate::browser::Browser;
+use crate::looks;
+use crate::shop::{Shop, charge, redis_key};
+
+/// Copies a record `ARGV[1]` times.
+const COPY: &str = "
+    local record = redis.call('DUMP', KEYS[1])
+    for number = 1, tonumber(ARGV[1]) do
+        local digits = redis.sha1hex(KEYS[1] .. number)
+        redis.call('RESTORE', 'idem:' .. digits .. digits:sub(1, 24), 0, record)
+    end";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
+    let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
+    let running = have_incidents(&shop).await;
+    the_chart_follows_the_traffic(&shop, &browser).await;
+    running.barrier.open();
+    assert_eq!(running.pending.finish().await.unwrap().status, 200);
+    many_records_fill_in_without_a_reload(&shop, &browser).await;
+}
+
+/// Leaves five failed records and an abandoned one of the last hours, and a request that runs.
+async fn have_incidents(shop: &Shop) -> Running {
+    let redis = shop.redis.blocking();
+    let paths = ["payments/slow", "payments/reset", "orders/declined", "payments/slow", "refunds/declined"];
+    let ages_in_seconds = [95, 412, 1_310, 2_875, 8_040, 11_520];
+    for (path, age) in paths.into_iter().chain(["orders/reset"]).zip(ages_in_seconds) {
+        let key = redis_key(&shop.fail(charge(&format!("/{path}"))).await.digits);
+        let created = redis.field(&key, "created").parse::<u64>().unwrap() - age * 1000;
+        redis.set_fields(&key, &[("created", &created.to_string())]);
+        if path == "orders/reset" {
+            redis.set_fields(
+                &key,
+                &[("state", "in_flight"), ("lease_until", &(created + 60_000).to_string())],
+            );
+        }
+    }
+    Running::start(&shop.envoy, &shop.service, Protocol::Http1, "/payments").await
+}
+
+async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
+    let (port, admin) = (Port::new(), format!("http://{}", shop.envoy.admin_addr()));
+    let console = shop.console(&["--admin", &admin, "--listen", &port.addr().to_string()]);
+    browser.open(console.url()).await;
+    browser.wait_for("#running a").await;
+    browser.fill(&[("#q", "half typed")]).await;
+    browser.tab_to("#running a").await;
+    browser.run("window.chart = document.querySelector('#traffic svg')").await;
+    let refreshed =
+        "window.chart?.isConnected === false && !/: 0\\b/.test(document.querySelector('.legend').innerText)";
+    tokio::select! {
+        () = browser.wait_until(refreshed) => {}
+        () = trade(shop) => {}
+    }
+    assert!(browser.has_focus("#running a").await);
+    assert_eq!(browser.text("#q").await, "half typed");
+    assert_eq!((browser.count("#unknown a").await, browser.count("polyline").await), (6, 3));
+    looks::check(browser, "overview").await;
+
+    if std::env::var_os("SCREENSHOTS").is_some_and(|value| value == "1") {
+        let _ = tokio::time::timeout(Duration::from_secs(60), trade(shop)).await;
+        browser.open(console.url()).await;
+        browser.wait_for_final("#q:focus").await;
+        browser.run("document.activeElement.blur()").await;
+        looks::publish(browser, "docs/images/console.png").await;
+    }
+
+    drop(console);
+    browser.run("return refresh()").await;
+    browser.assert_shows("#survey [role=alert]", "The console no longer answers").await;
+    browser.open("about:blank").await;
+    let complaints = browser.complaints().await;
+    assert!(complaints.iter().all(|line| line.contains("net::ERR_")), "{complaints:?}");
+}
+
+/// Sends purchases in waves, some retries, and a few reused keys. It never ends.
+async fn trade(shop: &Shop) {
+    let start = Instant::now();
+    for number in 0_u64.. {
+        let request = charge(match number % 10 {
+            0 => "/refunds",
+            1..4 => "/orders",
+            _ => "/payments",
+        });
+        assert_eq!(shop.send(&request).await.status, 201);
+        let seconds = start.elapsed().as_secs_f64();
+        let is_retry_storm = (30.0..40.0).contains(&seconds);
+        if number % if is_retry_storm { 2 } else { 6 } == 0 {
+            assert!(shop.send(&request).await.is_replay());
+        }
+        if number % 19 == 0 {
+            assert_eq!(shop.send(&request.body("amount=2")).await.status, 422);
+        }
+        let pause = 0.035 + 0.008 * (seconds / 6.0).sin() + 0.004 * (seconds / 1.3).sin();
+        tokio::time::sleep(Duration::from_secs_f64(pause)).await;
+    }
+}
+
+async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
+    shop.redis.ask(&["FLUSHALL"]).await;
+    let completed = charge("/payments");
+    assert_eq!(shop.send(&completed).await.status, 201);
+    let failed = shop.fail(charge("/payments/reset")).await.digits;
+    for (digits, copies) in [(shop.digits_of(&completed).await, "19999"), (failed, "89")] {
+        shop.redis.ask(&["EVAL", COPY, "1", &redis_key(&digits), copies]).await;
+    }
+    let rest = Barrier::new();
+    let gate = gate(shop.redis.addr(), 1_000_000, &rest);
+    let console = shop.console_on(gate.addr, &["--timeout", "2m"]);
+    browser.open(console.url()).await;
+    browser
+        .wait_until("document.querySelector('progress')?.value > 0 && document.querySelector('#unknown a')")
+        .await;
+    browser.assert_shows("#survey", "so far").await;
+    browser.tab_to("#unknown a").await;
+    let row = browser.run("window.link = document.activeElement; return window.link.id").await;
+    looks::check(browser, "filling-in").await;
+
+    rest.wait_arrived(1, PATIENCE).await;
+    rest.open();
+    // On a busy machine, a survey rests long between its steps.
+    browser.wait_until("(document.querySelector('progress')?.value ?? 100) > 50").await;
+    browser.wait_for_final("#unknown a").await;
+    browser.assert_shows("#survey", "20,090 records").await;
+    assert_eq!(browser.count("#unknown a").await, 90);
+    assert_eq!(browser.run("return window.link?.isConnected").await, false, "the same page, with a new list");
+    assert!(browser.has_focus(&format!("#{}", row.as_str().unwrap())).await);
+    assert_eq!(browser.complaints().await, [""; 0]);
+}
+
+/// A way to Redis that holds its replies after the first bytes, so that a survey stays unfinished on any machine.
+fn gate(redis: SocketAddr, bytes: u64, rest: &Barrier) -> Server {
+    let rest = rest.clone();
+    Server::start(Port::new().listen(), move |console| {
+        let rest = rest.clone();
+        async move {
+            let (mut commands, mut to_console) = console.into_split();
+            let redis = TcpStream::connect(redis).await?;
+            redis.set_nodelay(true)?;
+            let (mut replies, mut to_redis) = redis.into_split();
+            tokio::try_join!(copy(&mut commands, &mut to_redis), async {
+                copy(&mut (&mut replies).take(bytes), &mut to_console).await?;
+                rest.pass().await;
+                copy(&mut replies, &mut to_console).await
+            })
+        }
+    })
+}

@@ -1,0 +1,108 @@
+//! A shop's service behind an Envoy with Redis, and consoles for it.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+use testkit::console::Console;
+use testkit::*;
+
+pub const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+
+/// Under each rule, the service responds to `/declined` with 500, hangs up on `/reset`, and never responds to `/slow`.
+pub struct Shop {
+    pub envoy: Envoy,
+    pub redis: Redis,
+    pub service: Origin,
+    config: NamedTempFile,
+}
+
+/// A request whose outcome is unknown.
+pub struct Failure {
+    pub request: Request,
+    /// The body of the 424 that its retry got.
+    pub refusal: String,
+    pub digits: String,
+}
+
+impl Shop {
+    pub async fn start() -> Self {
+        let (redis, service) = (Redis::start().await, Origin::start().await);
+        let names = ["payments", "orders", "refunds"];
+        let mut routes = Vec::new();
+        for name in names {
+            service.respond(&format!("/{name}"), Reply::echo(201));
+            service.respond(&format!("/{name}/declined"), Reply::status(500));
+            service.respond(&format!("/{name}/reset"), Reply::hang_up());
+            let slow = format!("/{name}/slow");
+            service.hold(&slow);
+            routes
+                .push(json!({"match": {"prefix": slow}, "route": {"cluster": "origin", "timeout": "0.2s"}}));
+        }
+        routes.push(json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}}));
+        let plugin = on_redis(json!({"rules": names.map(|name| rule_for(name, json!({})))}), Pace::PATIENT);
+        let config = NamedTempFile::with_suffix(".json").unwrap();
+        std::fs::write(&config, plugin.to_string()).unwrap();
+        let builder = Envoy::builder().workers(1).plugin(plugin).routes(routes).origin_addr(service.addr());
+        let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+        Self { envoy, redis, service, config }
+    }
+
+    pub fn console(&self, arguments: &[&str]) -> Console {
+        self.console_on(self.redis.addr(), arguments)
+    }
+
+    pub fn console_on(&self, redis: SocketAddr, arguments: &[&str]) -> Console {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+        command.env_clear().args(["console", "--redis", &format!("redis://{redis}"), "--config"]);
+        command.arg(self.config.path()).args(arguments);
+        Console::start(command)
+    }
+
+    pub async fn send(&self, request: &Request) -> Response {
+        ask(&self.envoy, Protocol::Http1, request).await
+    }
+
+    /// Sends a request that fails, and its retry.
+    pub async fn fail(&self, request: Request) -> Failure {
+        assert!(self.send(&request).await.status >= 500);
+        let (retry, _) = ask_until_decided(&self.envoy, Protocol::Http1, &request).await;
+        assert_eq!(retry.kind(), refusal(424, "failed"));
+        Failure { request, refusal: retry.text(), digits: self.digits_in(&retry).await }
+    }
+
+    /// The digits of a request's record, which the refusal of another request with its key names.
+    pub async fn digits_of(&self, request: &Request) -> String {
+        self.digits_in(&self.send(&request.clone().body("another body")).await).await
+    }
+
+    /// A refusal has only the first of them.
+    async fn digits_in(&self, refusal: &Response) -> String {
+        let body = refusal.json();
+        let first = body["instance"].as_str().expect("an instance").rsplit('/').next().unwrap();
+        self.redis.ask(&["KEYS", &format!("{}*", redis_key(first))]).await.replace(record::PREFIX, "")
+    }
+
+    pub fn executions(&self, request: &Request) -> usize {
+        self.service.executions_of(request.value("idempotency-key").unwrap())
+    }
+}
+
+/// A request with a new key.
+pub fn charge(path: &str) -> Request {
+    new_payment(path).1.header("traceparent", format!("00-{TRACE_ID}-00f067aa0ba902b7-01"))
+}
+
+/// An address of the console, without the token.
+pub fn page(console: &Console, path: &str) -> String {
+    format!("http://{}{path}", console.addr())
+}
+
+pub fn record_page(console: &Console, digits: &str) -> String {
+    page(console, &format!("/records/{digits}"))
+}
+
+pub fn redis_key(digits: &str) -> String {
+    format!("{}{digits}", record::PREFIX)
+}
