@@ -119,8 +119,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let url = console.url.clone();
     // Once the address is known, a signal must end the console in order.
     let stop = async {
-        let (Ok(mut terminate), Ok(mut interrupt)) =
-            (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+        let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] =
+            [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal)
         else {
             return output.print_error("error: the console can't wait for signals");
         };
@@ -132,6 +132,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
+            _ = hangup.recv() => {}
         }
     };
     console.serve(options, stop).map_err(|error| Failure::usage(format!("can't start: {error}")))?;
@@ -164,8 +165,10 @@ fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
     let log = log.map(open).transpose()?;
     Ok(Box::new(move |line| {
         let line = format!("{line}\n");
+        // The file is first, because a reader of the output can stall.
+        let logged = log.as_ref().map(|mut log| log.write_all(line.as_bytes()));
         let printed = io::stdout().write_all(line.as_bytes());
-        log.as_ref().map_or(printed, |mut log| log.write_all(line.as_bytes()))
+        logged.unwrap_or(printed)
     }))
 }
 

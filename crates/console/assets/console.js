@@ -36,7 +36,7 @@ async function refresh() {
   planRefresh();
 }
 
-// The second click of a double click would be told that the record has changed meanwhile, and that its change was not made.
+// The second click of a double click would be told that the record has changed meanwhile.
 document.getElementById('confirm')?.addEventListener('click', (event) => {
   if (event.detail > 1) {
     event.preventDefault();

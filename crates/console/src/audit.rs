@@ -2,13 +2,20 @@
 
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
+use idempotency_records::session::Store;
 use idempotency_records::time::moment;
 use serde_json::{Value, json};
 
 use crate::clock;
 
 /// `is_confirmed` is false if Redis gave no answer, so that the change may or may not have been made. The line has no response.
-pub fn line(change: &Change<'_>, was: &Found, signature: Signature<'_>, is_confirmed: bool) -> Value {
+pub fn line(
+    store: &Store,
+    change: &Change<'_>,
+    was: &Found,
+    signature: Signature<'_>,
+    is_confirmed: bool,
+) -> Value {
     let status = if let Change::Resolve { answer, .. } = change { Some(answer.status) } else { None };
     json!({
         "event": "audit",
@@ -18,6 +25,7 @@ pub fn line(change: &Change<'_>, was: &Found, signature: Signature<'_>, is_confi
         "by": signature.by,
         "note": signature.note,
         "status": status,
+        "redis": store.name(),
         "redis_key": was.redis_key,
         "rule": was.rule,
         "was": was.state.words(),

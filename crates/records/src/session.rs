@@ -135,6 +135,11 @@ impl Session {
 }
 
 impl Store {
+    /// The addresses that the operator has given, without credentials.
+    pub fn name(&self) -> String {
+        self.peer(&self.access.servers).name
+    }
+
     /// Connects to the Sentinels' primary, or to the first server that answers.
     fn connect_to_seed(&self, client: &Client) -> Result<(ConnectionInfo, Node), Error> {
         let access = &self.access;

@@ -67,7 +67,7 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
 
         let lines = operator.console.audit_lines();
         let first = json!({"event": "audit", "time": lines[0]["time"], "done": "resolved", "confirmed": true, "by": "ann",
-            "note": "ticket 7", "status": 201, "redis_key": failed, "rule": "payments", "was": "failed status",
+            "note": "ticket 7", "status": 201, "redis": redis.addr().to_string(), "redis_key": failed, "rule": "payments", "was": "failed status",
             "owner": "01".repeat(16), "attempt": 1});
         assert_eq!(lines[0], first);
         assert!(humantime::parse_rfc3339(lines[0]["time"].as_str().unwrap()).is_ok());
@@ -223,4 +223,16 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
             [if redis.record(&key).is_empty() { "released" } else { "resolved" }]
         );
     }
+}
+
+#[tokio::test]
+async fn a_release_warns_of_earlier_attempts_and_shows_an_audit_line_that_was_not_written() {
+    let redis = RedisServer::start();
+    let key = redis.failed(1);
+    redis.set_fields(&key, &[("attempt", "2")]);
+    let operator = OnCall::start(&redis.url(), &["--audit-log", "/dev/full"]).await;
+    operator.record(&key).await.expect(200, "The earlier ones had other request ids");
+    let page = operator.change(&key, &RELEASE).await.expect(500, "Done, but without an audit line");
+    page.expect(500, "ticket 7");
+    assert_eq!(redis.command(&["DBSIZE"]), "0");
 }

@@ -39,7 +39,12 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
         let (unknown, forget) = (&["resolve", "release"][..], &["forget"][..]);
         for (key, says, next_retry, actions) in [
             (&running, "The lease ends", "409 in-flight", &[][..]),
-            (&redis.abandoned(2), "ended without an outcome", "runs again, as attempt 2", unknown),
+            (
+                &redis.abandoned(2),
+                "ended without an outcome",
+                "With retain, the default of detached",
+                unknown,
+            ),
             (&redis.failed(3), "responded with an error", "424 failed", unknown),
             (&redis.completed(4, b"paid"), "location: /payments/pay-1 paid", "status 201", forget),
             (&long, "The body is longer", "status 200", forget),

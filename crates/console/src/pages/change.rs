@@ -2,6 +2,7 @@
 
 use askama::Template;
 use axum::http::StatusCode;
+use idempotency::config::Mode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
 use idempotency_records::change::{self, Change, Signature, UNCONFIRMED};
@@ -35,6 +36,7 @@ struct Preview<'a> {
     digits: &'a str,
     plan: &'a Plan<'a>,
     verb: &'static str,
+    redis: String,
     /// For a resolution.
     answer: Option<(&'a Answer, Stored)>,
     fields: &'a Fields,
@@ -54,7 +56,15 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
     };
     Ok(render(
         StatusCode::OK,
-        &Preview { digits, plan: &plan, verb, answer, fields, csrf_token: &console.csrf_token },
+        &Preview {
+            digits,
+            plan: &plan,
+            verb,
+            redis: console.store.name(),
+            answer,
+            fields,
+            csrf_token: &console.csrf_token,
+        },
     ))
 }
 
@@ -100,6 +110,9 @@ impl<'a> Plan<'a> {
             "forget" => Action::Forget,
             _ => return Err(Error::invalid("Choose to resolve, release or forget the record")),
         };
+        if matches!(&action, Action::Resolve(parts) if parts.0.rule.mode == Mode::Off) {
+            return Err(Error::refused("the rule is off: its responses are not replayed"));
+        }
         let plan = Self { found, action, signature: fields.signature()? };
         plan.change().check(&plan.found)?;
         Ok(plan)
@@ -136,19 +149,23 @@ impl<'a> Plan<'a> {
                 ErrorKind::Denied | ErrorKind::Store => {}
             }
         }
-        let line = audit::line(&change, &self.found, self.signature, applied.is_ok());
+        let line = audit::line(&console.store, &change, &self.found, self.signature, applied.is_ok());
         let written = (console.audit)(&line);
-        applied?;
+        let unwritten = written.err().map(|error| {
+            format!("The audit line could not be written ({error}), so keep it yourself: {line}")
+        });
+        if let Err(error) = applied {
+            let message =
+                [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
+            return Err(Error { message, ..error }.into());
+        }
         console.surveys.remove(subject.digits);
-        Ok(match written {
-            Ok(()) => Notice::new(StatusCode::OK, "Done", change.result()),
-            Err(error) => Notice::new(
+        Ok(match unwritten {
+            None => Notice::new(StatusCode::OK, "Done", change.result()),
+            Some(unwritten) => Notice::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "Done, but without an audit line",
-                format!(
-                    "{} The line could not be written ({error}), so keep it yourself: {line}",
-                    change.result()
-                ),
+                format!("{} {unwritten}", change.result()),
             ),
         })
     }

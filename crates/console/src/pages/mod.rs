@@ -107,7 +107,7 @@ impl From<Error> for Notice {
             }
             ErrorKind::Refused => Self::new(StatusCode::CONFLICT, "This change is not possible", message),
             ErrorKind::Changed => {
-                let text = "Your change was not made. This is the record as it is now.";
+                let text = "Nothing was changed this time. If you have sent the form twice, the first one may have counted. This is the record as it is now.";
                 Self::new(StatusCode::CONFLICT, "The record has changed meanwhile", text)
             }
         }

@@ -110,6 +110,9 @@ pub fn next_retry(found: &Found, response: Option<&Stored>, rule: Option<&Rule>)
         (State::Abandoned { .. }, _) if rule.is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain) => {
             refusal(Problem::Abandoned, 424)
         }
+        (State::Abandoned { .. }, _) if rule.is_none() => {
+            "With on_abandoned: takeover it runs again. With retain, the default of detached rules, it gets 424 abandoned.".to_owned()
+        }
         (State::Abandoned { .. }, _) => {
             // In a cluster, or after an outage, the owner first gets a grace.
             let attempt = found.attempt.saturating_add(1);

@@ -33,6 +33,7 @@ pub struct Subject<'a> {
 #[template(path = "record.html")]
 struct RecordPage<'a> {
     digits: &'a str,
+    redis: String,
     notice: Option<Notice>,
     record: Option<Record<'a>>,
     fields: &'a Fields,
@@ -88,7 +89,14 @@ impl<'a> Subject<'a> {
         let record = self.found.as_ref().map(|found| self.describe(found));
         render(
             status,
-            &RecordPage { digits: self.digits, notice, record, fields, csrf_token: &self.console.csrf_token },
+            &RecordPage {
+                redis: self.console.store.name(),
+                digits: self.digits,
+                notice,
+                record,
+                fields,
+                csrf_token: &self.console.csrf_token,
+            },
         )
     }
 
