@@ -34,9 +34,9 @@ WITH_TEST_MODULE := $(WITH_ENVOY) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/t
 # The end-to-end tests whose result can depend on the build, and those that pass a key from one build to the other.
 ON_NATIVE := requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: hosts::a_refused hosts::an_update detached guarantees::a_listener guarantees::a_push grpc:: recipes::apis:: any_size:: $(NATIVE_ONLY)
 ON_BOTH := of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record
-TEST_STEPS := fmt-check build build-tests unit validate e2e e2e-reader cli-and-native-test overload story
+TEST_STEPS := fmt-check build build-tests unit validate e2e e2e-reader cli-and-native-test browser-test overload story
 # These start Envoy hundreds of times, and most of that time V8 compiles the module. `make test LIFTOFF_STEPS=` leaves Envoy as it is.
-LIFTOFF_STEPS := e2e cli-and-native-test
+LIFTOFF_STEPS := e2e cli-and-native-test browser-test
 # These depend on no clock. They run beside the other steps, in the time that those leave idle.
 IDLE_STEPS := lint planted
 
@@ -130,7 +130,7 @@ clean: ## remove what was built, but not .tools/ (Envoy)
 ##@ Test
 
 .PHONY: test
-test: setup setup-redis setup-webdis setup-node ## run all checks that need no Kubernetes tools
+test: setup setup-redis setup-webdis setup-node setup-chromium ## run all checks that need no Kubernetes tools
 	@fail() { printf '\n=== make test: FAILED in `make %s` after %d s\n' "$$1" "$$SECONDS" >&2; exit 1; }; \
 	mkdir -p target; nice -n 19 $(MAKE) $(IDLE_STEPS) >target/idle-steps.log 2>&1 & \
 	for step in $(TEST_STEPS); do \
@@ -163,7 +163,7 @@ lint: ## run clippy, rustdoc, shellcheck, ruff, mypy and eslint
 	@scripts/setup-rust.sh
 	@mkdir -p "$$CARGO_TARGET_DIR"; [ -f "$$IDEMPOTENCY_MODULE" ] || printf '\0asm\1\0\0\0' >"$$IDEMPOTENCY_MODULE"
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo clippy --locked --workspace --test compat --test installed -- -D warnings
+	cargo clippy --locked --workspace --test compat --test installed --test browser -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 --features test-hooks -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
@@ -188,6 +188,10 @@ native-test: setup setup-redis build build-test-hooks build-tests ## test the na
 .PHONY: test-mesh
 test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kubernetes API server and Envoy; MESH_CRDS=FOLDER ARGS=… as for e2e
 	@tools=$$(scripts/install-kubernetes.sh); KUBERNETES_TOOLS=$$tools $(WITH_ENVOY) $(CARGO_TEST) --test mesh -- $(ARGS)
+
+.PHONY: browser-test
+browser-test: setup setup-redis setup-chromium build ## test the console in Chromium; SCREENSHOTS=1 ARGS=… as for e2e
+	@$(WITH_ENVOY) $(CARGO_TEST) --test browser -- $(ARGS)
 
 .PHONY: overload
 overload: setup setup-redis build build-tests ## run the overload tests on both builds, one at a time; ARGS=… as for e2e
@@ -312,6 +316,11 @@ setup-prometheus:
 .PHONY: setup-node
 setup-node:
 	@node=$$(scripts/install-node.sh) && echo "Node: $$node"
+
+# Install Chromium and its driver if they are missing (as root on Debian; says how otherwise).
+.PHONY: setup-chromium
+setup-chromium:
+	@driver=$$(scripts/install-chromium.sh) && echo "ChromeDriver: $$driver"
 
 # Build the module and the demo. The module keeps only one core busy; the pipe runs both at once, and fails if one does.
 .PHONY: build-demo
