@@ -8,16 +8,18 @@ mod walk;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use idempotency_records::session::Store;
+use idempotency_records::session::{Session, Store};
 
 pub use self::query::Query;
 pub use self::walk::{Findings, Progress};
 use self::walk::{Ground, Survey};
 
-/// The most surveys that are kept. A further one replaces the one that was asked for longest ago.
+/// The most surveys that are kept. A further one replaces the search that was asked for longest ago.
 const MAX_SURVEYS: usize = 8;
 /// How long a page waits for the end of its survey, before it shows what there is.
 const PATIENCE: Duration = Duration::from_millis(700);
+/// An overview that stays open beside its chart is repeated after this many times as long as it took.
+const RECOUNT_FACTOR: u32 = 10;
 
 /// Why a page asks for a survey.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,32 +50,41 @@ impl Surveys {
         self.survey(query, visit).ask(PATIENCE)
     }
 
-    /// Takes a record that has changed off all lists.
+    /// Takes the rows of a record that has changed off all lists, and adds the record as it is now.
     pub fn remove(&self, digits: &str) {
-        let mut kept = self.kept();
-        kept.iter().for_each(|survey| survey.findings().tally.remove(digits));
-        // A search must still find it, in its new state.
-        kept.retain(|survey| survey.query.is_none() || survey.findings().is_running());
+        let lists_it = |survey: &&Arc<Survey>| survey.findings().tally.rows().any(|row| row.digits == digits);
+        let outdated: Vec<Arc<Survey>> = self.kept().iter().filter(lists_it).cloned().collect();
+        if outdated.is_empty() {
+            return;
+        }
+        let present = Session::open(self.ground.store.clone())
+            .and_then(|mut session| self.ground.read(&mut session, digits));
+        for survey in outdated {
+            let mut findings = survey.findings();
+            match &present {
+                Ok(present) => findings.tally.replace(digits, present.as_ref(), survey.query.as_ref()),
+                Err(_) => findings.progress = Progress::Dropped,
+            }
+        }
     }
 
     fn survey(&self, query: Option<Query>, visit: Visit) -> Arc<Survey> {
         let mut kept = self.kept();
         if let Some(at) = kept.iter().position(|survey| survey.query == query) {
             let survey = kept.remove(at);
-            if serves(&survey.findings(), visit) {
+            if serves(&survey, visit) {
                 kept.push(Arc::clone(&survey));
                 return survey;
             }
             survey.end(Progress::Dropped);
         }
-        if kept.len() >= MAX_SURVEYS {
-            kept.remove(0).end(Progress::Dropped);
+        if kept.len() >= MAX_SURVEYS
+            && let Some(at) = kept.iter().position(|survey| survey.query.is_some())
+        {
+            kept.remove(at).end(Progress::Dropped);
         }
-        let overview =
-            kept.iter().find(|survey| survey.query.is_none() && serves(&survey.findings(), Visit::Load));
-        let known =
-            query.as_ref().zip(overview).map(|(query, overview)| overview.findings().tally.matches(query));
-        let survey = Survey::start(Arc::clone(&self.ground), query, known.unwrap_or_default());
+        let hints = query.as_ref().map(|query| hints(&kept, query)).unwrap_or_default();
+        let survey = Survey::start(Arc::clone(&self.ground), query, hints);
         kept.push(Arc::clone(&survey));
         survey
     }
@@ -83,13 +94,25 @@ impl Surveys {
     }
 }
 
-fn serves(findings: &Findings, visit: Visit) -> bool {
+/// The digits of the matches that the overview lists.
+fn hints(surveys: &[Arc<Survey>], query: &Query) -> Vec<String> {
+    let Some(overview) = surveys.iter().find(|survey| survey.query.is_none()) else { return Vec::new() };
+    let findings = overview.findings();
+    let matches = findings.tally.rows().filter(|row| query.matches(&row.digits, [&row.request, &row.trace]));
+    matches.map(|row| row.digits.clone()).collect()
+}
+
+fn serves(survey: &Survey, visit: Visit) -> bool {
+    let findings = survey.findings();
     match (&findings.progress, visit) {
         (Progress::Dropped, _) | (_, Visit::Again) | (Progress::Failed { .. }, Visit::Load) => false,
-        (Progress::Running { .. }, _) | (_, Visit::Poll) => true,
+        (Progress::Running { .. }, _) | (Progress::Failed { .. }, Visit::Poll) => true,
         (Progress::Done { at }, Visit::Load) => {
-            let took = at.duration_since(findings.began);
+            let took = findings.took(*at);
             took > PATIENCE && at.elapsed() < took
+        }
+        (Progress::Done { at }, Visit::Poll) => {
+            survey.query.is_some() || at.elapsed() < findings.took(*at).max(PATIENCE) * RECOUNT_FACTOR
         }
     }
 }

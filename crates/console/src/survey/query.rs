@@ -4,6 +4,7 @@ use idempotency_records::scan::{DIGITS, INSTANCE, is_hexadecimal};
 
 /// With fewer digits, a key says too little.
 const MIN_DIGITS: usize = 4;
+const TRACE_ID_DIGITS: usize = 32;
 /// No id in a record is longer.
 const MAX_ID_BYTES: usize = 256;
 
@@ -42,10 +43,19 @@ impl Query {
         }
         let id = match word.split('-').collect::<Vec<_>>().as_slice() {
             // A `traceparent`.
-            [version, trace, parent, _] if (version.len(), trace.len(), parent.len()) == (2, 32, 16) => trace,
+            [version, trace, parent, _]
+                if (version.len(), trace.len(), parent.len()) == (2, TRACE_ID_DIGITS, 16) =>
+            {
+                trace
+            }
             _ => word,
         };
         Ok(Self { digits: digits_of(word), id: Some(id.to_owned()) })
+    }
+
+    /// The digits, unless they are more likely a trace id.
+    pub fn likely_digits(&self) -> Option<&str> {
+        self.digits.as_deref().filter(|digits| self.id.is_none() || digits.len() != TRACE_ID_DIGITS)
     }
 
     pub fn matches(&self, digits: &str, ids: [&str; 2]) -> bool {

@@ -1,6 +1,6 @@
 //! What a survey keeps of the records that it passes. Its size doesn't depend on their number.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
 use idempotency_records::record::{Found, State};
@@ -75,62 +75,81 @@ impl Shortlist {
         self.rows.len() as u64 + self.left_out
     }
 
-    fn add(&mut self, rank: u64, row: Row, limit: usize) {
-        self.remove(&row.digits);
-        self.rows.insert((rank, row.digits.clone()), row);
+    fn add(&mut self, rank: u64, found: &Found, limit: usize) {
+        let digits = digits_of(found);
+        // Of many records, nearly all end here.
+        let is_behind = |(last, last_digits): &(u64, String)| (rank, digits) > (*last, last_digits);
+        if self.rows.len() >= limit && self.rows.keys().next_back().is_some_and(is_behind) {
+            self.left_out += 1;
+            return;
+        }
+        self.remove(digits);
+        self.rows.insert((rank, digits.to_owned()), Row::of(found));
         if self.rows.len() > limit {
             self.rows.pop_last();
             self.left_out += 1;
         }
     }
 
-    fn add_by_newest(&mut self, row: Row, limit: usize) {
-        self.add(u64::MAX - row.created_ms, row, limit);
+    fn add_by_newest(&mut self, found: &Found, limit: usize) {
+        self.add(u64::MAX - found.created_ms, found, limit);
     }
 
-    fn remove(&mut self, digits: &str) {
-        self.rows.retain(|(_, listed), _| listed != digits);
+    fn remove(&mut self, digits: &str) -> Option<Row> {
+        let key = self.rows.keys().find(|(_, listed)| listed == digits)?.clone();
+        self.rows.remove(&key)
     }
 }
 
 impl Tally {
-    /// Counts a record for the overview.
-    pub fn count(&mut self, found: &Found) {
-        self.records += 1;
-        let reason = if let State::Failed { reason } = found.state { reason.as_str() } else { "" };
-        let mut group = (found.state.word(), reason, shortened(&found.rule));
-        if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(&group) {
-            "(others)".clone_into(&mut group.2);
-        }
-        *self.groups.entry(group).or_default() += 1;
-        match found.state {
-            State::Failed { .. } | State::Abandoned { .. } => {
-                self.listed.add_by_newest(Row::of(found), MAX_LISTED)
+    /// Lists a record if it matches the `query`, or without one counts it for the overview.
+    pub fn add(&mut self, found: &Found, query: Option<&Query>) {
+        match query {
+            None => self.count(found),
+            Some(query) if query.matches(digits_of(found), [&found.request, &found.trace]) => {
+                self.listed.add_by_newest(found, MAX_MATCHES);
             }
-            State::InFlight { .. } => self.running.add(found.created_ms, Row::of(found), MAX_LISTED),
+            Some(_) => {}
+        }
+    }
+
+    /// The rows of both lists.
+    pub fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.listed.rows().chain(self.running.rows())
+    }
+
+    /// Puts a listed record's present state in place of its row. For any other record, it is unknown how it was counted.
+    pub fn replace(&mut self, digits: &str, present: Option<&Found>, query: Option<&Query>) {
+        let Some(row) = self.listed.remove(digits).or_else(|| self.running.remove(digits)) else { return };
+        if let Entry::Occupied(mut group) = self.groups.entry(self.group_of(&row.state, &row.rule)) {
+            self.records -= 1;
+            *group.get_mut() -= 1;
+            if *group.get() == 0 {
+                group.remove();
+            }
+        }
+        if let Some(found) = present {
+            self.add(found, query);
+        }
+    }
+
+    fn count(&mut self, found: &Found) {
+        self.records += 1;
+        *self.groups.entry(self.group_of(&found.state, &found.rule)).or_default() += 1;
+        match found.state {
+            State::Failed { .. } | State::Abandoned { .. } => self.listed.add_by_newest(found, MAX_LISTED),
+            State::InFlight { .. } => self.running.add(found.created_ms, found, MAX_LISTED),
             State::Completed | State::Unreadable { .. } => {}
         }
     }
 
-    pub fn add_if_match(&mut self, found: &Found, query: &Query) {
-        if query.matches(digits_of(found), [&found.request, &found.trace]) {
-            self.listed.add_by_newest(Row::of(found), MAX_MATCHES);
+    fn group_of(&self, state: &State, rule: &str) -> Group {
+        let reason = if let State::Failed { reason } = state { reason.as_str() } else { "" };
+        let mut group = (state.word(), reason, shortened(rule));
+        if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(&group) {
+            "(others)".clone_into(&mut group.2);
         }
-    }
-
-    /// The matches among the rows, with which a search can begin.
-    pub fn matches(&self, query: &Query) -> Self {
-        let mut matches = Self::default();
-        for row in self.listed.rows().filter(|row| query.matches(&row.digits, [&row.request, &row.trace])) {
-            matches.listed.add_by_newest(row.clone(), MAX_MATCHES);
-        }
-        matches
-    }
-
-    /// Takes a record off the lists. The groups keep it until the next survey.
-    pub fn remove(&mut self, digits: &str) {
-        self.listed.remove(digits);
-        self.running.remove(digits);
+        group
     }
 }
 
@@ -159,5 +178,25 @@ mod tests {
         assert_eq!((tally.listed.count(), tally.groups.values().sum::<u64>()), (5_000, 5_000));
         assert_eq!(tally.groups.len(), MAX_GROUPS + 1);
         assert!(tally.groups.keys().all(|(.., rule)| rule.len() <= MAX_TEXT_CHARACTERS));
+    }
+
+    #[test]
+    fn a_changed_record_moves_to_its_new_group_and_stays_a_match() {
+        let record =
+            |digit: &str, state| Found { state, ..Found::unreadable(&digit.repeat(DIGITS), "", None) };
+        let [resolved, released] =
+            ["a", "b"].map(|digit| record(digit, State::Abandoned { since: Duration::ZERO }));
+        let query = Query { digits: Some("aaaa".into()), id: None };
+        let [overview, search] = [None, Some(&query)].map(|query| {
+            let mut tally = Tally::default();
+            tally.add(&resolved, query);
+            tally.add(&released, query);
+            tally.replace(&resolved.redis_key, Some(&record("a", State::Completed)), query);
+            tally.replace(&released.redis_key, None, query);
+            tally
+        });
+        assert_eq!((overview.records, overview.listed.count()), (1, 0));
+        assert_eq!(overview.groups, [(("completed", "", String::new()), 1)].into());
+        assert_eq!(search.rows().map(|row| &row.state).collect::<Vec<_>>(), [&State::Completed]);
     }
 }

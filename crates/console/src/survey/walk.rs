@@ -4,12 +4,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use idempotency_records::Error;
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, Scan};
-use idempotency_records::session::{Session, Store};
+use idempotency_records::session::{Node, Session, Store};
+use idempotency_records::{Error, fetch};
 
-use super::pace::Pace;
+use super::pace::{Pace, Priority};
 use super::query::Query;
 use super::tally::Tally;
 use crate::clock;
@@ -17,6 +17,8 @@ use crate::clock;
 /// A survey that no page has asked for pauses after the first time, and ends after the second.
 const PAUSE_AFTER: Duration = Duration::from_secs(4);
 const END_AFTER: Duration = Duration::from_secs(300);
+/// The least `timeout` that Redis can have.
+const SHORTEST_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What all surveys of a console share.
 pub struct Ground {
@@ -41,8 +43,10 @@ pub struct Findings {
     /// Records that moved to another server while they were read.
     pub moved: usize,
     pub began_ms: u64,
-    pub began: Instant,
-    pub asked: Instant,
+    began: Instant,
+    asked: Instant,
+    /// The sum of its pauses.
+    paused: Duration,
 }
 
 #[derive(Clone)]
@@ -56,20 +60,47 @@ pub enum Progress {
     Failed {
         why: String,
     },
-    /// Nobody waits for it any more.
+    /// It is given up, and starts again if a page asks.
     Dropped,
 }
 
+impl Ground {
+    /// Reads one record at once. The surveys make up for the time.
+    pub fn read(&self, session: &mut Session, digits: &str) -> Result<Option<Found>, Error> {
+        let key = [&self.key_prefix, digits].concat();
+        let node = session.node_of(&key)?;
+        let found = fetch::read_one(node, &key)?;
+        self.charge(node);
+        Ok(found)
+    }
+
+    fn charge(&self, node: &mut Node) {
+        let busy = node.take_busy_time();
+        self.pace().charge(node.name(), busy, clock::now());
+    }
+
+    fn pace(&self) -> MutexGuard<'_, Pace> {
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Survey {
-    /// Begins with the rows of `tally`.
-    pub fn start(ground: Arc<Ground>, query: Option<Query>, tally: Tally) -> Arc<Self> {
-        let (now, progress) = (clock::now(), Progress::Running { percent: 0 });
-        let findings =
-            Findings { tally, progress, moved: 0, began_ms: clock::unix_ms(), began: now, asked: now };
+    /// `hints` are the digits of the records to read first.
+    pub fn start(ground: Arc<Ground>, query: Option<Query>, hints: Vec<String>) -> Arc<Self> {
+        let (now, progress, tally) = (clock::now(), Progress::Running { percent: 0 }, Tally::default());
+        let findings = Findings {
+            tally,
+            progress,
+            moved: 0,
+            began_ms: clock::unix_ms(),
+            began: now,
+            asked: now,
+            paused: Duration::ZERO,
+        };
         let survey = Arc::new(Self { query, findings: Mutex::new(findings), changed: Condvar::new() });
         let walker = Arc::clone(&survey);
         thread::spawn(move || {
-            walker.end(match walker.walk(&ground) {
+            walker.end(match walker.walk(&ground, &hints) {
                 Ok(()) => Progress::Done { at: clock::now() },
                 Err(error) => Progress::Failed { why: error.message },
             });
@@ -100,39 +131,64 @@ impl Survey {
     }
 
     /// Digits get a pass of their own, which is several times as quick: Redis compares the keys, and few records are read.
-    fn walk(&self, ground: &Ground) -> Result<(), Error> {
-        let beginnings: Vec<&str> = match &self.query {
-            None => vec![""],
-            Some(Query { digits, id }) => {
-                digits.as_deref().into_iter().chain(id.as_ref().map(|_| "")).collect()
+    fn walk(&self, ground: &Ground, mut hints: &[String]) -> Result<(), Error> {
+        let of_digits =
+            self.query.as_ref().and_then(Query::likely_digits).map(|digits| (digits, Priority::Urgent));
+        let of_all =
+            self.query.as_ref().is_none_or(|query| query.id.is_some()).then_some(("", Priority::Usual));
+        let passes: Vec<_> = of_digits.into_iter().chain(of_all).collect();
+        for (at, (beginning, priority)) in passes.iter().enumerate() {
+            let percent = |of_pass| (100 * at as u64 + of_pass) / passes.len() as u64;
+            let mut session = Session::open(ground.store.clone())?;
+            for digits in std::mem::take(&mut hints) {
+                self.add(ground.read(&mut session, digits)?.as_slice(), 0, 0);
             }
-        };
-        let pace = || ground.pace.lock().unwrap_or_else(PoisonError::into_inner);
-        for (pass, beginning) in beginnings.iter().enumerate() {
-            let session = Session::open(ground.store.clone())?;
-            let mut scans = Scan::of_each_server(session, &[&ground.key_prefix, *beginning].concat())?;
-            let wait_for = |scan: &Scan| pace().wait_for(scan.node.name(), clock::now());
-            while let Some(scan) =
-                scans.iter_mut().filter(|scan| !scan.is_done()).min_by_key(|scan| wait_for(scan))
-            {
-                thread::sleep(wait_for(scan));
-                if !self.is_wanted() {
-                    return Ok(());
-                }
-                // Longer keys belong to another prefix that begins like this one.
-                let read = scan.step(|key| key.len() == ground.key_prefix.len() + DIGITS)?;
-                let busy = scan.node.take_busy_time();
-                pace().charge(scan.node.name(), busy, clock::now());
-                let sum = |of: fn(&Scan) -> u64| scans.iter().map(of).sum::<u64>();
-                let of_pass = 100 * sum(|scan| scan.passed) / sum(|scan| scan.keys).max(1);
-                self.add(&read.found, read.moved, (100 * pass as u64 + of_pass) / beginnings.len() as u64);
+            let scans = Scan::of_each_server(session, &[&ground.key_prefix, *beginning].concat())?;
+            self.pass(ground, scans, *priority, percent)?;
+            if !self.findings().is_running() {
+                break;
             }
         }
         Ok(())
     }
 
-    /// Waits while no page asks. Returns `false` once the survey is dropped.
-    fn is_wanted(&self) -> bool {
+    /// Always steps on the server that is free first. `percent` turns the progress of this pass into that of the survey.
+    fn pass(
+        &self,
+        ground: &Ground,
+        mut scans: Vec<Scan>,
+        priority: Priority,
+        percent: impl Fn(u64) -> u64,
+    ) -> Result<(), Error> {
+        let wait_for = |scan: &Scan| ground.pace().wait_for(scan.node.name(), priority, clock::now());
+        while let Some(scan) =
+            scans.iter_mut().filter(|scan| !scan.is_done()).min_by_key(|scan| wait_for(scan))
+        {
+            thread::sleep(wait_for(scan));
+            let Some(pause) = self.wait_until_wanted() else { break };
+            // Longer keys belong to another prefix that begins like this one.
+            let step = scan.step(|key| key.len() == ground.key_prefix.len() + DIGITS);
+            if step.is_err() && pause > SHORTEST_IDLE_TIMEOUT {
+                // Redis may be well, and have closed an idle connection.
+                self.end(Progress::Dropped);
+            }
+            let read = step?;
+            ground.charge(&mut scan.node);
+            match priority {
+                Priority::Urgent if scan.is_done() => ground.pace().release(scan.node.name()),
+                Priority::Urgent => ground.pace().reserve(scan.node.name()),
+                Priority::Usual => {}
+            }
+            let sum = |of: fn(&Scan) -> u64| scans.iter().map(of).sum::<u64>();
+            let of_pass = 100 * sum(|scan| scan.passed) / sum(|scan| scan.keys).max(1);
+            self.add(&read.found, read.moved, percent(of_pass));
+        }
+        Ok(())
+    }
+
+    /// Waits while no page asks. Returns for how long, or `None` once the survey is dropped.
+    fn wait_until_wanted(&self) -> Option<Duration> {
+        let began = clock::now();
         let is_paused =
             |findings: &mut Findings| findings.is_running() && findings.asked.elapsed() > PAUSE_AFTER;
         let waited = self.changed.wait_timeout_while(self.findings(), END_AFTER, is_paused);
@@ -140,16 +196,15 @@ impl Survey {
         if wait.timed_out() {
             findings.progress = Progress::Dropped;
         }
-        findings.is_running()
+        let pause = began.elapsed();
+        findings.paused += pause;
+        findings.is_running().then_some(pause)
     }
 
     fn add(&self, records: &[Found], moved: usize, percent: u64) {
         let mut findings = self.findings();
         for found in records {
-            match &self.query {
-                Some(query) => findings.tally.add_if_match(found, query),
-                None => findings.tally.count(found),
-            }
+            findings.tally.add(found, self.query.as_ref());
         }
         findings.moved = findings.moved.saturating_add(moved);
         if findings.is_running() {
@@ -159,6 +214,11 @@ impl Survey {
 }
 
 impl Findings {
+    /// For how long the survey has run until `end`, without its pauses.
+    pub fn took(&self, end: Instant) -> Duration {
+        end.duration_since(self.began).saturating_sub(self.paused)
+    }
+
     pub const fn is_running(&self) -> bool {
         matches!(self.progress, Progress::Running { .. })
     }
