@@ -2,6 +2,7 @@
 
 mod body;
 mod callgrind;
+mod console;
 mod cpu;
 mod detached;
 mod grid;
@@ -31,6 +32,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("redis", redis::measure),
     ("detached", detached::measure),
     ("scale", scale::measure),
+    ("console", console::measure),
     ("mesh", mesh::measure),
     ("grpc", grpc::measure),
     ("body", body::measure),
