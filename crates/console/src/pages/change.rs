@@ -159,7 +159,7 @@ impl<'a> Plan<'a> {
                 [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
             return Err(Error { message, ..error }.into());
         }
-        console.surveys.remove(subject.digits);
+        console.surveys.refresh(subject.digits);
         Ok(match unwritten {
             None => Notice::new(StatusCode::OK, "Done", change.result()),
             Some(unwritten) => Notice::new(

@@ -50,8 +50,8 @@ impl Surveys {
         self.survey(query, visit).ask(PATIENCE)
     }
 
-    /// Takes the rows of a record that has changed off all lists, and adds the record as it is now.
-    pub fn remove(&self, digits: &str) {
+    /// Reads a record that has changed again, for the surveys that list it.
+    pub fn refresh(&self, digits: &str) {
         let lists_it = |survey: &&Arc<Survey>| survey.findings().tally.rows().any(|row| row.digits == digits);
         let outdated: Vec<Arc<Survey>> = self.kept().iter().filter(lists_it).cloned().collect();
         if outdated.is_empty() {
