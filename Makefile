@@ -254,14 +254,14 @@ dist-test: setup ## check that dist/ is reproducible, and that its archive, imag
 
 ##@ Measure
 
-# Only the sections `mesh` and `verdicts` need the command, and they don't need the native module.
+# Only the sections `console`, `mesh` and `verdicts` need the command, and they need no native module.
 comma := ,
 BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
-BENCH_NEEDS = $(if $(filter mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out mesh,$(BENCH_SECTIONS)),setup-webdis) \
-    $(if $(filter-out mesh verdicts,$(BENCH_SECTIONS)),native)
+BENCH_NEEDS = $(if $(filter console mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out console mesh,$(BENCH_SECTIONS)),setup-webdis) \
+    $(if $(filter-out console mesh verdicts,$(BENCH_SECTIONS)),native)
 
 .PHONY: bench
-bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,scale,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE SUBJECTS=a,b WITHOUT=peer
+bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,scale,console,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE SUBJECTS=a,b WITHOUT=peer
 	@$(if $(filter redis others,$(BENCH_SECTIONS)),scripts/build-releases.sh)
 	@cargo build --quiet --locked --release --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" crates/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
