@@ -23,7 +23,7 @@ pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
 pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redis-password-file";
 
 /// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending the replies.
-const ROUND_TRIP: Duration = Duration::from_micros(150);
+const ROUND_TRIP: Duration = Duration::from_micros(300);
 
 /// The way to Redis, and the patience with it.
 #[derive(Debug, Clone)]
