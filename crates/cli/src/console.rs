@@ -4,11 +4,14 @@ use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use idempotency::config::{Config, StoreConfig};
 use idempotency_console::{Access, Options, ReadStats, TRACE_ID, Token, WriteAudit};
 use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag::register_conditional_shutdown;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
@@ -133,6 +136,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
             _ = hangup.recv() => {}
+        }
+        // The wait for an audit line has no end if the reader of the output stalls.
+        for second in [SIGINT, SIGTERM] {
+            let _ = register_conditional_shutdown(second, Exit::Findings as i32, Arc::new(true.into()));
         }
     };
     console.serve(options, stop).map_err(|error| Failure::usage(format!("can't start: {error}")))?;

@@ -52,6 +52,7 @@ impl Surveys {
 
     /// Reads a record that has changed again, for the surveys that list it.
     pub fn refresh(&self, digits: &str) {
+        self.kept().iter().for_each(|survey| survey.findings().previous = None);
         let lists_it = |survey: &&Arc<Survey>| survey.findings().tally.rows().any(|row| row.digits == digits);
         let outdated: Vec<Arc<Survey>> = self.kept().iter().filter(lists_it).cloned().collect();
         if outdated.is_empty() {
@@ -70,6 +71,7 @@ impl Surveys {
 
     fn survey(&self, query: Option<Query>, visit: Visit) -> Arc<Survey> {
         let mut kept = self.kept();
+        let mut outdated = None;
         if let Some(at) = kept.iter().position(|survey| survey.query == query) {
             let survey = kept.remove(at);
             if serves(&survey, visit) {
@@ -77,6 +79,7 @@ impl Surveys {
                 return survey;
             }
             survey.end(Progress::Dropped);
+            outdated = Some(survey.findings().clone());
         }
         if kept.len() >= MAX_SURVEYS
             && let Some(at) = kept.iter().position(|survey| survey.query.is_some())
@@ -85,6 +88,10 @@ impl Surveys {
         }
         let hints = query.as_ref().map(|query| hints(&kept, query)).unwrap_or_default();
         let survey = Survey::start(Arc::clone(&self.ground), query, hints);
+        // The lists of an open page don't empty for a count that nobody has asked for.
+        survey.findings().previous = outdated
+            .filter(|old| visit == Visit::Poll && matches!(old.progress, Progress::Done { .. }))
+            .map(|old| (old.tally, old.began_ms));
         kept.push(Arc::clone(&survey));
         survey
     }

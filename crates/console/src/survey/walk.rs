@@ -43,6 +43,8 @@ pub struct Findings {
     /// Records that moved to another server while they were read.
     pub moved: usize,
     pub began_ms: u64,
+    /// The `tally` and `began_ms` of an earlier survey, which pages get until this one ends.
+    pub(super) previous: Option<(Tally, u64)>,
     began: Instant,
     asked: Instant,
     /// The sum of its pauses.
@@ -93,6 +95,7 @@ impl Survey {
             progress,
             moved: 0,
             began_ms: clock::unix_ms(),
+            previous: None,
             began: now,
             asked: now,
             paused: Duration::ZERO,
@@ -118,7 +121,11 @@ impl Survey {
         findings.asked = clock::now();
         self.changed.notify_all();
         let waited = self.changed.wait_timeout_while(findings, patience, |findings| findings.is_running());
-        waited.unwrap_or_else(PoisonError::into_inner).0.clone()
+        let mut findings = waited.unwrap_or_else(PoisonError::into_inner).0.clone();
+        if let Some(previous) = findings.previous.take().filter(|_| findings.is_running()) {
+            (findings.tally, findings.began_ms) = previous;
+        }
+        findings
     }
 
     /// Ends the survey, unless it has ended.
