@@ -1,5 +1,6 @@
 //! The overview, which changes while an operator uses it.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -58,17 +59,19 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     browser.run("window.chart = document.querySelector('#traffic svg')").await;
     let refreshed =
         "window.chart?.isConnected === false && !/: 0\\b/.test(document.querySelector('.legend').innerText)";
-    tokio::select! {
-        () = browser.wait_until(refreshed) => {}
-        () = trade(shop) => {}
-    }
+    let is_refreshed = Cell::new(false);
+    let wait = async {
+        browser.wait_until(refreshed).await;
+        is_refreshed.set(true);
+    };
+    tokio::join!(wait, trade(shop, |_| is_refreshed.get()));
     assert!(browser.has_focus("#running a").await);
     assert_eq!(browser.text("#q").await, "half typed");
     assert_eq!((browser.count("#unknown a").await, browser.count("polyline").await), (6, 3));
     looks::check(browser, "overview").await;
 
     if std::env::var_os("SCREENSHOTS").is_some_and(|value| value == "1") {
-        let _ = tokio::time::timeout(Duration::from_secs(60), trade(shop)).await;
+        trade(shop, |seconds| seconds > 60.0).await;
         browser.open(console.url()).await;
         browser.wait_for_final("#q:focus").await;
         browser.run("document.activeElement.blur()").await;
@@ -83,10 +86,10 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     assert!(complaints.iter().all(|line| line.contains("net::ERR_")), "{complaints:?}");
 }
 
-/// Sends purchases in waves, some retries, and a few reused keys. It never ends.
-async fn trade(shop: &Shop) {
+/// Sends purchases in waves, some retries, and a few reused keys. `is_over` gets the seconds so far.
+async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
     let start = Instant::now();
-    for number in 0_u64.. {
+    for number in (0_u64..).take_while(|_| !is_over(start.elapsed().as_secs_f64())) {
         let request = charge(match number % 10 {
             0 => "/refunds",
             1..4 => "/orders",
@@ -129,7 +132,9 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     rest.wait_arrived(1, PATIENCE).await;
     rest.open();
     // On a busy machine, a survey rests long between its steps.
-    browser.wait_until("(document.querySelector('progress')?.value ?? 100) > 50").await;
+    for percent in (10..100).step_by(10) {
+        browser.wait_until(&format!("(document.querySelector('progress')?.value ?? 100) > {percent}")).await;
+    }
     browser.wait_for_final("#unknown a").await;
     browser.assert_shows("#survey", "20,090 records").await;
     assert_eq!(browser.count("#unknown a").await, 90);

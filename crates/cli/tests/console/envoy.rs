@@ -11,14 +11,11 @@ use testkit::*;
 use super::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
 use crate::records::command::{Config, run};
 
-/// The longest timeout with the shortest grace before a takeover.
-const PACE: Pace = Pace { timeout: "3s", op_timeout: "1.2s" };
-
 /// The rules `usual`, `custom` and `calls`. No lease is renewed during the test.
 fn plugin(format: &str) -> Value {
     let statuses = json!({"failed": 412, "abandoned": 410, "in_flight": 425, "response_not_kept": 202});
     json!({
-        "store": {"redis": {"cluster": "redis-link", "timeout": PACE.timeout, "format": format}},
+        "store": {"redis": {"cluster": "redis-link", "timeout": Pace::PATIENT.timeout, "format": format}},
         "defaults": {"lock_ttl": "1h", "max_response_body_bytes": 1000},
         "rules": [
             rule_for("usual", json!({})),
@@ -192,7 +189,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     let filter = FilterSpec::new("compact", plugin("compact"));
     let compact = ListenerSpec { grpc_lua: true, ..ListenerSpec::new("compact", Some(filter)) };
     let builder = Envoy::builder().workers(1).plugin(plugin("hash")).origin_addr(origin.addr()).grpc();
-    let mut envoy = linked(builder.listener(compact), redis.addr(), PACE).start().await;
+    let mut envoy = linked(builder.listener(compact), redis.addr(), Pace::PATIENT).start().await;
     let listeners = [(envoy.addr(), "hash"), (envoy.addr_of("compact"), "string")];
     // The grace begins with the first write.
     for (addr, _) in listeners {

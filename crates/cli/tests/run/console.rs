@@ -8,7 +8,7 @@ use super::running::{Running, url};
 use crate::configuration::Scratch;
 
 const FIRST: &str = "\
-store: { redis: { key_prefix: 'shop:' } }
+store: { redis: { key_prefix: 'shop:', timeout: 8s } }
 defaults: { scope: [{ header: x-account-id }], execution: detached }
 rules:
 - { name: pay, match: { path: { prefix: /pay } } }
