@@ -327,11 +327,12 @@ setup-chromium:
 build-demo:
 	@$(MAKE) build >&2 | CARGO_TERM_PROGRESS_WHEN=never nice cargo build $(DEMO_BUILD) --bin demo
 
-# Build target/test-hooks/idempotency.wasm: the filter with fault injection, for the tests only.
+# Build target/test-hooks/idempotency.wasm: the filter with fault injection. Few tests load it, so the time to compile counts.
 .PHONY: build-test-hooks
 build-test-hooks:
 	@scripts/setup-rust.sh
-	$(WASM_BUILD) --features test-hooks --target-dir target/hooks-build
+	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
+	    $(WASM_BUILD) --features test-hooks --target-dir target/hooks-build
 	@scripts/install-wasm.sh target/hooks-build/wasm32-wasip1/release/idempotency.wasm target/test-hooks/idempotency.wasm
 
 # Build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection.
