@@ -70,7 +70,7 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());
     let url = redis.url().replace("://", "://idem@");
     let start = |rights: &str, settings: Value| {
-        let user = format!("ACL SETUSER idem reset on >sesame +eval {rights}");
+        let user = format!("ACL SETUSER idem reset on >sesame +eval +time {rights}");
         redis.command(&user.split(' ').collect::<Vec<_>>());
         let config = json!({"store": {"redis": settings}, "rules": [{"name": "a", "scope": "shared"}]});
         run(&["--redis", &url, "--config", &scratch.put("config.json", &config.to_string())], "sesame")
