@@ -25,12 +25,13 @@ build() {
         cd /
         local cargo=(cargo --config "$out/source/.cargo/config.toml" build --locked --manifest-path "$out/source/Cargo.toml")
         "${cargo[@]}" --release --lib --target wasm32-wasip1
-        "${cargo[@]}" --config 'profile.dev.package."*".debug=false' --lib --bins "$@"
+        "$out/source/scripts/install-wasm.sh" "$out/build/wasm32-wasip1/release/idempotency.wasm" "$out/idempotency.wasm"
+        IDEMPOTENCY_MODULE="$out/idempotency.wasm" "${cargo[@]}" --config 'profile.dev.package."*".debug=false' --lib --bins "$@"
     )
-    "$out/source/scripts/install-wasm.sh" "$out/build/wasm32-wasip1/release/idempotency.wasm" "$out/idempotency.wasm"
     cp "$out/build/debug/idempotency" "$out/idempotency"
     echo "$commit" >"$out/commit"
 }
 
 build 0.1.0 e680f9602931b311be79cf212ce89d52cf73508d --features cli
 build 0.2.0 d6dc9c0b91cafef7f30b96975b71f0324981be50 --package envoy-idempotency --package idempotency-cli
+build 0.3.0 c9d8ab6f44b8fa818f33f63327b0ce090fe42b10 --package envoy-idempotency --package idempotency-cli

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::files::project;
 use testkit::{Envoy, Origin, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key};
 
-pub const VERSIONS: [&str; 2] = ["0.1.0", "0.2.0"];
+pub const VERSIONS: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 /// The values of the environment variables that [`sealing`] names.
 pub const SECRETS: [(&str, &str); 2] = [
     ("SEAL_KEY", "1111111111111111111111111111111111111111111111111111111111111111"),
@@ -33,7 +33,30 @@ pub fn sealing(mut plugin: Value) -> Value {
     plugin
 }
 
+/// Makes a plugin configuration write compact records.
+pub fn compact(mut plugin: Value) -> Value {
+    plugin["store"] = json!({"redis": {"format": "compact"}});
+    plugin
+}
+
+/// A plugin configuration on the link to Redis, with its own format of records.
+pub fn linked(plugin: &Value, pace: Pace) -> Value {
+    let mut linked = on_redis(plugin.clone(), pace);
+    if let Some(format) = plugin.pointer("/store/redis/format") {
+        linked["store"]["redis"]["format"] = format.clone();
+    }
+    linked
+}
+
 impl Build {
+    /// The root of its files.
+    pub fn source(self) -> PathBuf {
+        match self {
+            Self::Today => project(""),
+            Self::Released(version) => released(version, "source"),
+        }
+    }
+
     pub fn module(self) -> PathBuf {
         match self {
             Self::Today => Wasm::Dist.path(),
@@ -43,11 +66,7 @@ impl Build {
 
     /// One of its bootstraps, with the module of `module`, in front of `origin`.
     pub fn bootstrap(self, file: &str, module: Self, origin: &Origin) -> Value {
-        let path = match self {
-            Self::Today => project(file),
-            Self::Released(version) => released(version, "source").join(file),
-        };
-        let mut bootstrap = documents_of(path.to_str().unwrap()).remove(0);
+        let mut bootstrap = documents_of(self.source().join(file).to_str().unwrap()).remove(0);
         replace_text(&mut bootstrap, "dist/idempotency.wasm", module.module().to_str().unwrap());
         move_cluster(&mut bootstrap, "payments", origin.addr());
         bootstrap
@@ -57,6 +76,19 @@ impl Build {
     pub async fn envoy(self, plugin: &Value, pace: Pace, redis: SocketAddr, origin: &Origin) -> Envoy {
         start_linked(self.bootstrap("envoy/redis.yaml", self, origin), plugin, pace, redis).await
     }
+}
+
+/// A build's `envoy/redis.yaml` with HTTP/2 to the service. Envoy drops the trailers of a service that it reaches by HTTP/1.1.
+pub fn with_http2(build: Build, origin: &Origin) -> Value {
+    const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+    let mut bootstrap = build.bootstrap("envoy/redis.yaml", build, origin);
+    let clusters = bootstrap["static_resources"]["clusters"].as_array_mut().unwrap();
+    let service = clusters.iter_mut().find(|cluster| cluster["name"] == "payments").unwrap();
+    service["typed_extension_protocol_options"][OPTIONS] = json!({
+        "@type": format!("type.googleapis.com/{OPTIONS}"),
+        "explicit_http_config": {"http2_protocol_options": {}},
+    });
+    bootstrap
 }
 
 /// Starts an `envoy/redis.yaml` with another plugin configuration.
@@ -71,7 +103,7 @@ pub async fn start_linked(mut bootstrap: Value, plugin: &Value, pace: Pace, redi
         let filter = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
         if is_ingress {
             let config = &mut filter["http_filters"][0]["typed_config"]["config"];
-            config["configuration"]["value"] = json!(on_redis(plugin.clone(), pace).to_string());
+            config["configuration"]["value"] = json!(linked(plugin, pace).to_string());
             config["vm_config"]["environment_variables"] = json!({"key_values": Value::from_iter(SECRETS)});
         } else if let Some(timeout) = filter.pointer_mut("/settings/op_timeout") {
             *timeout = json!(pace.op_timeout);

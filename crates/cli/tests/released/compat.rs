@@ -14,3 +14,6 @@ mod fleet;
 mod format;
 mod swap;
 mod trailers;
+
+/// The releases that know neither compact records nor trailers.
+const BEFORE_0_3_0: [&str; 2] = ["0.1.0", "0.2.0"];

@@ -67,11 +67,15 @@ async fn every_released_configuration_is_valid() {
         let never_inserted = errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
         let never_inserted: Vec<_> =
             never_inserted.map(|error| error.split('"').nth(1).unwrap().to_owned()).collect();
-        assert_eq!(
-            never_inserted,
-            ["envoy/istio/trafficextension.yaml", "envoy/istio/wasmplugin.yaml"],
-            "{version}"
+        let expected: &[&str] = match version {
+            "0.1.0" | "0.2.0" => &["envoy/istio/trafficextension.yaml", "envoy/istio/wasmplugin.yaml"],
+            _ => &[],
+        };
+        assert_eq!(never_inserted, expected, "{version}");
+        assert!(
+            output.code == i32::from(!expected.is_empty()) && errors.is_empty(),
+            "{version}:\n{}",
+            errors.join("\n")
         );
-        assert!(output.code == 1 && errors.is_empty(), "{version}:\n{}", errors.join("\n"));
     }
 }

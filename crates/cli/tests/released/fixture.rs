@@ -91,15 +91,20 @@ impl Output {
     }
 }
 
-/// Runs a build's command in `folder`. `line` has its arguments, quoted as in a shell.
-pub fn command(build: Build, folder: &Path, line: &str) -> Output {
+/// A build's command in `folder`. `line` has its arguments, quoted as in a shell.
+pub fn prepared(build: Build, folder: &Path, line: &str) -> Command {
     let program = match build {
         Build::Today => PathBuf::from(env!("CARGO_BIN_EXE_idempotency")),
         Build::Released(version) => released(version, "idempotency"),
     };
     let mut command = Command::new(program);
     command.args(shlex::split(line).unwrap()).current_dir(folder).env_clear().envs(SECRETS);
-    let output = command.stdin(Stdio::null()).output().unwrap();
+    command
+}
+
+/// Runs a [`prepared`] command to its end.
+pub fn command(build: Build, folder: &Path, line: &str) -> Output {
+    let output = prepared(build, folder, line).stdin(Stdio::null()).output().unwrap();
     Output { code: output.status.code().unwrap(), text: String::from_utf8(output.stdout).unwrap() }
 }
 

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use testkit::*;
 
-use crate::build::{Build, VERSIONS, sealing};
+use crate::BEFORE_0_3_0;
+use crate::build::{Build, VERSIONS, compact, sealing};
 
 const H1: Protocol = Protocol::Http1;
 
@@ -70,6 +71,8 @@ async fn each_version_replays_the_responses_of_the_other() {
         assert_each_replays_the_other(version, &default_plugin()).await;
     }
     assert_each_replays_the_other("0.2.0", &sealing(default_plugin())).await;
+    assert_each_replays_the_other("0.3.0", &compact(default_plugin())).await;
+    assert_each_replays_the_other("0.3.0", &compact(sealing(default_plugin()))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +116,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
 /// This record is what an Envoy leaves when it crashes between the parts of a large response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
-    for version in VERSIONS {
+    for version in BEFORE_0_3_0 {
         let fleet =
             Fleet::start(version, &plugin_with(json!({"max_response_body_bytes": 100})), Pace::PATIENT).await;
         let [released, today] = &fleet.envoys;

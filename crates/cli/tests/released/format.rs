@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use testkit::*;
 
-use crate::build::{Build, VERSIONS};
+use crate::BEFORE_0_3_0;
+use crate::build::Build;
 
 const H1: Protocol = Protocol::Http1;
 
@@ -45,7 +46,7 @@ async fn assert_refused(releases: &[Envoy], origin: &Origin, key: &str, request:
 
 /// Each version with each `on_store_error`.
 async fn start_releases(redis: &Redis, origin: &Origin) -> Vec<Envoy> {
-    let variants = VERSIONS.into_iter().flat_map(|version| [(version, "deny"), (version, "allow")]);
+    let variants = BEFORE_0_3_0.into_iter().flat_map(|version| [(version, "deny"), (version, "allow")]);
     all_at_once(variants.map(async |(version, on_store_error)| {
         let mut plugin = default_plugin();
         plugin["on_store_error"] = json!(on_store_error);

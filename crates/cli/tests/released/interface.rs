@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::files::{files, project, read};
 use testkit::{Origin, Pace, Redis, deep_merge, default_plugin, first_payment};
 
-use crate::build::{Build, VERSIONS, released};
+use crate::build::{Build, VERSIONS};
 use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
 
 /// A plugin configuration on Redis whose one rule has these settings.
@@ -37,10 +37,12 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
     };
     let changed = ["host with a final dot: fingerprint"];
     assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
-    assert_eq!(assert_kept("0.2.0", "requests", &[], &observe).await, 2 * cases.len());
+    for version in &VERSIONS[1..] {
+        assert_eq!(assert_kept(version, "requests", &[], &observe).await, 2 * cases.len());
+    }
 }
 
-/// The flags in a short help text, each with the words that it takes.
+/// The flags in a short help text, each with the words that it takes, and the environment variables.
 fn flags(help: &str) -> Vec<String> {
     let help = help.split("Example").next().unwrap();
     let words: Vec<&str> = help.split_whitespace().collect();
@@ -57,6 +59,8 @@ fn flags(help: &str) -> Vec<String> {
         let values = list.split(']').next().unwrap().split(", ");
         flags.extend(values.map(|value| format!("{} {value}", before.map_or("ARGUMENT", |pair| pair[0]))));
     }
+    let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
+    flags.extend(variables.map(|pair| format!("${}", pair[1].trim_end_matches(['=', ']']))));
     flags
 }
 
@@ -142,10 +146,7 @@ async fn the_filter_has_every_released_metric() {
 #[tokio::test]
 async fn every_released_make_target_and_shipped_path_exists() {
     let observe = async |build| {
-        let root = match build {
-            Build::Today => project(""),
-            Build::Released(version) => released(version, "source"),
-        };
+        let root = Build::source(build);
         let makefile = read(root.join("Makefile"));
         let targets = makefile.lines().filter_map(|line| line.strip_prefix(".PHONY: "));
         let mut facts: Facts =
@@ -154,6 +155,8 @@ async fn every_released_make_target_and_shipped_path_exists() {
             let paths = ["yaml", "json", "service", "py"].map(|kind| files(root.join(folder), kind)).concat();
             facts.extend(paths.iter().map(|path| path.strip_prefix(&root).unwrap().display().to_string()));
         }
+        // The chart's values are stable, and its templates are not.
+        facts.retain(|fact| !fact.contains("/templates/"));
         facts
     };
     for version in VERSIONS {
@@ -163,6 +166,8 @@ async fn every_released_make_target_and_shipped_path_exists() {
 
 #[tokio::test]
 async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
-    let printed = fixture("0.2.0", "program", async |_| report_of("0.2.0", "program.rs")).await;
-    assert_eq!(crate::program::report(), printed);
+    for version in &VERSIONS[1..] {
+        let printed = fixture(version, "program", async |_| report_of(version, "program.rs")).await;
+        assert_eq!(crate::program::report(), printed, "{version}");
+    }
 }

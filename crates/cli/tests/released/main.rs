@@ -12,9 +12,13 @@
 )]
 
 mod build;
+mod chart;
 mod configurations;
+mod dump;
 mod fixture;
 mod interface;
 mod memory;
 mod program;
 mod records;
+mod responses;
+mod subcommands;

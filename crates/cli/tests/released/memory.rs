@@ -84,7 +84,20 @@ fn adopt_outbox(cas: &FakeCas, table: &mut Table) {
 
 #[tokio::test]
 async fn the_table_and_the_outbox_of_0_2_0_open_whole() {
-    let cas = shared_data("0.2.0").await;
+    open_whole("0.2.0").await;
+}
+
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_3_0_open_whole_with_their_trailers() {
+    let mut table = open_whole("0.3.0").await;
+    for number in [6, 18, 30] {
+        let ClaimReply::Completed { response, .. } = claim(&mut table, number, 1) else { panic!("{number}") };
+        assert_eq!(StoredResponse::decode(&response).unwrap().trailers, [(&b"x-sum"[..], &b"7"[..])]);
+    }
+}
+
+async fn open_whole(version: &'static str) -> Table {
+    let cas = shared_data(version).await;
     let mut table = open(&cas, "payments").unwrap();
     IN_TABLE.for_each(|number| assert_whole(&mut table, number, 502));
     for number in IN_OUTBOX {
@@ -92,6 +105,7 @@ async fn the_table_and_the_outbox_of_0_2_0_open_whole() {
     }
     adopt_outbox(&cas, &mut table);
     IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 502));
+    table
 }
 
 /// To take that table for an empty one would run its requests again.

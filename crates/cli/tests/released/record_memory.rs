@@ -10,7 +10,7 @@ use idempotency::fingerprint::Fingerprint;
 use idempotency::key::{StoreKey, hex};
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::{ClaimTerms, Owner, Reason};
-#[cfg(release = "0.2.0")]
+#[cfg(not(release = "0.1.0"))]
 use idempotency::store::ClaimRef;
 #[cfg(release = "0.1.0")]
 use idempotency::store::Hold as ClaimRef;
@@ -47,9 +47,11 @@ fn end(number: u8) -> Option<Write> {
     encoder.push(&vec![number; 10 * usize::from(number)]);
     #[cfg(release = "0.1.0")]
     let status = Reason::Status;
-    #[cfg(release = "0.2.0")]
+    #[cfg(not(release = "0.1.0"))]
     let status = Reason::Status(502);
     Some(match number % 6 {
+        #[cfg(release = "0.3.0")]
+        0 if number % 12 == 6 => complete(encoder.finish_with_trailers([(&b"x-sum"[..], &b"7"[..])]).unwrap()),
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
         2 => Write::Fail { reason: status, failed_ttl: DAY },
@@ -68,7 +70,7 @@ pub fn report() -> String {
     let values = RefCell::default();
     #[cfg(release = "0.1.0")]
     let mut table = SharedDataStore::open(Map(&values), "payments", settings).unwrap();
-    #[cfg(release = "0.2.0")]
+    #[cfg(not(release = "0.1.0"))]
     let mut table = SharedDataStore::open(Map(&values), "payments", settings, [7; 16]).unwrap();
     let mut outbox = Outbox::new(1 << 20);
     for number in 0..36 {
@@ -78,7 +80,7 @@ pub fn report() -> String {
         let claim = Claim {
             key,
             terms: ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: DAY, on_abandoned },
-            #[cfg(release = "0.2.0")]
+            #[cfg(not(release = "0.1.0"))]
             provenance: Default::default(),
         };
         table.claim(&claim, NOW).unwrap();
@@ -91,7 +93,7 @@ pub fn report() -> String {
     }
     #[cfg(release = "0.1.0")]
     let spill = outbox.spill(1 << 20, NOW, &mut |_| {}).unwrap();
-    #[cfg(release = "0.2.0")]
+    #[cfg(not(release = "0.1.0"))]
     let spill = outbox.spill(&[], 1 << 20, NOW).bytes;
     values.borrow_mut().insert("outbox".to_owned(), spill);
     values.take().iter().map(|(name, value)| format!("{name}={}\n", hex(value))).collect()

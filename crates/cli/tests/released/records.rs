@@ -1,12 +1,14 @@
 //! The records that a released filter left in Redis get the same responses, and the same output of the command.
 
+use std::convert::identity;
 use std::path::Path;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::*;
 
-use crate::build::{Build, sealing};
+use crate::build::{Build, compact, linked, sealing};
+use crate::dump;
 use crate::fixture::{Facts, assert_kept, command, describe, fixture};
 
 /// Each is the path and the key of a request, and says what its record holds.
@@ -23,7 +25,7 @@ const CASES: [&str; 10] = [
     "abandoned",
 ];
 /// The members of the command's output whose values don't depend on the time.
-const EXACT: [&str; 16] = [
+pub const EXACT: [&str; 19] = [
     "state",
     "attempt",
     "reason",
@@ -40,58 +42,37 @@ const EXACT: [&str; 16] = [
     "sealed_with",
     "done",
     "count",
+    "trailers",
+    "name",
+    "message",
 ];
-
-/// Prints each field of each record as `KEY FIELD HEX`.
-const DUMP: &str = "local lines = {}
-    for _, key in ipairs(redis.call('KEYS', '*')) do
-        local fields = redis.call('HGETALL', key)
-        for at = 1, #fields, 2 do
-            local digits = string.gsub(fields[at + 1], '.', function(byte) return string.format('%02x', byte:byte()) end)
-            table.insert(lines, key .. ' ' .. fields[at] .. ' ' .. digits)
-        end
-    end
-    table.sort(lines)
-    return table.concat(lines, '\\n') .. '\\n'";
-/// Replaces all records with a dump. Only the lease of the record ARGV[2] has expired.
-const RESTORE: &str = "redis.call('FLUSHALL')
-    for key, field, digits in string.gmatch(ARGV[1], '(%S+) (%S+) (%x*)') do
-        local value = string.gsub(digits, '..', function(pair) return string.char(tonumber(pair, 16)) end)
-        if field == 'lease_until' then
-            value = string.format('%.0f', (redis.call('TIME')[1] + (key == ARGV[2] and -600 or 600)) * 1000)
-        end
-        redis.call('HSET', key, field, value)
-        redis.call('EXPIRE', key, 3600)
-    end
-    return 'restored'";
 
 fn request(case: &str) -> Request {
     Request::post(&format!("/{case}")).key(case).body("amount=1")
 }
 
 /// A Redis, and the plugin configuration of its records.
-struct Setup {
-    redis: Redis,
-    plugin: Value,
+pub struct Setup {
+    pub redis: Redis,
+    pub plugin: Value,
     folder: TempDir,
 }
 
 impl Setup {
-    async fn new(is_sealed: bool) -> Self {
-        let plugin = on_redis(plugin_with(json!({"max_response_body_bytes": 1000})), Pace::PATIENT);
-        let plugin = if is_sealed { sealing(plugin) } else { plugin };
+    pub async fn new(plugin: &Value) -> Self {
+        let plugin = linked(plugin, Pace::PATIENT);
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("plugin.json"), plugin.to_string()).unwrap();
         std::fs::write(folder.path().join("body"), "paid by hand").unwrap();
         Self { redis: Redis::start().await, plugin, folder }
     }
 
-    fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
     /// The arguments that lead to this Redis, and for a line with `--key` to the caller's record.
-    fn arguments(&self, line: &str) -> String {
+    pub fn arguments(&self, line: &str) -> String {
         let scope =
             if line.contains("--key ") { "--config plugin.json --scope x-account-id=alice" } else { "" };
         format!("{line} --json --redis redis://{} {scope}", self.redis.addr())
@@ -125,12 +106,12 @@ impl Setup {
             running.push(begin(&envoy, Protocol::Http1, &request(case)).await);
             barrier.wait_arrived(1, PATIENCE).await;
         }
-        self.redis.ask(&["EVAL", DUMP, "0"]).await
+        dump::take(&self.redis).await
     }
 
     async fn restore(&self, dump: &str) {
         let found = command(Build::Today, self.folder(), &self.arguments("inspect --key abandoned")).values();
-        self.redis.ask(&["EVAL", RESTORE, "0", dump, found[0]["redis_key"].as_str().unwrap()]).await;
+        dump::restore(&self.redis, dump, found[0]["redis_key"].as_str()).await;
     }
 
     /// What a retry and another request with its key get, and how often the service runs.
@@ -205,8 +186,8 @@ impl Setup {
     }
 }
 
-async fn assert_records_open(version: &'static str, name: &str, is_sealed: bool) {
-    let setup = Setup::new(is_sealed).await;
+async fn assert_records_open(version: &'static str, name: &str, change: fn(Value) -> Value) {
+    let setup = Setup::new(&change(plugin_with(json!({"max_response_body_bytes": 1000})))).await;
     let dump = fixture(version, name, async |build| setup.record(build).await).await;
     let observe = async |build| {
         let mut facts = Facts::new();
@@ -239,15 +220,35 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_records_of_0_1_0_are_read_as_it_read_them() {
-    assert_records_open("0.1.0", "records", false).await;
+    assert_records_open("0.1.0", "records", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_records_of_0_2_0_are_read_as_it_read_them() {
-    assert_records_open("0.2.0", "records", false).await;
+    assert_records_open("0.2.0", "records", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_records_of_0_2_0_are_read_as_it_read_them() {
-    assert_records_open("0.2.0", "sealed", true).await;
+    assert_records_open("0.2.0", "sealed", sealing).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_0_3_0_are_read_as_it_read_them() {
+    assert_records_open("0.3.0", "records", identity).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_records_of_0_3_0_are_read_as_it_read_them() {
+    assert_records_open("0.3.0", "sealed", sealing).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_compact_records_of_0_3_0_are_read_as_it_read_them() {
+    assert_records_open("0.3.0", "compact", compact).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_compact_records_of_0_3_0_are_read_as_it_read_them() {
+    assert_records_open("0.3.0", "compact-sealed", |plugin| compact(sealing(plugin))).await;
 }

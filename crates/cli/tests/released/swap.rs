@@ -10,8 +10,13 @@ use crate::build::{Build, VERSIONS, start_linked};
 
 const H1: Protocol = Protocol::Http1;
 
+/// Envoy keeps a VM whose code stays the same, as it does right after a release. So the module gets an empty custom section.
 fn with_module_of(version: &'static str) -> envoy::Builder {
-    Envoy::builder().native(false).wasm(Wasm::File(Build::Released(version).module()))
+    let module = Build::Released(version).module();
+    let (copy, path) = (module.with_extension(unique_key()), module.with_extension("marked.wasm"));
+    std::fs::write(&copy, [&std::fs::read(module).unwrap()[..], b"\0\x08\x07release"].concat()).unwrap();
+    std::fs::rename(copy, &path).unwrap();
+    Envoy::builder().native(false).wasm(Wasm::File(path))
 }
 
 async fn swap(envoy: &mut Envoy) -> Result<(), String> {
@@ -20,7 +25,16 @@ async fn swap(envoy: &mut Envoy) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_embedded_table_of_0_2_0_survives_the_swap() {
-    let (mut envoy, origin) = with_module_of("0.2.0").drain_time_s(30).with_origin().await;
+    assert_table_survives_the_swap("0.2.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_embedded_table_of_0_3_0_survives_the_swap() {
+    assert_table_survives_the_swap("0.3.0").await;
+}
+
+async fn assert_table_survives_the_swap(version: &'static str) {
+    let (mut envoy, origin) = with_module_of(version).drain_time_s(30).with_origin().await;
     origin
         .respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
@@ -125,6 +139,9 @@ async fn todays_module_runs_in_the_released_files() {
         ("0.2.0", "envoy/least-privilege.yaml"),
         ("0.1.0", "envoy/detached.yaml"),
         ("0.2.0", "envoy/detached.yaml"),
+        ("0.3.0", "envoy/embedded.yaml"),
+        ("0.3.0", "envoy/least-privilege.yaml"),
+        ("0.3.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
         let envoy = Envoy::shipped(bootstrap(version, file)).native(false).start().await;

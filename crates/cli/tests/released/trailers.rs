@@ -1,9 +1,10 @@
-//! A release that finds a response with trailers neither replays it without them nor runs its request again.
+//! A release that can't read a response with trailers neither replays it without them nor runs its request again.
 
 use serde_json::{Value, json};
 use testkit::*;
 
-use crate::build::{Build, VERSIONS, sealing, start_linked};
+use crate::BEFORE_0_3_0;
+use crate::build::{Build, sealing, start_linked, with_http2};
 
 const H2: Protocol = Protocol::Http2;
 
@@ -18,19 +19,6 @@ fn permissive_plugin() -> Value {
     plugin
 }
 
-/// Envoy drops the trailers of a service that it reaches by HTTP/1.1.
-fn with_http2(build: Build, origin: &Origin) -> Value {
-    const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
-    let mut bootstrap = build.bootstrap("envoy/redis.yaml", build, origin);
-    let clusters = bootstrap["static_resources"]["clusters"].as_array_mut().unwrap();
-    let service = clusters.iter_mut().find(|cluster| cluster["name"] == "payments").unwrap();
-    service["typed_extension_protocol_options"][OPTIONS] = json!({
-        "@type": format!("type.googleapis.com/{OPTIONS}"),
-        "explicit_http_config": {"http2_protocol_options": {}},
-    });
-    bootstrap
-}
-
 async fn assert_replayed_whole(envoy: &Envoy, request: &Request) {
     let (replay, _) = ask_until_decided(envoy, H2, request).await;
     assert_eq!((replay.is_replay(), replay.trailer("x-sum")), (true, Some("7")), "{replay:?}");
@@ -42,7 +30,7 @@ async fn load(envoy: &mut Envoy, build: Build) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_on_the_same_redis_refuses_the_retry() {
-    let plain = VERSIONS.map(|version| (version, permissive_plugin()));
+    let plain = BEFORE_0_3_0.map(|version| (version, permissive_plugin()));
     for (version, plugin) in plain.into_iter().chain([("0.2.0", sealing(permissive_plugin()))]) {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
         let start = |build| start_linked(with_http2(build, &origin), &plugin, Pace::PATIENT, redis.addr());
@@ -100,4 +88,20 @@ async fn a_release_writes_a_spilled_response_whole() {
     eventually("a replay", async || ask(&envoy, H2, &request).await.is_replay()).await;
     assert_replayed_whole(&envoy, &request).await;
     assert_eq!(origin.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
+    for plugin in [default_plugin(), sealing(default_plugin())] {
+        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        let start = |build| start_linked(with_http2(build, &origin), &plugin, Pace::PATIENT, redis.addr());
+        let (released, today) = tokio::join!(start(Build::Released("0.3.0")), start(Build::Today));
+        origin.respond("/pay", summed());
+        for (first, other) in [(&released, &today), (&today, &released)] {
+            let (key, request) = new_payment("/pay");
+            assert_eq!(ask(first, H2, &request).await.status, 201);
+            assert_replayed_whole(other, &request).await;
+            assert_eq!(origin.executions_of(&key), 1);
+        }
+    }
 }

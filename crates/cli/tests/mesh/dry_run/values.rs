@@ -24,6 +24,20 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
     }
 }
 
+/// Each line has a target, and all values of the release with the example of that target.
+#[test]
+fn the_values_of_0_3_0_give_a_valid_filter_with_the_same_rules() {
+    let lines = read("crates/cli/tests/released/0.3.0/chart-values.txt");
+    let cases: Vec<_> = lines.lines().map(|line| line.split_once(' ').unwrap()).collect();
+    assert_eq!(Vec::from_iter(cases.iter().map(|(target, _)| *target)), TARGETS);
+    for (target, values) in cases {
+        let filter = validated(&resources(target, values)).unwrap();
+        assert_eq!(filter["defaults"]["scope"], json!([{"header": "x-account-id"}]), "{target}");
+        assert_eq!(filter["defaults"]["on_abandoned"], "retain", "{target}");
+        assert_eq!(filter["rules"][0]["match"]["path"], json!({"prefix": "/payments"}), "{target}");
+    }
+}
+
 #[test]
 fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
     let values = json!({"detachedDirect": ["payments.default.svc.cluster.local"], "filter": {

@@ -1,0 +1,49 @@
+//! The chart has each released value, with its default. `make test-mesh` also renders `chart-values.txt`.
+
+use serde_json::Value;
+use testkit::{deep_merge, documents_of};
+
+use crate::build::Build;
+use crate::fixture::{Facts, assert_kept, fixture};
+
+const TARGETS: [&str; 4] = ["istio-gateway", "istio-sidecar", "istio-waypoint", "envoy-gateway"];
+
+fn values(build: Build, file: &str) -> Value {
+    let path = build.source().join("deploy/helm/envoy-idempotency").join(file);
+    documents_of(path.to_str().unwrap()).remove(0)
+}
+
+fn add_defaults(path: &str, values: &Value, facts: &mut Facts) {
+    match values.as_object().filter(|members| !members.is_empty()) {
+        Some(members) => {
+            members.iter().for_each(|(name, value)| add_defaults(&format!("{path}.{name}"), value, facts))
+        }
+        None => drop(facts.insert(format!("{path} is {values}"))),
+    }
+}
+
+#[tokio::test]
+async fn the_chart_has_every_released_value_with_its_default() {
+    let observe = async |build| {
+        let mut facts = Facts::new();
+        add_defaults("", &values(build, "values.yaml"), &mut facts);
+        facts
+    };
+    assert!(assert_kept("0.3.0", "chart", &[], observe).await > 50);
+}
+
+#[tokio::test]
+async fn the_chart_has_an_example_for_every_released_target() {
+    let with_example = |build, target: &str| {
+        let mut all = values(build, "values.yaml");
+        deep_merge(&mut all, &values(build, &format!("examples/{target}.yaml")));
+        all
+    };
+    let record =
+        async |build| TARGETS.map(|target| format!("{target} {}\n", with_example(build, target))).concat();
+    let released = fixture("0.3.0", "chart-values", record).await;
+    assert_eq!(released.lines().count(), TARGETS.len());
+    for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
+        assert_eq!(with_example(Build::Today, target)["target"], target);
+    }
+}

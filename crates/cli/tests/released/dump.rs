@@ -1,0 +1,41 @@
+//! The records of a Redis as text: `KEY FIELD HEX` for each field of a hash, and `KEY - HEX` for a compact record.
+
+use testkit::Redis;
+
+const DUMP: &str = "local lines = {}
+    for _, key in ipairs(redis.call('KEYS', '*')) do
+        local is_hash = redis.call('TYPE', key).ok == 'hash'
+        local fields = is_hash and redis.call('HGETALL', key) or { '-', redis.call('GET', key) }
+        for at = 1, #fields, 2 do
+            local digits = string.gsub(fields[at + 1], '.', function(byte) return string.format('%02x', byte:byte()) end)
+            table.insert(lines, key .. ' ' .. fields[at] .. ' ' .. digits)
+        end
+    end
+    table.sort(lines)
+    return table.concat(lines, '\\n') .. '\\n'";
+
+/// In a compact record in flight, the lease follows 70 fixed bytes and the texts, whose length ends those bytes.
+const RESTORE: &str = "redis.call('FLUSHALL')
+    for key, field, digits in string.gmatch(ARGV[1], '(%S+) (%S+) (%x*)') do
+        local value = string.gsub(digits, '..', function(pair) return string.char(tonumber(pair, 16)) end)
+        local lease = (redis.call('TIME')[1] + (key == ARGV[2] and -600 or 600)) * 1000
+        if field ~= '-' then
+            redis.call('HSET', key, field, field == 'lease_until' and string.format('%.0f', lease) or value)
+        else
+            redis.call('SET', key, value)
+            if string.sub(value, 3, 3) == 'i' then
+                redis.call('SETRANGE', key, 70 + struct.unpack('>H', value, 69), struct.pack('>d', lease))
+            end
+        end
+        redis.call('EXPIRE', key, 3600)
+    end
+    return 'restored'";
+
+pub async fn take(redis: &Redis) -> String {
+    redis.ask(&["EVAL", DUMP, "0"]).await
+}
+
+/// Replaces all records with a dump. Only the lease of the record `abandoned` has expired.
+pub async fn restore(redis: &Redis, dump: &str, abandoned: Option<&str>) {
+    redis.ask(&["EVAL", RESTORE, "0", dump, abandoned.unwrap_or_default()]).await;
+}

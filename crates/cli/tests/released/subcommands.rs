@@ -1,0 +1,203 @@
+//! The JSON members, exit codes, codes of findings and metrics that 0.3.0 added to the command.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use testkit::files::read;
+use testkit::*;
+
+use crate::build::Build;
+use crate::fixture::{Facts, assert_kept, command, describe, fixture, prepared};
+
+const RULES: &str = "\
+store: { redis: { timeout: 8s } }
+defaults: { scope: [{ header: x-account-id }], execution: detached }
+rules:
+- { name: calls, match: { path: { prefix: /shop. } }, grpc: protect }
+- { name: pay, match: { path: { prefix: /pay } } }
+";
+
+/// A subcommand that serves, and prints one object per line.
+struct Serving {
+    process: Process,
+    log: PathBuf,
+}
+
+impl Serving {
+    fn start(build: Build, folder: &Path, line: &str) -> Self {
+        let (mut command, log) =
+            (prepared(build, folder, &format!("--json {line}")), folder.join(unique_key()));
+        command.env("ENVOY_PATH", envoy::binary());
+        Self { process: Process::start(command, &log), log }
+    }
+
+    fn objects(&self) -> Vec<Value> {
+        read(&self.log).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+
+    async fn wait(&self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
+        poll_until(PATIENCE, what, async || self.objects().into_iter().find(&is_it)).await
+    }
+
+    async fn event(&self, name: &str) -> Value {
+        self.wait(name, |object| object["event"] == name).await
+    }
+
+    /// Stops it, and adds its exit code and the members of what it has printed.
+    async fn describe(mut self, case: &str, facts: &mut Facts) {
+        self.process.terminate();
+        let status = poll_until(PATIENCE, "the command ends", async || self.process.exited()).await;
+        facts.insert(format!("{case}: exit code {}", status.code().unwrap()));
+        for object in self.objects() {
+            describe(
+                &format!("{case}: {}", object["event"].as_str().unwrap_or_default()),
+                &object,
+                &[],
+                facts,
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_subcommands_on_files_print_the_released_members() {
+    let observe = async |build| {
+        let (folder, mut facts) = (tempfile::tempdir().unwrap(), Facts::new());
+        let write = |name: &str, content: &[u8]| std::fs::write(folder.path().join(name), content).unwrap();
+        write("old.json", plugin_with(json!({"grpc": "protect"})).to_string().as_bytes());
+        write("new.json", plugin_with(json!({"scope": [{"header": "x-tenant"}]})).to_string().as_bytes());
+        write("call.bin", &grpc::frame(grpc::field(1, "amount=1")));
+        let call = "--path /shop.Payments/Create -H content-type:application/grpc -H x-account-id:alice --body call.bin";
+        for line in [
+            "init --scope header:x-account-id own.yaml",
+            "init --scope header:x-account-id own.yaml --rate 5",
+            "init --recipe stripe --recipe github -",
+            "module module.wasm",
+            "module old.json",
+            "snippet old.json",
+            "validate own.yaml",
+            "validate new.json --against old.json",
+            "validate new.json --against old.json --allow changed-scope",
+            "explain old.json --curl 'curl http://shop.test/pay -H idempotency-key:1 -H x-account-id:alice -d 1'",
+            &format!("explain old.json {call} -H idempotency-key:1"),
+            &format!("explain old.json {call}"),
+            "verify --dry-run --curl 'curl http://shop.test/pay -H idempotency-key:1 -d amount=1'",
+            "verify --curl 'curl http://shop.test/pay -H idempotency-key:1 -d amount=1'",
+        ] {
+            let output = command(build, folder.path(), &format!("--json {line}"));
+            output.describe(line, &["severity", "code", "kind", "status", "valid"], &mut facts);
+        }
+        facts
+    };
+    assert!(assert_kept("0.3.0", "output-files", &[], observe).await > 100);
+}
+
+#[tokio::test]
+async fn every_released_code_of_a_finding_can_be_allowed() {
+    let record = async |build: Build| {
+        let table = read(build.source().join("crates/cli/src/validate/codes.rs"));
+        let codes = table.lines().filter_map(|line| line.strip_prefix("    \"")?.strip_suffix("\","));
+        // A finding of this code is allowed by the name of its setting.
+        codes.filter(|code| *code != "config").map(|code| format!("{code}\n")).collect()
+    };
+    let codes = fixture("0.3.0", "codes", record).await;
+    assert!(codes.lines().count() > 90);
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("plugin.json"), default_plugin().to_string()).unwrap();
+    let allowing = |codes: &str| {
+        let flags: String = codes.lines().map(|code| format!(" --allow {code}")).collect();
+        command(Build::Today, folder.path(), &format!("validate --json plugin.json{flags}"))
+            .values()
+            .remove(0)
+    };
+    assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
+    assert_ne!(allowing("no-such-code")["allow_mistakes"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn run_verify_and_the_console_print_the_released_members() {
+    let observe = async |build| {
+        let (redis, origin, folder) =
+            (Redis::start().await, Origin::start().await, tempfile::tempdir().unwrap());
+        let (folder, mut facts) = (folder.path(), Facts::new());
+        let rules = |text: &str| {
+            std::fs::write(folder.join("draft"), text).unwrap();
+            std::fs::rename(folder.join("draft"), folder.join("rules.yaml")).unwrap();
+        };
+        rules(RULES);
+        std::fs::write(folder.join("password"), "secret").unwrap();
+        origin.respond("/pay/fail", Reply::status(500)).respond("/shop.Payments/Create", Reply::grpc_echo());
+        let (store, admin) = (format!("--redis redis://{}", redis.addr()), Port::new());
+        let places =
+            format!("--upstream http://{} --listen 127.0.0.1:0 --admin {}", origin.addr(), admin.addr());
+        let run =
+            Serving::start(build, folder, &format!("run {places} {store} --config rules.yaml --console"));
+        let listening = run.event("listening").await;
+        let url = listening["url"].as_str().unwrap();
+        let addr = url.trim_start_matches("http://").parse().unwrap();
+
+        let (key, failing) = new_payment("/pay/fail");
+        send_once(addr, Protocol::Http1, &failing).await.unwrap();
+        let refused = send_once(addr, Protocol::Http1, &failing).await.unwrap();
+        assert_eq!((refused.kind(), origin.executions_of(&key)), (refusal(424, "failed"), 1));
+        let operator = Operator::sign_in(listening["console"].as_str().unwrap()).await;
+        let record = operator.find(&refused.text()).await;
+        operator.change(&record, &[("action", "resolve"), ("status", "201"), ("body", "paid")]).await;
+        run.event("audit").await;
+        send_once(addr, Protocol::Http2, &grpc::new_call("/shop.Payments/Create").1).await.unwrap();
+        run.wait("a call", |object| object["grpc_status"].is_string()).await;
+
+        let curl = format!("curl {url}/pay -H idempotency-key:1 -H x-account-id:alice -d amount=1");
+        let verify =
+            prepared(build, folder, &format!("verify --json --yes --skip hang-up,race --curl '{curl}'"));
+        let report = tokio::process::Command::from(verify).output().await.unwrap();
+        facts.insert(format!("verify: exit code {}", report.status.code().unwrap()));
+        describe("verify: ", &serde_json::from_slice(&report.stdout).unwrap(), &[], &mut facts);
+
+        rules(&RULES.replace("x-account-id", "x-tenant"));
+        run.event("reload_failed").await;
+        rules(&RULES.replace("name: pay,", "name: pay, mode: shadow,"));
+        run.event("reloaded").await;
+        run.event("warning").await;
+        run.describe("run", &mut facts).await;
+
+        let console = Serving::start(build, folder, &format!("console {store} --listen 127.0.0.1:0"));
+        console.event("console").await;
+        console.describe("console", &mut facts).await;
+
+        let nowhere = Port::new();
+        let line = format!(
+            "run {places} --scope shared --redis redis://{} --password-file password",
+            nowhere.addr()
+        );
+        let mut unreachable = Serving::start(build, folder, &line);
+        poll_until(PATIENCE, "the command gives up", async || unreachable.process.exited()).await;
+        unreachable.describe("run without Redis", &mut facts).await;
+        facts
+    };
+    assert!(assert_kept("0.3.0", "output-run", &[], observe).await > 50);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_store_service_has_the_released_members_paths_and_metrics() {
+    let redis = Redis::start().await;
+    let observe = async |build| {
+        let (folder, mut facts) = (tempfile::tempdir().unwrap(), Facts::new());
+        let addresses = "--listen 127.0.0.1:0 --admin-listen 127.0.0.1:0";
+        let line = format!("serve-store --redis redis://{} {addresses} --drain-time 100ms", redis.addr());
+        let service = Serving::start(build, folder.path(), &line);
+        let printed = service.wait("its address", |object| object["admin_listen"].is_string()).await;
+        let admin = printed["admin_listen"].as_str().unwrap().parse().unwrap();
+        let get = async |path| send_once(admin, Protocol::Http1, &Request::get(path)).await.unwrap();
+        for path in ["/healthz", "/readyz"] {
+            eventually(path, async || get(path).await.status == 200).await;
+        }
+        let metrics = get("/metrics").await.text();
+        let series = metrics.lines().filter(|line| !line.starts_with('#') && !line.contains("_bucket{"));
+        facts.extend(series.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()));
+        facts.extend(metrics.lines().filter(|line| line.starts_with("# TYPE ")).map(str::to_owned));
+        service.describe("serve-store", &mut facts).await;
+        facts
+    };
+    assert!(assert_kept("0.3.0", "store-service", &[], observe).await > 15);
+}
