@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use idempotency::config::parse_duration;
 use idempotency::store::redis::slot::range_of_slot;
 use serde_json::json;
 
@@ -245,15 +246,22 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     load.wait(100, "a dead shard", |shot| shot.at > dead && shot.status == 503).await;
     // By now the filter knows which slots don't answer.
     let known = Instant::now();
+    // The live slots in the dead shard's last range wait with its keys. Few random keys are among them.
+    let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
+    let apart = (0..SLOTS).find(|slot| range_of(*slot) > range_of(SLOTS / SHARDS - 1)).unwrap();
+    let keys = slots_of_keys();
+    let at_border = Load::start(&[&envoy], 4, 1, move || keys.key_in(&(SLOTS / SHARDS..apart)));
     load.wait(500, "load beside it", |shot| shot.at > known && shot.status == 200).await;
+    at_border.wait(12, "load at its border", |_| true).await;
     let end = Instant::now();
-    let shots = load.end().await;
+    let (shots, of_border) = tokio::join!(load.end(), at_border.end());
     let within = |from: Instant| shots.iter().filter(move |shot| shot.at > from && shot.at + shot.took < end);
     let is_live = |shot: &&Shot| slots.shard_of(&shot.key) != 0;
     println!("before      {:?}", summary(shots.iter().filter(|shot| shot.at + shot.took < dead)));
     println!("live, first {:?}", summary(within(dead).filter(|shot| shot.at < known).filter(is_live)));
     println!("live, then  {:?}", summary(within(known).filter(is_live)));
     println!("dead        {:?}", summary(within(dead).filter(|shot| !is_live(shot))));
+    println!("border      {:?}", summary(of_border.iter()));
     let failed: BTreeSet<String> = shots
         .iter()
         .filter(|shot| shot.at > dead && shot.status == 503 && !is_live(shot))
@@ -264,16 +272,23 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     for key in failed.difference(&before) {
         assert_eq!(origin.executions_of(key), 0, "{key}");
     }
-    // The live slots in the dead shard's last range wait with its keys.
-    let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
-    let is_apart = |shot: &&Shot| range_of(slots.of(&shot.key)) > range_of(SLOTS / SHARDS - 1);
-    let of_live: Vec<&Shot> = within(known).filter(is_apart).collect();
+    let of_live: Vec<&Shot> = within(known).filter(|shot| slots.of(&shot.key) >= apart).collect();
     assert!(of_live.iter().all(|shot| shot.status == 200), "{:?}", summary(of_live.iter().copied()));
     let [half, ..] = summary(of_live.iter().copied()).1;
     let [of_dead, ..] = summary(within(known).filter(|shot| !is_live(shot))).1;
     assert!(half < of_dead / 4, "{half:?} beside {of_dead:?}");
+    // A claim and a write, where a dead key has only the claim. docs/redis.md bounds a wait by 8 timeouts.
+    let (kinds, [half, _, longest]) = summary(of_border.iter());
+    let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
+    assert!(half < 4 * of_dead && longest < 8 * timeout, "{half:?}, {longest:?} beside {of_dead:?}");
+    assert!(kinds.contains_key("200 first"), "{kinds:?}");
+    for shot in &of_border {
+        let has_run = shot.status == 200;
+        assert!(has_run || shot.kind.as_deref() == Some("store-unavailable"), "{shot:?}");
+        assert_eq!(origin.executions_of(&shot.key), usize::from(has_run), "{shot:?}");
+    }
     cluster.nodes[0].resume();
-    let runs = audit(&envoy, &origin, keys_of(&shots)).await;
+    let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 }
 
