@@ -17,7 +17,7 @@ NATIVE_ONLY := the_native_module_protects redis::replicas::
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 # The command embeds this file, so each target that builds the command depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
-WASM_BUILD := cargo build --release --lib --target wasm32-wasip1 --locked
+WASM_BUILD := cargo build --profile optimized --lib --target wasm32-wasip1 --locked
 
 # The library's integration tests.
 NATIVE_TESTS := $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
@@ -27,6 +27,7 @@ CARGO_TEST := cargo test $(WORKSPACE)
 TEST_BUILD := $(WORKSPACE) --lib --tests
 DEMO_BUILD ?= --locked --profile demo --package idempotency-demo --package idempotency-cli
 DEMO_FOLDER ?= demo
+CLI_PROFILE ?= optimized
 DEMO := ENVOY_PATH=$$(scripts/install-envoy.sh) "$(TARGET_DIR)/$(DEMO_FOLDER)/demo"
 # Tests that wait for processes leave cores idle, so one more of them runs at a time.
 WITH_ENVOY := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} ENVOY_PATH=$$(scripts/install-envoy.sh)
@@ -101,16 +102,16 @@ check-config: ## check a plugin configuration, or a whole Envoy file: make check
 build: ## build dist/idempotency.wasm
 	@scripts/setup-rust.sh
 	$(WASM_BUILD) --target-dir "$(TARGET_DIR)"
-	@scripts/install-wasm.sh "$(TARGET_DIR)/wasm32-wasip1/release/idempotency.wasm" dist/idempotency.wasm
+	@scripts/install-wasm.sh "$(TARGET_DIR)/wasm32-wasip1/optimized/idempotency.wasm" dist/idempotency.wasm
 
 .PHONY: native
 native: ## build dist/libidempotency.so: the filter as a native Envoy module (experimental, docs/native.md)
 	scripts/build-native.sh dist/libidempotency.so
 
 .PHONY: cli
-cli: build ## build dist/idempotency, the command
-	cargo build --release --locked --package idempotency-cli --target-dir "$(TARGET_DIR)"
-	@mkdir -p dist && install -m 0755 "$(TARGET_DIR)/release/idempotency" dist/idempotency
+cli: build ## build dist/idempotency, the command; CLI_PROFILE=release as `cargo install` does
+	cargo build --profile $(CLI_PROFILE) --locked --package idempotency-cli --target-dir "$(TARGET_DIR)"
+	@mkdir -p dist && install -m 0755 "$(TARGET_DIR)/$(CLI_PROFILE)/idempotency" dist/idempotency
 
 .PHONY: dist
 dist: build ## pack a release into dist/; RUNBOOKS=https://…
@@ -218,7 +219,7 @@ chaos: setup setup-redis build build-test-hooks build-tests ## break and overloa
 .PHONY: model
 model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=…
 	MODEL_RUNS=$(or $(RUNS),50000) MODEL_STEPS=$(or $(STEPS),160) MODEL_SEED=$(or $(SEED),$$(date +%s)) \
-	    cargo test --locked --release --test worker -- model::random model::late --nocapture
+	    cargo test --locked --profile optimized --test worker -- model::random model::late --nocapture
 
 .PHONY: fuzz
 fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
@@ -263,17 +264,17 @@ BENCH_NEEDS = $(if $(filter console mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $
 .PHONY: bench
 bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,scale,console,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE SUBJECTS=a,b WITHOUT=peer
 	@$(if $(filter redis others,$(BENCH_SECTIONS)),scripts/build-releases.sh)
-	@cargo build --quiet --locked --release --package idempotency-bench
+	@cargo build --quiet --locked --profile optimized --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" crates/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds; floor filter_that_reads --cfg reads; floor filter_that_calls --cfg calls
 	@rustc --edition 2024 --crate-type cdylib -O crates/bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
-	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/release/core_costs" "$(TARGET_DIR)/release/bench"
+	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/optimized/core_costs" "$(TARGET_DIR)/optimized/bench"
 
 .PHONY: callgrind
 callgrind: ## compare the core's instruction counts with the recorded ones
 	@command -v valgrind >/dev/null || { echo 'make: no valgrind: apt-get install valgrind' >&2; exit 1; }
-	@cargo build --quiet --locked --release --package idempotency-bench
-	@SECTIONS=callgrind CHECK=1 CORE_COSTS="$(TARGET_DIR)/release/core_costs" "$(TARGET_DIR)/release/bench"
+	@cargo build --quiet --locked --profile optimized --package idempotency-bench
+	@SECTIONS=callgrind CHECK=1 CORE_COSTS="$(TARGET_DIR)/optimized/core_costs" "$(TARGET_DIR)/optimized/bench"
 
 ##@ Regenerate
 
@@ -287,7 +288,7 @@ native-profile: setup setup-redis build ## the profile that guides the compiler 
 	CARGO_TARGET_DIR=target/profile scripts/build-native.sh target/profile/libidempotency.so --instrumented
 	@rm -f target/profile/*.profraw
 	ENVOY_PATH=$$(scripts/install-envoy.sh) ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/profile" \
-	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 cargo run --quiet --locked --release --package idempotency-bench --bin bench
+	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 cargo run --quiet --locked --profile optimized --package idempotency-bench --bin bench
 	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/profile.profdata target/profile/*.profraw
 
 .PHONY: released-fixtures
@@ -331,9 +332,10 @@ build-demo:
 .PHONY: build-test-hooks
 build-test-hooks:
 	@scripts/setup-rust.sh
-	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-	    $(WASM_BUILD) --features test-hooks --target-dir target/hooks-build
-	@scripts/install-wasm.sh target/hooks-build/wasm32-wasip1/release/idempotency.wasm target/test-hooks/idempotency.wasm
+	CARGO_PROFILE_OPTIMIZED_LTO=off CARGO_PROFILE_OPTIMIZED_OPT_LEVEL=1 CARGO_PROFILE_OPTIMIZED_CODEGEN_UNITS=16 \
+	    $(WASM_BUILD) --config profile.optimized.package.envoy-idempotency.opt-level=1 \
+	    --features test-hooks --target-dir target/hooks-build
+	@scripts/install-wasm.sh target/hooks-build/wasm32-wasip1/optimized/idempotency.wasm target/test-hooks/idempotency.wasm
 
 # Build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection.
 .PHONY: build-tests

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds for Linux on x86-64 and aarch64: the `idempotency` command, without any library, so that it runs on every distribution; and
 # with --native the native module, for glibc 2.28 or newer, which the Envoy that loads it has.
-# Prints the folder that holds them, and the licence of the command's C library.
+# Prints the folder that holds them, and the licence of the command's C library. MACHINES=x86_64 builds for one of the two.
 #
 # The linker and the C compiler are those of Zig, out of PyPI, in .tools/: they build for both machines without being root.
 set -euo pipefail
@@ -29,7 +29,7 @@ export PATH=$tools/bin:$PATH PYTHONPATH=$tools${PYTHONPATH:+:$PYTHONPATH}
 export RUSTFLAGS="--remap-path-prefix=$root=. --remap-path-prefix=$cargo_home=cargo"
 export CFLAGS="-ffile-prefix-map=$cargo_home=cargo -ffile-prefix-map=$target_dir=target"
 rm -rf "$out" && mkdir -p "$out"
-for machine in x86_64 aarch64; do
+for machine in ${MACHINES:-x86_64 aarch64}; do
     target=$machine-unknown-linux-$([ "${1:-}" = --native ] && echo gnu || echo musl)
     [ -d "$(rustc --print target-libdir --target "$target")" ] || rustup target add "$target" >&2 ||
         fail "Rust has no standard library for $target here"
@@ -42,8 +42,8 @@ for machine in x86_64 aarch64; do
         [ -z "$profile" ] || "$root/scripts/check-profile.sh" "$target_dir/$target/native"
         continue
     fi
-    (cd "$root" && cargo zigbuild --release --locked --package idempotency-cli --target "$target" --target-dir "$target_dir" >&2)
-    install -m 0755 "$target_dir/$target/release/idempotency" "$out/idempotency-linux-$machine"
+    (cd "$root" && cargo zigbuild --profile optimized --locked --package idempotency-cli --target "$target" --target-dir "$target_dir" >&2)
+    install -m 0755 "$target_dir/$target/optimized/idempotency" "$out/idempotency-linux-$machine"
 done
 [ "${1:-}" = --native ] || install -m 0644 "$tools/ziglang/lib/libc/musl/COPYRIGHT" "$out/musl-COPYRIGHT"
 printf '%s\n' "$out"

@@ -5,6 +5,7 @@ use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
 const TARGET: &str = "wasm32-wasip1";
+const PROFILE: &str = "optimized";
 
 /// What the module is made from, relative to the workspace.
 const SOURCES: [&str; 5] = ["src", "build.rs", "Cargo.toml", "Cargo.lock", ".cargo/config.toml"];
@@ -68,7 +69,7 @@ fn build(workspace: &Path) -> Result<PathBuf, String> {
         }
     }
     let status = cargo
-        .args(["build", "--release", "--lib", "--locked", "--target", TARGET])
+        .args(["build", "--profile", PROFILE, "--lib", "--locked", "--target", TARGET])
         .env("CARGO_TARGET_DIR", &folder)
         .env("CARGO_BUILD_BUILD_DIR", &folder)
         // Cargo looks for .cargo/config.toml from here.
@@ -79,7 +80,7 @@ fn build(workspace: &Path) -> Result<PathBuf, String> {
     if !status.success() {
         return Err(format!("the build of the Wasm module failed ({status})"));
     }
-    Ok(folder.join(TARGET).join("release/idempotency.wasm"))
+    Ok(folder.join(TARGET).join(PROFILE).join("idempotency.wasm"))
 }
 
 fn check_target() -> Result<(), String> {

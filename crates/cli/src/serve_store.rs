@@ -81,7 +81,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 _ = interrupt.recv() => {}
             }
         };
-        serve(listener, admin, redis, settings, stop).await;
+        serve(listener, admin, redis, settings, Box::pin(stop)).await;
         Ok(Exit::Ok)
     })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use idempotency_redis_client::Redis;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -28,13 +29,25 @@ const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves the filter on `listener`, and probes and metrics on `admin`. After `stop`, it returns when the last stream has left.
 ///
-/// It expects a runtime with one thread.
-pub async fn serve(
+/// It expects a runtime with one thread. The futures are boxed so that the service is compiled in this crate,
+/// which `cargo install` optimizes, and not in the command.
+#[must_use]
+pub fn serve<'a>(
     listener: TcpListener,
     admin: Option<TcpListener>,
     redis: Redis,
     settings: Settings,
-    stop: impl Future<Output = ()>,
+    stop: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, ()> {
+    Box::pin(serve_until(listener, admin, redis, settings, stop))
+}
+
+async fn serve_until(
+    listener: TcpListener,
+    admin: Option<TcpListener>,
+    redis: Redis,
+    settings: Settings,
+    stop: BoxFuture<'_, ()>,
 ) {
     let state = Arc::new(State::new(settings, redis));
     let mut background = JoinSet::new();

@@ -41,7 +41,7 @@ impl Instance {
             max_connection_age,
             limits,
         };
-        tokio::spawn(serve(listener, Some(admin), redis, settings, std::future::pending()));
+        tokio::spawn(serve(listener, Some(admin), redis, settings, Box::pin(std::future::pending())));
         instance
     }
 
