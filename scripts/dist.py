@@ -2,6 +2,7 @@
 """Packs a release from a built module and command: archives, image layouts, chart, bills of materials, licences, dashboard, alerts, checksums.
 
     scripts/dist.py pack --wasm dist/idempotency.wasm --out dist [--commands FOLDER [--certifi FOLDER]] [--native FOLDER] [--schema FILE] [--add FOLDER] [--runbooks https://…/runbooks]
+    scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands FOLDER --certifi FOLDER      only what the chart needs
     scripts/dist.py licence 'MIT OR Apache-2.0'      exit status 0 if the release may carry it
 
 Needs Python 3.9 and cargo, nothing else. The same inputs give the same bytes: no time, user or path goes in.
@@ -13,6 +14,7 @@ import json
 import pathlib
 import posixpath
 import re
+import shutil
 import subprocess
 import sys
 import uuid
@@ -20,7 +22,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from dist_chart import packaged_chart
 from dist_files import files_below, gzipped, mode_of, sha256, tar_of, to_json
-from dist_images import command_image, module_image
+from dist_images import Layout, command_image, module_image
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 MODULE = ("envoy-idempotency", ["wasm32-wasip1"])
@@ -371,10 +373,58 @@ def observability(runbooks):
             yield f"observability/{path.name}", text.encode()
 
 
-def pack(options):
-    wasm = options.wasm.read_bytes()
+def read_module(path: pathlib.Path) -> bytes:
+    wasm = path.read_bytes()
     if not wasm.startswith(b"\0asm"):
-        sys.exit(f"dist: {options.wasm} is not a WebAssembly module")
+        sys.exit(f"dist: {path} is not a WebAssembly module")
+    return wasm
+
+
+def chart(images: dict[str, Layout]) -> dict[str, bytes]:
+    """The chart's archive, with the digests of these images."""
+    sections = {"image": "module", "command-image": "store"}
+    digests = {sections[folder]: image.digest for folder, image in images.items()}
+    name = f"envoy-idempotency-{images['image'].version}.tgz"
+    return {name: packaged_chart(ROOT / "deploy/helm/envoy-idempotency", digests)}
+
+
+def image_files(images: dict[str, Layout]) -> dict[str, bytes]:
+    return {f"{folder}/{name}": data for folder, image in images.items() for name, data in image.files.items()}
+
+
+def write(files: dict[str, bytes], out: pathlib.Path) -> None:
+    for name, data in files.items():
+        path = out / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        # What is used while it is packed (the module) is not touched where it is right.
+        if not path.exists() or path.read_bytes() != data:
+            path.write_bytes(data)
+        path.chmod(mode_of(data))
+
+
+def pack_images(options: argparse.Namespace) -> None:
+    module, command = Dependencies(*MODULE), Dependencies(*COMMAND)
+    commands = dict(files_below(options.commands))
+    musl = commands.pop("musl-COPYRIGHT", None)
+    licences = {
+        "LICENSE": (ROOT / "LICENSE").read_bytes(),
+        "THIRD-PARTY-LICENSES.txt": third_party_licences({"idempotency.wasm": module, "the command": command}, musl),
+    }
+    images = {
+        "image": module_image(read_module(options.wasm), module.project),
+        "command-image": command_image(commands, options.certifi, licences, command.project),
+    }
+    archive = chart(images)
+    for folder, image in images.items():
+        # The blobs of an earlier build have other names.
+        shutil.rmtree(options.out / folder, ignore_errors=True)
+        print(f"{options.out / folder}  {image.digest}")
+    write({**image_files(images), **archive}, options.out)
+    print(*(options.out / name for name in archive))
+
+
+def pack(options):
+    wasm = read_module(options.wasm)
     out = options.out
     out.mkdir(parents=True, exist_ok=True)
     dependencies = Dependencies(*MODULE)
@@ -409,22 +459,14 @@ def pack(options):
         json.loads(schema)
         files["idempotency.schema.json"] = schema
     images = {"image": module_image(wasm, project)}
-    digests = {"module": images["image"].digest}
     if commands and options.certifi:
         licences = {name: files[name] for name in ("LICENSE", "THIRD-PARTY-LICENSES.txt")}
         images["command-image"] = command_image(commands, options.certifi, licences, parts["the command"].project)
-        digests["store"] = images["command-image"].digest
-    files[f"envoy-idempotency-{project['version']}.tgz"] = packaged_chart(ROOT / "deploy/helm/envoy-idempotency", digests)
+    files.update(chart(images))
     files.update(dict(manual(files)))
     files.update(dict(archives(files, commands, project["version"])))
-    files.update({f"{folder}/{name}": data for folder, image in images.items() for name, data in image.files.items()})
-    for name, data in files.items():
-        path = out / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        # What is used while it is packed (the module) is not touched where it is right.
-        if not path.exists() or path.read_bytes() != data:
-            path.write_bytes(data)
-        path.chmod(mode_of(data))
+    files.update(image_files(images))
+    write(files, out)
     packed = list(files)
     sums = "".join(f"{sha256((out / name).read_bytes())}  {name}\n" for name in sorted(packed))
     (out / "SHA256SUMS").write_text(sums)
@@ -454,10 +496,15 @@ def main():
     packing.add_argument("--schema", type=pathlib.Path, help="the JSON schema of the plugin configuration")
     packing.add_argument("--add", type=pathlib.Path, action="append", default=[], help="a folder whose files go along")
     packing.add_argument("--runbooks", help="the address under which docs/runbooks/ is published")
+    imaging = commands.add_parser("images")
+    for option in ("--wasm", "--out", "--commands", "--certifi"):
+        imaging.add_argument(option, type=pathlib.Path, required=True)
     commands.add_parser("licence").add_argument("expression")
     options = parser.parse_args()
     if options.command == "pack":
         pack(options)
+    elif options.command == "images":
+        pack_images(options)
     elif not is_allowed(options.expression):
         sys.exit(f"dist: {options.expression!r} is not allowed")
 

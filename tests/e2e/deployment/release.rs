@@ -19,9 +19,13 @@ fn script(name: &str) -> Command {
 
 /// A release of the module under test.
 fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
+    packed_by("pack", change)
+}
+
+fn packed_by(action: &str, change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
     let out = tempfile::tempdir().unwrap();
     let mut command = script("dist.py");
-    command.arg("pack").arg("--wasm").arg(Wasm::Dist.path()).arg("--out").arg(out.path());
+    command.arg(action).arg("--wasm").arg(Wasm::Dist.path()).arg("--out").arg(out.path());
     change(&mut command);
     run(&mut command);
     out
@@ -102,8 +106,21 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
 
 #[test]
 fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_digest() {
+    assert_images_and_chart("pack", &[("aarch64", "arm64"), ("x86_64", "amd64")]);
+}
+
+#[test]
+fn make_images_packs_the_two_images_for_one_machine_and_the_chart_and_nothing_else() {
+    let out = assert_images_and_chart("images", &[("x86_64", "amd64")]);
+    let entries =
+        std::fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let chart = format!("envoy-idempotency-{}.tgz", env!("CARGO_PKG_VERSION"));
+    assert_eq!(BTreeSet::from_iter(entries), ["command-image".to_owned(), chart, "image".to_owned()].into());
+}
+
+/// Runs this action of `dist.py` with a stand-in for each machine's command, and returns what it has written.
+fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile::TempDir {
     let inputs = tempfile::tempdir().unwrap();
-    let machines = [("aarch64", "arm64"), ("x86_64", "amd64")];
     let write = |name: &str, content: &str| {
         let path = inputs.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -114,7 +131,7 @@ fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_di
     }
     write("certifi/cacert.pem", "authorities");
     write("certifi-1.dist-info/licenses/LICENSE", "MPL");
-    let out = packed(|command| {
+    let out = packed_by(action, |command| {
         command.arg("--commands").arg(inputs.path().join("commands")).arg("--certifi").arg(inputs.path());
     });
     let tagged =
@@ -123,7 +140,8 @@ fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_di
 
     let image = out.path().join("command-image");
     let index = json_of(&blob(&image, &tagged(&image)));
-    for (at, (machine, architecture)) in machines.into_iter().enumerate() {
+    assert_eq!(index["manifests"].as_array().unwrap().len(), machines.len());
+    for (at, &(machine, architecture)) in machines.iter().enumerate() {
         let described = &index["manifests"][at];
         assert_eq!(described["platform"], json!({"architecture": architecture, "os": "linux"}));
         let manifest = json_of(&blob(&image, described));
@@ -144,6 +162,7 @@ fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_di
     let values: Value = serde_saphyr::from_str(&unpacked(&chart, "envoy-idempotency/values.yaml")).unwrap();
     assert_eq!(values["module"]["digest"], tagged(&out.path().join("image"))["digest"]);
     assert_eq!(values["store"]["digest"], tagged(&image)["digest"]);
+    out
 }
 
 /// Every worker of every Envoy compiles the module. The limit catches accidents, such as debug information.
