@@ -367,7 +367,7 @@ fn the_systemd_unit_is_valid_and_hardened() {
     assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly"));
 
     let Ok(version) = Command::new("systemd-analyze").arg("--version").output() else {
-        // No systemd on this machine: the file's form and settings were checked above.
+        println!("NOT CHECKED: systemd-analyze is missing, so it has not verified the systemd unit");
         return;
     };
     assert!(version.status.success());

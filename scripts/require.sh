@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# Makes sure that these programs are on PATH. As root on Debian it installs those that are missing; otherwise it names them all.
+#
+#   scripts/require.sh redis-server openssl
+#
+# It uses only bash itself until it installs, so it works with any PATH.
+set -euo pipefail
+
+# Debian's packages, where they don't have the program's name.
+declare -A packages=(
+    [ar]=binutils [readelf]=binutils [strip]=binutils
+    [c++]=g++
+    [cc]='gcc libc6-dev'
+    [chromedriver]=chromium-driver
+    [chromium]='chromium fonts-dejavu-core'
+    [cmp]=diffutils
+    [find]=findutils
+    [javac]=default-jdk-headless
+    [node]=nodejs
+    [pip]=python3-pip
+    [redis-cli]=redis-tools
+)
+# What Debian doesn't have, or not in a version that will do.
+declare -A sources=(
+    [cargo]='Rust, from https://rustup.rs'
+    [micromamba]='from https://mamba.readthedocs.io'
+)
+
+is_present() {
+    case $1 in
+        pip) python3 -m pip --version >/dev/null 2>&1 ;;
+        *) command -v "$1" >/dev/null ;;
+    esac
+}
+
+missing=() others=() wanted=()
+for program in "$@"; do
+    if is_present "$program"; then
+        continue
+    elif [ -n "${sources[$program]:-}" ]; then
+        others+=("$program: ${sources[$program]}")
+    else
+        read -ra names <<<"${packages[$program]:-$program}"
+        wanted+=("${names[@]}")
+    fi
+    missing+=("$program")
+done
+[ "${#missing[@]}" -gt 0 ] || exit 0
+
+if [ "${#others[@]}" -eq 0 ] && [ "$EUID" -eq 0 ] && command -v apt-get >/dev/null; then
+    echo "installing ${wanted[*]}" >&2
+    apt-get update -qq >&2
+    DEBIAN_FRONTEND=noninteractive exec apt-get install -y -qq --no-install-recommends "${wanted[@]}" >&2
+fi
+echo "These programs are missing: ${missing[*]}" >&2
+[ "${#wanted[@]}" -eq 0 ] || echo "  on Debian or Ubuntu: sudo apt-get install ${wanted[*]}" >&2
+[ "${#others[@]}" -eq 0 ] || printf '  %s\n' "${others[@]}" >&2
+exit 1
