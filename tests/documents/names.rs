@@ -37,6 +37,19 @@ fn every_make_target_that_is_named_exists() {
 }
 
 #[test]
+fn the_workflows_only_call_make_targets() {
+    let makefile = read("Makefile");
+    let workflows: String = files(".github/workflows", "yml").iter().map(read).collect();
+    let commands: Vec<&str> =
+        workflows.lines().filter_map(|line| Some(line.split_once(" run:")?.1)).collect();
+    assert!(commands.len() >= 3, "{commands:?}");
+    for command in commands {
+        let target = command.strip_prefix(" make ").and_then(|rest| rest.split(' ').next());
+        assert!(target.is_some_and(|target| makefile.contains(&format!("\n{target}:"))), "{command}");
+    }
+}
+
+#[test]
 fn every_test_that_is_named_exists() {
     let mut count = 0;
     for (path, text) in documents() {
