@@ -51,7 +51,9 @@ fn end(number: u8) -> Option<Write> {
     let status = Reason::Status(502);
     Some(match number % 6 {
         #[cfg(release = "0.3.0")]
-        0 if number % 12 == 6 => complete(encoder.finish_with_trailers([(&b"x-sum"[..], &b"7"[..])]).unwrap()),
+        0 if number % 12 == 6 => {
+            complete(encoder.finish_with_trailers([(&b"x-sum"[..], &b"7"[..])]).unwrap())
+        }
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
         2 => Write::Fail { reason: status, failed_ttl: DAY },
