@@ -92,7 +92,7 @@ fn run() -> Fallible<()> {
         let start = Instant::now();
         let result = measure(&bench).map_err(|error| format!("{name}: {error}"))?;
         // A check saves no results, or the baseline would drift upwards.
-        if std::env::var_os("CHECK").is_some() || text("SUBJECTS").is_some() {
+        if std::env::var_os("CHECK").is_some() || text("SUBJECTS").or(text("OTHER_COMMAND")).is_some() {
             continue;
         }
         let written = report::write(&bench, name, result)?;

@@ -2,6 +2,8 @@
 
 mod direct;
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
 use testkit::envoy::config::repository;
@@ -27,7 +29,16 @@ struct Service<'a> {
 
 impl<'a> Service<'a> {
     fn start(name: &'static str, redis: &'a Redis, replica: Option<&Redis>, flags: &[&str]) -> Self {
-        let command = repository().join("dist/idempotency");
+        Self::of_command(&repository().join("dist/idempotency"), name, redis, replica, flags)
+    }
+
+    fn of_command(
+        command: &Path,
+        name: &'static str,
+        redis: &'a Redis,
+        replica: Option<&Redis>,
+        flags: &[&str],
+    ) -> Self {
         let instance = wait(StoreService::start_with(command, redis.addr(), flags, &[]));
         let mut servers = vec![("redis", redis.blocking().pid())];
         servers.extend(replica.map(|replica| ("replica", replica.blocking().pid())));
@@ -64,6 +75,10 @@ fn body_ways() -> [Variant; 4] {
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let single = wait(Redis::start());
+    if let Some(other) = crate::text("OTHER_COMMAND") {
+        let other = Service::of_command(other.as_ref(), "other_command", &single, None, &[]);
+        return direct::measure(&[Service::start("service", &single, None, &[]), other], bench.effort);
+    }
     let primary = wait(Redis::start_with(&["--repl-diskless-sync-delay", "0"]));
     let replica = wait(Redis::replica_of(primary.addr()));
     wait(primary.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK"));
