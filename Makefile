@@ -246,10 +246,10 @@ clients: setup setup-node build build-test-hooks ## run the client guide's code,
 
 # The clock's thread never ends.
 .PHONY: native-miri
-native-miri: ## run Miri over the native module's `unsafe` code; installs Miri for rustup's nightly
+native-miri: ## run Miri over the native module's `unsafe` code, with rustup's nightly; ARGS=… as for e2e
 	@rustup run nightly cargo --version >/dev/null 2>&1 || rustup toolchain install nightly --profile minimal
 	rustup component add --toolchain nightly miri rust-src
-	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --lib
+	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --lib -- $(ARGS)
 
 .PHONY: native-asan
 native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
