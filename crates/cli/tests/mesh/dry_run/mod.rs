@@ -93,6 +93,7 @@ fn refuses_a_misspelled_field(server: &ApiServer) {
 }
 
 /// Unlike `eprintln!`, this also shows when the test passes.
+#[allow(clippy::explicit_write)]
 fn notice(what: &str) {
     writeln!(std::io::stderr(), "\nNOT CHECKED by the dry run: {what}.").unwrap();
 }
