@@ -27,7 +27,7 @@ impl Serving {
     fn start(build: Build, folder: &Path, line: &str) -> Self {
         let (mut command, log) =
             (prepared(build, folder, &format!("--json {line}")), folder.join(unique_key()));
-        command.env("ENVOY_PATH", envoy::binary());
+        command.envs(line.starts_with("run ").then(|| ("ENVOY_PATH", envoy::binary())));
         Self { process: Process::start(command, &log), log }
     }
 
