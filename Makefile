@@ -411,8 +411,8 @@ fmt-check:
 validate: setup build
 	@envoy=$$(scripts/install-envoy.sh); \
 	for config in $(filter-out envoy/native.yaml,$(wildcard envoy/*.yaml envoy/recipes/*.yaml)) deploy/envoy.yaml; do \
-	    echo "$$config"; \
-	    REDIS_PASSWORD=unused "$$envoy" --mode validate -c "$$config" -l warning || exit 1; \
+	    said=$$(REDIS_PASSWORD=unused "$$envoy" --mode validate -c "$$config" -l warning 2>&1) || { echo "$$said" >&2; exit 1; }; \
+	    echo "$$config is valid"; \
 	done
 
 # Check that each planted bug fails the tests.
