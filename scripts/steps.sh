@@ -20,11 +20,12 @@ mkdir -p "$folder"
 rm -f "$folder/summary.txt"
 printf 'seconds\tuser_seconds\tsystem_seconds\tstep\n' >"$times"
 
-# Runs the command after $1, and records its time under that name.
-timed() {
-    local TIMEFORMAT=$'%0R\t%0U\t%0S\t'$1
-    { time "${@:2}" 2>&3 3>&-; } 3>&2 2>>"$times"
-}
+# Runs the command after $1, and records its time under that name. The subshell keeps out the CPU time of a step beside it.
+timed() (
+    status=0 TIMEFORMAT=$'%0R\t%0U\t%0S\t'$1
+    { time "${@:2}" 2>&3 3>&- || status=$?; } 3>&2 2>>"$times"
+    exit "$status"
+)
 
 in_idle_time() {
     for target in "$@"; do
