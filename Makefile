@@ -22,6 +22,7 @@ WASM_BUILD := cargo build --profile optimized --lib --target wasm32-wasip1 --loc
 # With one selection of packages and features, Cargo compiles each dependency once for all tests.
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
 CARGO_TEST := cargo test $(WORKSPACE)
+LIBRARY_TESTS := $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
 TEST_BUILD := $(WORKSPACE) --lib --tests
 DEMO_BUILD ?= --locked --profile demo --package idempotency-demo --package idempotency-cli
 DEMO_FOLDER ?= demo
@@ -35,7 +36,6 @@ EMPTY_MODULE := $(CURDIR)/target/empty.wasm
 ANY_MODULE = IDEMPOTENCY_MODULE="$(or $(wildcard $(IDEMPOTENCY_MODULE)),$(EMPTY_MODULE))"
 # Runs tiers or suites of tests/tiers.ini.
 SUITES := ENVOY_PATH=$$(scripts/install-envoy.sh) scripts/tiers.py
-LIFTOFF_SUITES := LIFTOFF_ENVOY=$$(scripts/liftoff-envoy.sh) $(SUITES)
 STEPS := MAKE=$(MAKE) scripts/steps.sh
 PARTS ?= dist dist-test install-test compat e2e-matrix fuzz native-miri native-asan clients chaos
 
@@ -43,7 +43,7 @@ PARTS ?= dist dist-test install-test compat e2e-matrix fuzz native-miri native-a
 BUILD_TOOLS := cargo cc ar
 RUN_TOOLS := $(BUILD_TOOLS) $(if $(ENVOY_PATH),,python3 pip)
 TEST_TOOLS := $(BUILD_TOOLS) strip python3 pip redis-server openssl
-FULL_TOOLS := $(TEST_TOOLS) git curl node npm webdis chromium chromedriver shellcheck micromamba
+FULL_TOOLS := $(TEST_TOOLS) git curl node npm webdis chromium chromedriver shellcheck $(if $(KUBERNETES_TOOLS),,micromamba)
 
 # These are older than the check with shellcheck, which every other script gets.
 EXEMPT_SCRIPTS := .ci/run $(addprefix scripts/,check-profile.sh install-envoy.sh install-prometheus.sh setup-rust.sh test-dist.sh)
@@ -131,7 +131,7 @@ dist: build ## pack a release into dist/; RUNBOOKS=https://…
 	scripts/dist.py pack --wasm dist/idempotency.wasm --out dist --commands "$$commands" --certifi "$$certifi" --native "$$native" --add "$$add" $(if $(RUNBOOKS),--runbooks "$(RUNBOOKS)")
 
 .PHONY: images
-images: run-tools build ## build the chart and its two images for this machine into dist/images/
+images: image-tools build ## build the chart and its two images for this machine into dist/images/
 	@commands=$$(MACHINES=$$(uname -m) scripts/build-commands.sh); certifi=$$($(CERTIFI)); \
 	scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands "$$commands" --certifi "$$certifi"
 
@@ -143,7 +143,7 @@ clean: ## remove what was built, but not .tools/ (Envoy)
 
 .PHONY: quick
 quick: test-tools ## check the format, run clippy and the tests that need no Envoy
-	@$(STEPS) quick fmt-check clippy unit
+	@$(STEPS) quick fmt-check clippy tier-quick
 
 .PHONY: test
 test: test-tools setup ## that, and the product on an unchanged Envoy
@@ -159,8 +159,8 @@ release-check: ## build a release and run the long checks; PARTS='fuzz clients'
 ##@ Test a part
 
 .PHONY: unit
-unit: test-tools any-module ## run the tests that need no Envoy
-	@$(ANY_MODULE) scripts/tiers.py quick
+unit: setup-redis any-module ## run the tests of the libraries, with Cargo and Redis alone
+	$(ANY_MODULE) $(CARGO_TEST) --no-fail-fast --lib $(addprefix --test ,$(LIBRARY_TESTS) service)
 
 .PHONY: e2e
 e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(MODULE) ## run the tests on a real Envoy; ARGS='name --nocapture' HOST=native
@@ -181,6 +181,7 @@ lint-rest:
 	@scripts/setup-rust.sh
 	cargo clippy --locked --lib --target wasm32-wasip1 -- -D warnings
 	cargo clippy --locked --lib --target wasm32-wasip1 --features test-hooks -- -D warnings
+	cargo clippy --locked --package idempotency-native -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
@@ -194,7 +195,8 @@ cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests 
 
 .PHONY: native-test
 native-test: setup setup-redis build build-test-hooks validate-native ## test the native module, alone and on one Redis with the Wasm module
-	@$(LIFTOFF_SUITES) native native-crate on-native on-both
+	@$(CARGO_TEST) $(addprefix --test ,$(basename $(notdir $(wildcard crates/native-store/tests/*.rs crates/redis-client/tests/*.rs))))
+	@LIFTOFF_ENVOY=$$(scripts/install-envoy.sh) $(SUITES) native native-crate on-native on-both
 
 .PHONY: test-mesh
 test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kubernetes API server and Envoy; MESH_CRDS=FOLDER ARGS=… as for e2e
@@ -315,6 +317,10 @@ released-fixtures: setup setup-redis build ## the fixtures in crates/cli/tests/r
 run-tools:
 	@scripts/require.sh $(RUN_TOOLS)
 
+.PHONY: image-tools
+image-tools:
+	@scripts/require.sh $(BUILD_TOOLS) python3 pip
+
 .PHONY: test-tools
 test-tools:
 	@scripts/require.sh $(TEST_TOOLS)
@@ -372,13 +378,17 @@ cli-and-native-test: cli-test native-test
 test-rest: full-tools setup setup-prometheus
 	@$(STEPS) test-rest build-test-hooks+lint-workflows validate-native story tier-test-full+lint-rest+planted
 
+.PHONY: tier-quick
+tier-quick: any-module
+	@$(ANY_MODULE) scripts/tiers.py quick
+
 .PHONY: tier-test
 tier-test: build
 	@$(SUITES) quick test
 
 .PHONY: tier-test-full
 tier-test-full: build build-test-hooks build-tests
-	@KUBERNETES_TOOLS=$$(scripts/install-kubernetes.sh) $(LIFTOFF_SUITES) test-full
+	@KUBERNETES_TOOLS=$$(scripts/install-kubernetes.sh) LIFTOFF_ENVOY=$$(scripts/liftoff-envoy.sh) $(SUITES) test-full
 
 .PHONY: any-module
 any-module:
