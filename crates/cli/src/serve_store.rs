@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use idempotency_store_service::{Limits, Settings, Token, serve};
+use idempotency_store_service::{Limits, Settings, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -67,7 +67,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let redis = args.redis.open(args.min_replicas)?;
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
-    runtime.block_on(async {
+    let service = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).map_err(cannot_start)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot_start)?;
         let listener = listen("listen", args.listen, output).await?;
@@ -75,15 +75,16 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             Some(address) => Some(listen("admin-listen", address, output).await?),
             None => None,
         };
-        let stop = async {
+        let stop = async move {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
         };
-        serve(listener, admin, redis, settings, Box::pin(stop)).await;
-        Ok(Exit::Ok)
-    })
+        Ok::<_, Failure>(serve(listener, admin, redis, settings, Box::pin(stop)))
+    })?;
+    block_on(&runtime, service);
+    Ok(Exit::Ok)
 }
 
 impl Args {

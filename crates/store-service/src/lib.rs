@@ -23,6 +23,6 @@ mod state;
 mod stream;
 mod token;
 
-pub use self::server::serve;
+pub use self::server::{block_on, serve};
 pub use self::settings::{Limits, Settings};
 pub use self::token::Token;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use idempotency_redis_client::Redis;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
@@ -40,6 +41,11 @@ pub fn serve<'a>(
     stop: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, ()> {
     Box::pin(serve_until(listener, admin, redis, settings, stop))
+}
+
+/// Runs the future of [`serve`]. Tokio's event loop is generic too, so it is compiled where it is called.
+pub fn block_on(runtime: &Runtime, service: BoxFuture<'_, ()>) {
+    runtime.block_on(service);
 }
 
 async fn serve_until(
