@@ -62,9 +62,11 @@ fn a_detached_request_is_sent_by_the_main_thread() {
 
 #[test]
 fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
+    // Miri takes seconds for each request, and checks the pointers rather than the bound.
+    const REQUESTS: u32 = if cfg!(miri) { 3 } else { 140 };
     for (table, do_clients_leave) in [("bounded", false), ("bounded_without_clients", true)] {
         let envoy = Envoy::start(table, r#", "execution": "detached", "max_response_body_bytes": 1024"#);
-        let keys: Vec<&str> = (0..140).map(|number| &*number.to_string().leak()).collect();
+        let keys: Vec<&str> = (0..REQUESTS).map(|number| &*number.to_string().leak()).collect();
         let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
         assert!(streams.iter().all(|http| !http.send(&["1"])));
         let open = || streams.iter().filter(|http| !http.is_over.get());
@@ -78,7 +80,7 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
                 Call::Config(event) => envoy.execute(event),
             }
             assert!(envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64, "{table}");
-            if do_clients_leave && envoy.runs.get() == 140 {
+            if do_clients_leave && envoy.runs.get() == REQUESTS {
                 open().for_each(|http| http.end("left"));
             }
         }
@@ -90,7 +92,7 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
         assert!(do_clients_leave || streams.iter().all(|http| *http.reply.borrow() == "201 paid"));
         // The last answers were the last to be delivered.
         assert!(keys.iter().rev().all(|key| envoy.ask(key, &["1"]) == "201 paid"), "{table}");
-        assert_eq!(envoy.runs.get(), 140, "{table}");
+        assert_eq!(envoy.runs.get(), REQUESTS, "{table}");
     }
 }
 
