@@ -20,7 +20,7 @@ use testkit::{Store, native};
 
 use self::audit::audit;
 use self::report::{Summary, table};
-use self::storm::{LOCK_TTL, Plan, Storm};
+use self::storm::{LEAST_RUNS, LOCK_TTL, Plan, Storm};
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
@@ -89,7 +89,7 @@ async fn survive(store: Store) -> Summary {
     for name in ["replayed", "first answers", "409 in-flight", "422 mismatch", "424 failed"] {
         assert!(summary.answer(name) > 0, "no answer of the kind {name:?}");
     }
-    assert!(summary.executions > 150, "{} runs are no load", summary.executions);
+    assert!(summary.executions > LEAST_RUNS, "{} runs are no load", summary.executions);
     assert_happened(&summary, &["envoy killed and restarted", "listener reloaded"]);
     if !native::is_asked_for(0) {
         assert_happened(&summary, &["vm trapped at a request", "vm trapped at a response"]);

@@ -22,6 +22,8 @@ pub const LOCK_TTL: Duration = Duration::from_secs(3);
 const UPLOAD_WAIT: Duration = Duration::from_secs(7);
 /// Slack beyond the lease for client back-off, VM reloads and a busy machine.
 const WEDGE_SLACK: Duration = Duration::from_secs(4);
+/// A storm goes on until the upstream has run more often than this, because a busy machine spends most of a short one on restarts.
+pub const LEAST_RUNS: usize = 150;
 /// The number of concurrent probes after the storm.
 const PROBES: usize = 32;
 /// The Envoy whose link has no `redis_proxy`, so that surplus replies reach the filter.
@@ -161,7 +163,10 @@ impl Storm {
         let end = Instant::now() + self.plan.length;
         let mut bag = Vec::new();
         let mut round = 0;
-        while Instant::now() < end || round == 1 && !bag.is_empty() {
+        while Instant::now() < end
+            || round == 1 && !bag.is_empty()
+            || self.runs() <= LEAST_RUNS && Instant::now() < end + PATIENCE * 2
+        {
             if bag.is_empty() {
                 round += 1;
                 bag = self.acts(round, end);
@@ -198,6 +203,10 @@ impl Storm {
             self.act(Act::Kill(1)).await;
         }
         self.load(LOCK_TTL / 2).await;
+    }
+
+    fn runs(&self) -> usize {
+        self.ledger.keys().values().map(|key| key.executions.len()).sum()
     }
 
     /// Returns one fault of each kind. The last Envoy is killed every round and the first only early on, so that one
