@@ -123,6 +123,8 @@ metrics! {
         Unprotected = "unprotected",
         /// Completed records deleted to make room.
         Evictions = "evictions",
+        /// Times that a worker has missed a record which Redis had accepted. It samples, so more may be lost.
+        RedisLosses = "redis.losses",
         /// Writes put into the outbox.
         OutboxQueued = "outbox_queued",
         /// Writes dropped from the outbox.
@@ -187,12 +189,16 @@ metrics! {
         RunningOver10s = "running.over_10s",
         /// Executions that have been running for 60 s or longer.
         RunningOver60s = "running.over_60s",
-        /// Writes waiting in the outboxes.
+        /// Writes waiting in the outboxes, and outcomes that a replaced configuration has left to the next one.
         Outbox = "outbox",
         /// Memory reserved by detached executions, in bytes, without the reserve for responses.
         DetachedBytes = "detached_bytes",
         /// Workers whose Redis may evict records: it has `maxmemory` and a policy other than `noeviction`.
         RedisEvicting = "redis.evicting",
+        /// Workers whose Redis doesn't say whether it evicts records.
+        RedisEvictionUnknown = "redis.eviction_unknown",
+        /// Workers whose Redis has no append-only file, so that a crash loses records.
+        RedisWithoutAof = "redis.without_aof",
     }
 }
 

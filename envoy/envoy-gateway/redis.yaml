@@ -139,6 +139,9 @@ spec:
                 # Keep it below half of store.redis.timeout.
                 op_timeout: 0.1s
                 enable_redirection: true
+                # Every script is longer. With a short command that is never sent, the filter ends a connection to a former primary.
+                max_buffer_size_before_flush: 128
+                buffer_flush_timeout: 60s
               prefix_routes:
                 catch_all_route: { cluster: idempotency-redis }
   - type: type.googleapis.com/envoy.config.cluster.v3.Cluster

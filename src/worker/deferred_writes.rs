@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::host::Host;
 use super::spill_index::SpillIndex;
-use super::store::Backend;
+use super::store::{Backend, write_answer};
 use super::warnings::Warnings;
 use crate::cas::Cas;
 use crate::clock::Timestamp;
@@ -14,6 +14,7 @@ use crate::config::Rule;
 use crate::exchange::Handover;
 use crate::metrics::{Counter, Gauge};
 use crate::store::outbox::{EntryId, MAX_AT_ONCE, Outbox};
+use crate::store::redis::Answer;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
 /// How long a claim waits for the pass that adopts it.
@@ -84,8 +85,8 @@ impl DeferredWrites {
     ) -> T {
         let before = self.outbox.len();
         let result = act(&mut self.outbox, &mut |counter| report(host, &mut self.warnings, counter, 1));
-        let signed = |length| i64::try_from(length).unwrap_or(i64::MAX);
-        host.shift(Gauge::Outbox, signed(self.outbox.len()).saturating_sub(signed(before)));
+        let shown = before.saturating_add(self.outbox.take_adopted_in_gauge());
+        host.shift(Gauge::Outbox, signed(self.outbox.len()).saturating_sub(signed(shown)));
         result
     }
 
@@ -169,14 +170,12 @@ impl DeferredWrites {
     }
 
     /// The remote store answered a write that [`Self::flush`] sent.
-    pub fn settle<H: Host>(
-        &mut self,
-        host: &mut H,
-        entry: EntryId,
-        answer: Result<WriteReply, StoreError>,
-        now: Timestamp,
-    ) {
-        self.change(host, |outbox, count| outbox.settle(entry, answer, now, count));
+    pub fn settle<H: Host>(&mut self, host: &mut H, entry: EntryId, answer: Answer, now: Timestamp) {
+        let is_refused = answer == Answer::ResponseRefused;
+        self.change(host, |outbox, count| outbox.settle(entry, write_answer(answer), now, count));
+        if is_refused {
+            self.outbox.excuse(entry);
+        }
     }
 
     /// Adopts other workers' spilled writes if `can_reach` finds the store reachable.
@@ -263,16 +262,25 @@ impl DeferredWrites {
         let shared = host.shared_data();
         for _ in 0..SPILL_TRIES {
             let Ok(slot) = shared.load(&self.spill_name) else { return false };
-            let spill = self.outbox.spill(slot.bytes(), MAX_SPILL, now);
+            let mut spill = self.outbox.spill(slot.bytes(), MAX_SPILL, now);
+            // A drain must wait for these outcomes, so the gauge has them before another worker can take them.
+            let outcomes = self.outbox.outcomes();
+            spill.keep_in_gauge(outcomes);
+            host.shift(Gauge::Outbox, signed(outcomes));
             if shared.swap(&self.spill_name, slot.seen(), &spill.bytes).is_ok() {
                 self.announce(&shared, &self.spill_name, now);
                 host.count(Counter::OutboxSpilled, spill.writes);
                 report(host, &mut self.warnings, Counter::Tombstones, spill.tombstones);
                 return true;
             }
+            host.shift(Gauge::Outbox, -signed(outcomes));
         }
         false
     }
+}
+
+fn signed(count: usize) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 /// Counts an event, and logs dropped data.

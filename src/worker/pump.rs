@@ -2,13 +2,12 @@
 
 use super::effort::Effort;
 use super::host::Host;
-use super::redis_link::Finding;
+use super::redis_link::{Finding, RISK_GAUGES};
 use super::services::{Services, WorkerRefs};
 use super::store::{Backend, Ticket};
 use super::{ExchangeId, Worker};
 use crate::clock::Timestamp;
 use crate::exchange::{Event, ExecutionAnswer};
-use crate::metrics::Gauge;
 use crate::store::redis::{Answer, Eviction};
 
 impl<H: Host> Worker<H> {
@@ -81,22 +80,28 @@ impl<H: Host> Worker<H> {
     /// Logs the link's findings.
     fn report(&mut self, now: Timestamp) {
         let Some(link) = &mut self.link else { return };
-        let evicting = i64::from(link.is_evicting());
-        let by = evicting.saturating_sub(std::mem::replace(&mut self.evicting_shown, evicting));
-        self.shared.host.shift(Gauge::RedisEvicting, by);
+        let risks = link.risks();
         for finding in link.take_findings() {
             match finding {
                 Finding::Fault(fault) => self.shared.warn(fault, &format!("Redis: {fault}"), now),
-                Finding::Eviction(found @ Eviction::Drops { .. }) => {
+                Finding::Eviction(found @ (Eviction::Drops { .. } | Eviction::Unknown)) => {
                     self.shared.host.warn(&format!("Redis: {found}"));
                 }
-                Finding::Eviction(found @ (Eviction::Keeps | Eviction::Unknown)) => {
-                    log::info!("Redis: {found}")
-                }
+                Finding::Eviction(found @ Eviction::Keeps) => log::info!("Redis: {found}"),
             }
         }
         for cause in link.take_causes() {
             self.shared.warn(cause, &format!("Redis: operations failed: {cause}"), now);
+        }
+        self.show_risks(risks);
+    }
+
+    pub(super) fn show_risks(&mut self, risks: [bool; 3]) {
+        let shown = std::mem::replace(&mut self.risks_shown, risks);
+        if shown != risks {
+            for ((gauge, risk), shown) in RISK_GAUGES.into_iter().zip(risks).zip(shown) {
+                self.shared.host.shift(gauge, i64::from(risk) - i64::from(shown));
+            }
         }
     }
 

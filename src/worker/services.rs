@@ -8,6 +8,7 @@ use super::deferred_writes::DeferredWrites;
 use super::effort::Effort;
 use super::executions::Executions;
 use super::host::{Host, HostError, StreamId};
+use super::lost_records::LOST;
 use super::store::{Backend, By, Ticket, Waiting, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
@@ -149,13 +150,20 @@ impl<H: Host> Services<H> {
         host.record(Histogram::StoreMillis, u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX));
         match by {
             By::Outbox(entry) => {
-                deferred.settle(host, entry, write_answer(answer), now);
+                deferred.settle(host, entry, answer, now);
                 self.effort.add_bytes(deferred.take_inflated_bytes());
                 self.is_flush_due = true;
                 None
             }
             By::Alias(index) => {
                 deferred.on_alias_checked(host, index, write_answer(answer), now);
+                None
+            }
+            By::Sample => {
+                if remote.lost_records.on_answer(write_answer(answer), now) {
+                    host.count(Counter::RedisLosses, 1);
+                    self.warn(LOST, LOST, now);
+                }
                 None
             }
             By::Probe | By::Witness => None,

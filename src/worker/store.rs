@@ -13,6 +13,7 @@ use rustc_hash::FxHashMap;
 
 use super::ExchangeId;
 use super::health::{GRACE, Health, Sign};
+use super::lost_records::{LostRecords, Sample};
 use crate::clock::Timestamp;
 use crate::config::{Config, OnAbandoned, StoreConfig};
 use crate::exchange::{StoreAnswer, StoreOp};
@@ -63,6 +64,8 @@ pub struct Waiting {
     owner: Owner,
     /// A full Redis still deletes, so a release doesn't prove that it accepts writes.
     is_release: bool,
+    /// For a completion, a time before which its record can't expire.
+    kept_until: Option<Timestamp>,
     pub since: Timestamp,
     pub by: By,
 }
@@ -80,6 +83,8 @@ pub enum By {
     Alias(usize),
     /// A probe for a record that a limit counts.
     Witness,
+    /// A probe for the record that [`LostRecords`] watches.
+    Sample,
 }
 
 /// The kind of an exchange's operation.
@@ -101,6 +106,7 @@ pub struct Remote {
     pub health: Health,
     /// The owners of the witnesses that the store no longer has.
     pub lost_witnesses: Vec<Owner>,
+    pub lost_records: LostRecords,
     timeout: Duration,
     last_ticket: u64,
     requests: VecDeque<Request>,
@@ -121,6 +127,7 @@ impl Remote {
         Self {
             health: Health::of(config, store_name),
             lost_witnesses: Vec::new(),
+            lost_records: LostRecords::default(),
             timeout,
             last_ticket: 0,
             requests: VecDeque::new(),
@@ -185,13 +192,29 @@ impl Remote {
         self.submit(Operation::Probe(key, owner), By::Witness, now, now);
     }
 
+    /// Asks whether the store still has a completed record, if that is due.
+    pub fn look_for_losses(&mut self, now: Timestamp) {
+        if let Some(Sample { key, owner, .. }) = self.lost_records.begin_check(now) {
+            self.submit(Operation::Probe(key, owner), By::Sample, now, now);
+        }
+    }
+
     fn submit(&mut self, operation: Operation, by: By, wait_until: Timestamp, now: Timestamp) {
         self.last_ticket = self.last_ticket.wrapping_add(1);
         let ticket = Ticket(self.last_ticket);
         let (key, owner) = (*operation.store_key(), *operation.owner());
         let is_release = matches!(operation, Operation::Write(_, Write::Release));
         let suspects_outage = matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
-        self.waiting.insert(ticket, Waiting { key, owner, is_release, since: now, by });
+        // The outbox may repeat a completion long after it was applied.
+        let kept_until =
+            if let (Operation::Write(_, Write::Complete { record_ttl, .. }), By::Exchange { .. }) =
+                (&operation, &by)
+            {
+                Some(now.after(*record_ttl / 2))
+            } else {
+                None
+            };
+        self.waiting.insert(ticket, Waiting { key, owner, is_release, kept_until, since: now, by });
         let request = Request { ticket, operation, asked_at: now, wait_until, suspects_outage };
         match self.queues.get_mut(&queue_of(&owner)) {
             Some(queue) => queue.push_back(request),
@@ -219,8 +242,15 @@ impl Remote {
         if let (By::Witness, Answer::Write(Ok(WriteReply::Stale))) = (&waiting.by, answer) {
             self.lost_witnesses.push(waiting.owner);
         }
+        if let By::Exchange { .. } = waiting.by {
+            let kept_until =
+                waiting.kept_until.filter(|_| matches!(answer, Answer::Write(Ok(WriteReply::Applied))));
+            let sample = |kept_until| Sample { key: waiting.key, owner: waiting.owner, kept_until };
+            self.lost_records.on_use(kept_until.map(sample), now);
+        }
         let sign = match answer {
             Answer::NotSent
+            | Answer::ResponseRefused
             | Answer::Claim(Err(StoreError::Unavailable))
             | Answer::Write(Err(StoreError::Unavailable)) => Sign::Failed,
             Answer::Claim(Ok(ClaimReply::Claimed { .. })) => Sign::Wrote,
@@ -269,7 +299,7 @@ pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
                 Ok(ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: GRACE })
             }
             Answer::Claim(result) => result,
-            Answer::Write(_) | Answer::NotSent => Err(StoreError::Unavailable),
+            Answer::Write(_) | Answer::NotSent | Answer::ResponseRefused => Err(StoreError::Unavailable),
         }),
         Asked::Renewal => StoreAnswer::Renew(write_answer(answer)),
         Asked::End => StoreAnswer::End(write_answer(answer)),
@@ -280,6 +310,6 @@ pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
 pub fn write_answer(answer: Answer) -> Result<WriteReply, StoreError> {
     match answer {
         Answer::Write(result) => result,
-        Answer::Claim(_) | Answer::NotSent => Err(StoreError::Unavailable),
+        Answer::Claim(_) | Answer::NotSent | Answer::ResponseRefused => Err(StoreError::Unavailable),
     }
 }

@@ -11,6 +11,7 @@ use crate::forms::{in_both_forms, set_field, writer};
 in_both_forms![
     a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage,
     on_a_shard_each_expired_lease_has_a_grace_of_its_own,
+    a_takeover_that_redis_refuses_is_no_store_error,
 ];
 
 const TAKEN_OVER: ClaimReply = ClaimReply::Claimed { attempt: 2 };
@@ -74,5 +75,20 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
         assert_eq!(writer(redis, form).write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Applied));
         let next = writer(redis, form).claim(claim(&claim_ref(1, 3)));
         assert_eq!(next, Ok(ClaimReply::Claimed { attempt: 3 }), "a release needs no grace");
+    }
+}
+
+/// After a store error, `on_store_error: allow` would forward each retry.
+fn a_takeover_that_redis_refuses_is_no_store_error(form: &Scripts) {
+    for refusal in [
+        &["ACL", "SETUSER", "default", "-hset", "-set"][..],
+        &["CONFIG", "SET", "min-replicas-to-write", "1"],
+        &["CONFIG", "SET", "maxmemory", "1"],
+    ] {
+        let redis = RedisServer::start();
+        writer(&redis, form).claim(claim(&claim_ref(1, 1))).unwrap();
+        set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
+        redis.command(refusal);
+        assert!(matches!(retry(&redis, form, false), ClaimReply::InFlight { .. }), "{refusal:?}");
     }
 }

@@ -58,7 +58,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     cost("warm", Some(200));
     assert_eq!(
         [cost("a", Some(200)), cost("a", None)],
-        [[27, 6], [17, 4]],
+        [[25, 6], [16, 4]],
         "a first execution, and a replay"
     );
 }

@@ -121,3 +121,40 @@ fn a_redis_that_evicts_is_named_for_as_long_as_the_worker_lives() {
     proxy.end();
     assert_eq!(proxy.gauge(Gauge::RedisEvicting), 0);
 }
+
+#[test]
+fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    let id = proxy.executions[0];
+    redis.is_read_only = true;
+    proxy.respond(id, 201, "paid");
+    redis.pass(&mut proxy, SECOND * 10);
+    assert!((5..=20).contains(&redis.reconnects), "{}", redis.reconnects);
+    redis.is_read_only = false;
+    redis.pass(&mut proxy, SECOND * 2);
+    let reconnects = redis.reconnects;
+    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("replayed 201 paid", 1));
+    redis.pass(&mut proxy, SECOND * 10);
+    assert_eq!((redis.reconnects, proxy.count(Counter::HostErrors)), (reconnects, 0));
+}
+
+#[test]
+fn a_lost_record_is_reported_once_and_an_expired_one_never() {
+    for is_lost in [false, true] {
+        let (mut proxy, mut redis) = on_redis(json!({}), json!({"record_ttl": "120s"}));
+        for pause in [10, 0, 10] {
+            assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+            let id = *proxy.executions.last().unwrap();
+            proxy.respond(id, 201, "paid");
+            redis.pass(&mut proxy, SECOND * pause);
+            redis.serve(&mut proxy);
+            if is_lost {
+                redis.store.0.clear();
+            } else {
+                redis.pass(&mut proxy, SECOND * 121);
+            }
+        }
+        assert_eq!((proxy.count(Counter::RedisLosses), proxy.executions.len()), (u64::from(is_lost), 3));
+    }
+}

@@ -57,6 +57,23 @@ fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
 }
 
 #[test]
+fn a_response_that_a_full_redis_refuses_is_kept_until_there_is_room() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    let (id, response) = (proxy.executions[0], "x".repeat(2000));
+    redis.is_nearly_full = true;
+    proxy.respond(id, 201, &response);
+    redis.pass(&mut proxy, SECOND * 180);
+    assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
+    redis.is_nearly_full = false;
+    redis.pass(&mut proxy, SECOND * 2);
+    assert_eq!(
+        (redis.retry(&mut proxy, "b"), proxy.executions.len()),
+        (format!("replayed 201 {response}"), 1)
+    );
+}
+
+#[test]
 fn what_can_be_written_when_the_worker_ends_is_written() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
@@ -90,8 +107,9 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
         }
         old.end();
         assert_eq!((old.worker.exchanges(), old.count(Counter::OutboxSpilled)), (0, 1));
+        assert_eq!(old.gauge(Gauge::Outbox), 1, "a drain must wait for it");
         redis.pass(&mut new, SECOND * 2);
-        assert_eq!(new.gauge(Gauge::Outbox), 0);
+        assert_eq!(old.gauge(Gauge::Outbox) + new.gauge(Gauge::Outbox), 0);
         assert_eq!((redis.retry(&mut new, "b").as_str(), new.executions.len()), ("replayed 201 paid", 0));
     }
 }

@@ -24,6 +24,7 @@ use crate::configuration;
 const PREFIX: &str = "idem:";
 const READ_ONLY: &str = "-NOREPLICAS Not enough good replicas to write.\r\n";
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
+const TIMED_OUT: &str = "-upstream failure\r\n";
 
 pub struct Redis {
     pub store: ReferenceStore,
@@ -31,6 +32,10 @@ pub struct Redis {
     pub is_full: bool,
     /// It refuses every write, and still reads.
     pub is_read_only: bool,
+    /// It is so full that it only renews leases and stores outcomes.
+    pub is_nearly_full: bool,
+    /// How often the filter has made `redis_proxy` end its connection.
+    pub reconnects: usize,
     /// `redis_proxy` answers every command with an error.
     pub is_down: bool,
     /// Writes of longer responses time out.
@@ -61,6 +66,8 @@ impl Default for Redis {
             store,
             is_full: false,
             is_read_only: false,
+            is_nearly_full: false,
+            reconnects: 0,
             is_down: false,
             longest: usize::MAX,
             ahead: Duration::ZERO,
@@ -125,13 +132,18 @@ impl Redis {
         let now = now.after(self.ahead);
         let mut replies = Vec::new();
         for words in words_of_each(commands) {
+            if words[0] == b"HGET" {
+                self.reconnects += 1;
+                replies.extend(TIMED_OUT.bytes());
+                continue;
+            }
             let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice() else {
                 panic!("{words:?}")
             };
             self.commands += 1;
             let not_after: u64 = std::str::from_utf8(not_after).unwrap().parse().unwrap();
             let answer = if self.is_down {
-                Err("-upstream failure\r\n")
+                Err(TIMED_OUT)
             } else if key.ends_with(b"eviction-check") {
                 Ok(["memory", "1048576", self.policy].map(text).to_vec())
             } else {
@@ -182,10 +194,11 @@ impl Redis {
             }
         }
         Ok(match operation {
-            Operation::Write(_, Write::Complete { response, .. })
-                if self.is_full || response.len() > self.longest =>
-            {
+            Operation::Write(_, Write::Complete { .. }) if self.is_full || self.is_nearly_full => {
                 return Err(FULL);
+            }
+            Operation::Write(_, Write::Complete { response, .. }) if response.len() > self.longest => {
+                return Err(TIMED_OUT);
             }
             Operation::Write(_, write) if write != Write::Release && self.uploads.contains_key(&key) => {
                 match write {
@@ -236,8 +249,11 @@ impl Redis {
         if self.is_read_only {
             return Err(READ_ONLY);
         }
-        if self.is_full || (*step == b"part" && parse(total) > self.longest) {
+        if self.is_full || (*step == b"part" && self.is_nearly_full) {
             return Err(FULL);
+        }
+        if *step == b"part" && parse(total) > self.longest {
+            return Err(TIMED_OUT);
         }
         let was_completed = self.is_completed(&key);
         if *step == b"outcome" {

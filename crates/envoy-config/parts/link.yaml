@@ -30,6 +30,9 @@ filter_chains:
 # Keep it below half of store.redis.timeout.
 op_timeout: {{op_timeout}}
 enable_redirection: true
+# Every script is longer. With a short command that is never sent, the filter ends a connection to a former primary.
+max_buffer_size_before_flush: 128
+buffer_flush_timeout: 60s
 --- # op_timeout
 0.1s
 --- # link_cluster

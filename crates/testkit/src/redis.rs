@@ -130,6 +130,14 @@ impl Redis {
         replica
     }
 
+    /// Swaps roles with its replica by `FAILOVER`, which loses no write and closes no connection.
+    pub async fn fail_over_to(&self, replica: &Redis) {
+        self.wait_reply("INFO replication", "state=online").await;
+        self.ask(&["FAILOVER"]).await;
+        replica.wait_reply("INFO replication", "role:master").await;
+        self.wait_reply("INFO replication", "no-failover").await;
+    }
+
     /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub async fn ask(&self, argv: &[&str]) -> String {
         let (addr, argv) = (self.addr(), argv.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());

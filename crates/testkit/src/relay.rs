@@ -85,6 +85,14 @@ impl Relay {
         self.road.send_replace(Road::To(target));
     }
 
+    /// Forwards new connections to `target`, and leaves the open ones alone, as a Kubernetes Service or a DNS name does.
+    pub fn follow(&self, target: SocketAddr) {
+        self.road.send_if_modified(|road| {
+            *road = Road::To(target);
+            false
+        });
+    }
+
     /// Keeps forwarding requests to `target`, but drops the replies.
     pub fn mute(&self, target: SocketAddr) {
         self.road.send_replace(Road::Mute(target));

@@ -128,6 +128,8 @@ pub struct Outbox {
     bytes: Rc<Budget>,
     /// What was inflated to make tombstones, until the worker has counted it as effort.
     inflated_bytes: usize,
+    /// Adopted writes that the gauge has had since their spill, until the worker has taken them off.
+    adopted_in_gauge: usize,
 }
 
 impl Outbox {
@@ -142,6 +144,7 @@ impl Outbox {
             releases: Budget::new(MAX_RELEASES),
             bytes: Budget::new(max_bytes),
             inflated_bytes: 0,
+            adopted_in_gauge: 0,
         }
     }
 
@@ -158,6 +161,17 @@ impl Outbox {
     /// Returns the bytes that were inflated since the last call.
     pub fn take_inflated_bytes(&mut self) -> usize {
         std::mem::take(&mut self.inflated_bytes)
+    }
+
+    /// Returns how many of the writes that were adopted since the last call are in the gauge already.
+    pub fn take_adopted_in_gauge(&mut self) -> usize {
+        std::mem::take(&mut self.adopted_in_gauge)
+    }
+
+    /// How many of the writes are not releases.
+    #[must_use]
+    pub fn outcomes(&self) -> usize {
+        self.entries.values().filter(|entry| !entry.is_release()).count()
     }
 
     pub fn clear(&mut self) {
@@ -331,6 +345,13 @@ impl Outbox {
             }
         }
         self.wait(id);
+    }
+
+    /// Keeps the response of a write that has failed for another reason than its size.
+    pub fn excuse(&mut self, id: EntryId) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.failures = 0;
+        }
     }
 
     /// Makes every write due now, and every release at `releases_at`, because the worker is shutting down.

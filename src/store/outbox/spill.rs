@@ -5,6 +5,7 @@
 //! lock_ttl ms u64, record_ttl ms u64, remaining ms u64, kind u8, reason u8, ttl ms u64, response or status u16
 //! ```
 //! An entry of 8 bytes names the caller of the next one. Version 0.1.0 skips it as unreadable.
+//! An entry of 4 bytes says how many of the writes before it are still in the gauge `outbox`. Versions up to 0.3.0 skip it.
 //! Times are durations, since the clocks of two roots may not be the same. The `ttl` of a release is how long it waits.
 
 use std::rc::Rc;
@@ -49,6 +50,16 @@ pub struct Spill {
     pub tombstones: u64,
 }
 
+impl Spill {
+    /// Tells the adopting worker that this many of the writes have stayed in the gauge.
+    pub fn keep_in_gauge(&mut self, writes: usize) {
+        if writes > 0 {
+            let count = u32::try_from(writes).unwrap_or(u32::MAX);
+            self.bytes.extend_from_slice([4, count].map(u32::to_le_bytes).as_flattened());
+        }
+    }
+}
+
 impl Outbox {
     /// Appends all pending writes to the `earlier` spill. Responses beyond `room` bytes in all, or their caller's share of them, are
     /// degraded.
@@ -57,7 +68,7 @@ impl Outbox {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
         let responses: u64 = self.entries.values().map(|entry| entry.room.bytes()).sum();
         let mut bytes = Vec::with_capacity(
-            1 + earlier.len() + self.len() * (FRAMING + FIXED + 2) + responses.min(room) as usize,
+            1 + earlier.len() + (self.len() + 1) * (FRAMING + FIXED + 2) + responses.min(room) as usize,
         );
         bytes.extend_from_slice(if earlier.is_empty() { &[VERSION] } else { earlier });
         let mut spill = Spill { bytes, writes: 0, tombstones: 0 };
@@ -108,6 +119,10 @@ impl Outbox {
         while writes + (self.inflated_bytes - inflated_before).div_ceil(INFLATED_BYTES_PER_WRITE) < limit {
             writes += 1;
             let (caller, encoded) = next_entry(&mut reader)?;
+            if let Ok(count) = encoded.try_into() {
+                let count = (u32::from_le_bytes(count) as usize).min(super::MAX_WRITES);
+                self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(count);
+            }
             let Some(entry) = decode(caller, encoded) else { continue };
             let give_up = now.after(entry.remaining.min(entry.record_ttl));
             let first_try = now.after(entry.wait);

@@ -47,6 +47,8 @@ pub enum Answer {
     Write(Result<WriteReply, StoreError>),
     /// The store is unavailable, and the operation was not executed.
     NotSent,
+    /// The store has refused a response, and its size was not the reason. It may have been applied in part.
+    ResponseRefused,
 }
 
 /// A request to Redis.
@@ -85,6 +87,8 @@ pub struct PendingCommand {
     /// The time after which no earlier attempt can take effect.
     quiet_at: Timestamp,
     may_have_run: bool,
+    /// Why the latest attempt of the current step has failed.
+    cause: Option<Cause>,
     nonce: u64,
     failures: u8,
     lates: u8,
@@ -128,6 +132,7 @@ impl PendingCommand {
             until: deadline,
             quiet_at: Timestamp::default(),
             may_have_run: false,
+            cause: None,
             nonce: 0,
             failures: 0,
             lates: 0,
@@ -361,7 +366,7 @@ impl PendingCommand {
 
     fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
         (self.call, self.failures, self.lates, self.may_have_run) = (Call::Name, 0, 0, true);
-        self.deadline = now.after(context.timeout);
+        (self.cause, self.deadline) = (None, now.after(context.timeout));
         // The outbox continues an upload, but a download that ends is lost.
         if let Step::Download(_) = self.step {
             let end = self.asked_at.after(context.timeout.saturating_mul(TIMEOUTS_OF_A_DOWNLOAD));
@@ -403,6 +408,7 @@ impl PendingCommand {
     /// Handles a failed attempt that has not reached Redis.
     pub(super) fn fail_unsent(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
         context.note(cause);
+        self.cause = Some(cause);
         self.failures = self.failures.saturating_add(1);
         // The response's size may be the cause.
         let is_smaller = self.store_outcome_first_above(MAX_OUTCOME_BYTES);
@@ -418,6 +424,11 @@ impl PendingCommand {
         match self.command {
             Command::Operation { ticket, .. } if !self.may_have_run => {
                 Settled::Answered(ticket, Answer::NotSent, self.quiet_at)
+            }
+            Command::Operation { ticket, .. }
+                if self.upload().is_some() && self.cause.is_some_and(|cause| !cause.may_be_size()) =>
+            {
+                Settled::Answered(ticket, Answer::ResponseRefused, self.quiet_at)
             }
             Command::Operation { .. } | Command::Eviction(_) => self.answer_error(StoreError::Unavailable),
         }

@@ -44,6 +44,8 @@ pub struct Context {
     missed: BTreeMap<&'static str, u64>,
     /// The causes of failures that have not been reported yet.
     causes: Vec<Cause>,
+    /// An operation has failed in a way that a new connection may mend. The transport clears it.
+    pub(crate) needs_new_connection: bool,
 }
 
 impl Context {
@@ -63,6 +65,7 @@ impl Context {
             last_nonce: 0,
             missed: BTreeMap::new(),
             causes: Vec::new(),
+            needs_new_connection: false,
         }
     }
 
@@ -111,6 +114,7 @@ impl Context {
 
     /// Notes why an operation failed.
     pub fn note(&mut self, cause: Cause) {
+        self.needs_new_connection |= cause.needs_new_connection();
         if !self.causes.contains(&cause) {
             self.causes.push(cause);
         }

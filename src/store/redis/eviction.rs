@@ -1,4 +1,4 @@
-//! Periodically checks whether Redis evicts keys, and whether it is too old. On a cluster, it asks the server of each range of slots.
+//! Periodically checks whether Redis evicts keys, has no append-only file, or is too old. On a cluster, it asks the server of each range of slots.
 //!
 //! If a record is evicted, its request can run again. Every record has an expiry, so the `volatile-*` policies evict it as the `allkeys-*`
 //! ones do. `CONFIG` does not pass `redis_proxy`; a script's `INFO` does.
@@ -29,6 +29,10 @@ const MAX_NAMES: u32 = 4096;
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_POLICY: usize = 32;
 
+/// What to tell the operator of a server with `appendonly no`.
+pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the records since its last snapshot, and their keys run \
+    again: set appendonly yes and appendfsync always, unless the service persists each write in another way";
+
 /// What Redis does when its memory is full.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Eviction {
@@ -45,6 +49,24 @@ pub enum Eviction {
     Unknown,
 }
 
+impl Eviction {
+    /// Reads `maxmemory` and `maxmemory_policy` of `INFO`.
+    #[must_use]
+    pub fn of(maxmemory: &[u8], policy: &[u8]) -> Self {
+        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
+        let is_word = |byte: &u8| byte.is_ascii_lowercase() || *byte == b'-';
+        match (number(maxmemory), policy) {
+            (Some(0), _) | (Some(_), b"noeviction") => Self::Keeps,
+            (Some(maxmemory), policy)
+                if (1..=LONGEST_POLICY).contains(&policy.len()) && policy.iter().all(is_word) =>
+            {
+                Self::Drops { policy: String::from_utf8_lossy(policy).into_owned(), maxmemory }
+            }
+            (_, _) => Self::Unknown,
+        }
+    }
+}
+
 impl fmt::Display for Eviction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -55,8 +77,8 @@ impl fmt::Display for Eviction {
             ),
             Self::Keeps => f.write_str("it evicts nothing"),
             Self::Unknown => f.write_str(
-                "whether it evicts records is unknown, because its ACL doesn't allow INFO: maxmemory-policy has to be \
-                 noeviction",
+                "whether it evicts records is unknown, because the server or its ACL refuses INFO. Managed services evict by \
+                 default, and a key whose record was evicted runs again: check that maxmemory-policy is noeviction",
             ),
         }
     }
@@ -69,6 +91,8 @@ pub struct Report {
     pub is_cluster: bool,
     /// Its scripts write without the replicas that `min-replicas-to-write` demands.
     pub ignores_min_replicas: bool,
+    /// It says that it has no append-only file.
+    pub is_without_aof: bool,
 }
 
 /// The check's schedule and latest results.
@@ -79,8 +103,9 @@ pub struct EvictionWatch {
     /// The range whose server is being asked.
     asking: Option<usize>,
     is_cluster: bool,
-    by_range: BTreeMap<usize, Eviction>,
+    by_range: BTreeMap<usize, Report>,
     worst: Eviction,
+    is_without_aof: bool,
 }
 
 impl EvictionWatch {
@@ -95,6 +120,7 @@ impl EvictionWatch {
             is_cluster: false,
             by_range: BTreeMap::new(),
             worst: Eviction::Keeps,
+            is_without_aof: false,
         }
     }
 
@@ -125,13 +151,15 @@ impl EvictionWatch {
             Some(report) => {
                 self.is_cluster = report.is_cluster;
                 self.by_range.retain(|_, _| report.is_cluster);
-                self.by_range.insert(range, report.eviction);
+                self.by_range.insert(range, report);
             }
             None => self.next = now.after(self.pause.min(RETRY_PAUSE)),
         }
         self.asking = Some(range + 1).filter(|next| self.is_cluster && *next < RANGES);
-        let drops = self.by_range.values().find(|found| matches!(found, Eviction::Drops { .. }));
-        let unknown = || self.by_range.values().find(|found| **found == Eviction::Unknown);
+        self.is_without_aof = self.by_range.values().any(|report| report.is_without_aof);
+        let found = || self.by_range.values().map(|report| &report.eviction);
+        let drops = found().find(|found| matches!(found, Eviction::Drops { .. }));
+        let unknown = || found().find(|found| **found == Eviction::Unknown);
         let worst = drops.or_else(unknown).unwrap_or(&Eviction::Keeps);
         (std::mem::replace(&mut self.worst, worst.clone()) != *worst).then(|| worst.clone())
     }
@@ -141,6 +169,23 @@ impl EvictionWatch {
     pub const fn is_evicting(&self) -> bool {
         matches!(self.worst, Eviction::Drops { .. })
     }
+
+    /// Whether none is, but a server doesn't tell.
+    #[must_use]
+    pub const fn is_eviction_unknown(&self) -> bool {
+        matches!(self.worst, Eviction::Unknown)
+    }
+
+    /// Whether a server is known to have no append-only file.
+    #[must_use]
+    pub const fn is_without_aof(&self) -> bool {
+        self.is_without_aof
+    }
+
+    #[must_use]
+    pub const fn is_cluster(&self) -> bool {
+        self.is_cluster
+    }
 }
 
 /// Returns a key in this range of slots.
@@ -149,19 +194,21 @@ pub(super) fn key(key_prefix: &str, range: usize) -> String {
     names.find(|name| range_of(name.as_bytes()) == range).unwrap_or_else(|| [key_prefix, KEY].concat())
 }
 
-pub(super) fn argv(key_prefix: &str, range: usize, nonce: u64) -> Vec<Cow<'static, [u8]>> {
+/// The command that asks the server of this range.
+#[must_use]
+pub fn argv(key_prefix: &str, range: usize, nonce: u64) -> Vec<Cow<'static, [u8]>> {
     let words = [&b"EVAL"[..], SCRIPT.as_bytes(), b"1"].map(Cow::Borrowed);
     let arguments = [key(key_prefix, range), nonce.to_string(), u64::MAX.to_string()];
     words.into_iter().chain(arguments.map(|argument| Cow::Owned(argument.into_bytes()))).collect()
 }
 
 /// Parses the script's reply; `None` if it is unexpected.
-pub(super) fn read(words: &[Value<'_>]) -> Option<Report> {
+#[must_use]
+pub fn read(words: &[Value<'_>]) -> Option<Report> {
     let (eviction, server) = match words {
         [Value::Bulk(b"memory"), Value::Bulk(maxmemory), Value::Bulk(policy), server @ ..] => {
-            (judge(maxmemory, policy), server)
+            (Eviction::of(maxmemory, policy), server)
         }
-        // A Lua list ends at the first nil.
         [Value::Bulk(b"memory" | b"unknown"), ..] => (Eviction::Unknown, [].as_slice()),
         _ => return None,
     };
@@ -169,22 +216,9 @@ pub(super) fn read(words: &[Value<'_>]) -> Option<Report> {
     Some(Report {
         eviction,
         is_cluster: matches!(server, [Value::Bulk(b"1"), ..]),
-        ignores_min_replicas: matches!(server, [_, Value::Bulk(version)] if is_too_old(version)),
+        ignores_min_replicas: matches!(server, [_, Value::Bulk(version), ..] if is_too_old(version)),
+        is_without_aof: matches!(server, [_, _, Value::Bulk(b"0")]),
     })
-}
-
-fn judge(maxmemory: &[u8], policy: &[u8]) -> Eviction {
-    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
-    let is_word = |byte: &u8| byte.is_ascii_lowercase() || *byte == b'-';
-    match (number(maxmemory), policy) {
-        (Some(0), _) | (Some(_), b"noeviction") => Eviction::Keeps,
-        (Some(maxmemory), policy)
-            if (1..=LONGEST_POLICY).contains(&policy.len()) && policy.iter().all(is_word) =>
-        {
-            Eviction::Drops { policy: String::from_utf8_lossy(policy).into_owned(), maxmemory }
-        }
-        (_, _) => Eviction::Unknown,
-    }
 }
 
 #[cfg(test)]
@@ -256,6 +290,6 @@ mod tests {
     }
 
     fn report(eviction: Eviction, is_cluster: bool) -> Option<Report> {
-        Some(Report { eviction, is_cluster, ignores_min_replicas: false })
+        Some(Report { eviction, is_cluster, ignores_min_replicas: false, is_without_aof: false })
     }
 }

@@ -130,9 +130,31 @@ impl Cause {
             "unknown_script: the store service is older than this module: update the service first"
         } else if matches!(self, Self::WrongPrefix) {
             "wrong_prefix: store.redis.key_prefix must begin with the store service's --key-prefix"
+        } else if matches!(self, Self::ReadOnly) {
+            "read_only: if this lasts, the address leads to a replica, or the link lacks max_buffer_size_before_flush: see docs/redis.md"
         } else {
             self.as_str()
         }
+    }
+
+    /// Whether a new connection may do better: the address may lead to another primary by now, or the login may succeed.
+    #[must_use]
+    pub const fn needs_new_connection(self) -> bool {
+        matches!(self, Self::ReadOnly | Self::Loading | Self::NoReplicas | Self::NotAllowed)
+    }
+
+    /// Whether a shorter command may succeed where this one has failed.
+    #[must_use]
+    pub const fn may_be_size(self) -> bool {
+        matches!(
+            self,
+            Self::UpstreamFailure
+                | Self::OtherError
+                | Self::UnexpectedReply
+                | Self::StrayReply
+                | Self::NoAnswer
+                | Self::TimedOut
+        )
     }
 
     /// Whether an immediate retry may succeed.

@@ -83,7 +83,7 @@ macro_rules! hash_scripts {
                 $join,
                 false,
                 "claim.lua",
-                "546e565afdfb19ea4b60da97a3161dbb2da0122e",
+                "f09982581f7d0e7d4a78519bb2a4e4a630f659aa",
                 "hash_claim.lua"
             ),
             renew: script!($join, false, "renew.lua", "7e18ae5baef5c943f84870cbf5528d7ab18f50a6"),
@@ -104,7 +104,7 @@ macro_rules! compact_scripts {
                 $join,
                 true,
                 "claim.lua",
-                "fabc75212ef9d16451aec825b2b6bad6f05e698d",
+                "a4df8788b0fe341c260cc2ef487e858071630835",
                 "compact_claim.lua"
             ),
             renew: script!($join, true, "renew.lua", "81f61eb161a9cda3f8996db5f6d97843c26c75cd"),

@@ -3,6 +3,7 @@
 mod gateway;
 mod host_client;
 mod peer;
+mod reconnect;
 mod streams;
 mod token;
 
@@ -17,6 +18,7 @@ use super::host::{AnswerSize, CalloutId, Host, PipeId};
 use super::store::{Request, Ticket};
 use crate::clock::Timestamp;
 use crate::config::{RecordFormat, RedisConfig};
+use crate::metrics::Gauge;
 use crate::store::redis::resp::decode;
 use crate::store::redis::script::Scripts;
 use crate::store::redis::{
@@ -28,6 +30,10 @@ const EVICTION_CHECK_PAUSE: Duration =
     Duration::from_millis(if cfg!(feature = "test-hooks") { 300 } else { 600_000 });
 /// Redis counts as reachable for this long after a script has run.
 const REACHABLE_FOR: Duration = Duration::from_secs(1);
+
+/// The ways in which Redis can lose records.
+pub const RISK_GAUGES: [Gauge; 3] =
+    [Gauge::RedisEvicting, Gauge::RedisEvictionUnknown, Gauge::RedisWithoutAof];
 
 const UNKNOWN_CLUSTER: &str = "Envoy has no cluster of the name in store.redis.cluster";
 const NO_CLIENT: &str = "store.redis.url: only the native module has a Redis client; the Wasm module reaches Redis through Envoy, by \
@@ -127,6 +133,8 @@ impl Link {
         }
         let session = &mut self.session;
         session.context.inflatable_bytes = MAX_BYTES;
+        // The nodes of a cluster redirect to a new primary.
+        session.context.needs_new_connection &= !self.eviction.is_cluster();
         let is_done = match &mut self.transport {
             Transport::Streams(streams) => streams.send(host, session, now, may_open),
             Transport::Gateway(gateway) => gateway.send(host, session, now, may_open),
@@ -247,9 +255,9 @@ impl Link {
         self.session.context.has_replied_within(REACHABLE_FOR, now)
     }
 
-    /// Whether Redis is known to evict.
-    pub fn is_evicting(&self) -> bool {
-        self.eviction.is_evicting()
+    /// What this worker adds to each of [`RISK_GAUGES`].
+    pub const fn risks(&self) -> [bool; 3] {
+        [self.eviction.is_evicting(), self.eviction.is_eviction_unknown(), self.eviction.is_without_aof()]
     }
 
     /// Returns the findings since the last call.

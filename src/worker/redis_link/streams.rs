@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::peer::Peer;
+use super::reconnect::{Reconnect, SHORT_COMMAND};
 use super::{Session, UNKNOWN_CLUSTER};
 use crate::clock::Timestamp;
 use crate::config::RedisConfig;
@@ -22,6 +23,7 @@ pub(super) struct Streams {
     route: Route,
     /// Nothing is sent before this time: see [`Self::on_data`].
     paused_until: Timestamp,
+    reconnect: Reconnect,
     streams: Vec<Stream>,
 }
 
@@ -49,7 +51,7 @@ struct Stream {
     silent_ends: u8,
 }
 
-/// Where an open stream stands. A stream to the link is always `Ready`.
+/// Where an open stream stands. A stream to the link has no greeting.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// It waits for the store service's greeting.
@@ -66,6 +68,7 @@ impl Streams {
         Ok(Self {
             route: Route { peer, target, reopen_pause: settings.timeout / 8 },
             paused_until: Timestamp::default(),
+            reconnect: Reconnect::default(),
             streams: (0..settings.streams).map(|_| Stream::default()).collect(),
         })
     }
@@ -92,11 +95,51 @@ impl Streams {
         if now < self.paused_until {
             return true;
         }
+        if let Some(is_done) = self.continue_reconnect(host, &mut session.context, now) {
+            return is_done;
+        }
         let mut is_done = true;
         for stream in &mut self.streams {
             is_done &= stream.send(host, session, &self.route, now, may_open);
         }
         is_done
+    }
+
+    /// Returns the result for [`Self::send`] while a reconnect keeps the streams silent. The store service replaces its own connections.
+    fn continue_reconnect<H: Host>(
+        &mut self,
+        host: &mut H,
+        context: &mut Context,
+        now: Timestamp,
+    ) -> Option<bool> {
+        let is_needed = std::mem::take(&mut context.needs_new_connection) && !self.route.peer.is_service();
+        match self.reconnect {
+            Reconnect::NotNeeded if is_needed => {
+                self.reconnect = Reconnect::after(now, context.attempt_timeout())
+            }
+            Reconnect::DueAt(due) if now >= due => {
+                if self.streams.iter().any(|stream| stream.pipeline.awaits_reply()) {
+                    return Some(true);
+                }
+                if self.streams.iter().any(|stream| stream.is_delivering) {
+                    return Some(false);
+                }
+                // Without a stream, the next command opens one first.
+                let pipe = self.streams.iter().find_map(|stream| stream.pipe)?;
+                host.write_pipe(pipe, SHORT_COMMAND);
+                self.reconnect = Reconnect::SilentUntil(now.after(context.attempt_timeout()));
+                return Some(true);
+            }
+            Reconnect::SilentUntil(end) if now < end => return Some(true),
+            Reconnect::SilentUntil(_) => self.end_reconnect(),
+            Reconnect::NotNeeded | Reconnect::DueAt(_) => {}
+        }
+        None
+    }
+
+    fn end_reconnect(&mut self) {
+        self.reconnect = Reconnect::NotNeeded;
+        self.streams.iter_mut().for_each(|stream| stream.phase = Phase::Leaving);
     }
 
     pub fn on_data<H: Host>(
@@ -111,6 +154,13 @@ impl Streams {
         let Some(stream) = self.streams.iter_mut().find(|stream| stream.pipe == Some(pipe)) else { return };
         let peer = self.route.peer;
         stream.is_delivering = true;
+        if let Reconnect::SilentUntil(_) = self.reconnect {
+            return self.end_reconnect();
+        }
+        // The reply to the short command, which has come late or in pieces.
+        if !peer.is_service() && stream.phase == Phase::Leaving {
+            return;
+        }
         if stream.receive(data, peer, session, now) {
             (stream.has_answered, stream.silent_ends) = (true, 0);
             return;

@@ -1,4 +1,4 @@
-//! Envoy follows a failover by health check (Sentinel) or by DNS (managed endpoints).
+//! Envoy follows a failover by health check (Sentinel), by DNS (managed endpoints), or by a new connection to the same address.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -145,5 +145,42 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
         first_payment(&envoy).await;
         println!("dies: {dies}: the store works again after {:?}", moved.elapsed());
         assert_replayed(&envoy, &origin, Protocol::Http2, &Request::payment(key), &first).await;
+    }
+}
+
+/// The former primary keeps its connections, and answers each write on them with an error.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_address_that_follows_the_primary_gets_a_new_connection() {
+    for (is_direct, is_demoted) in [(false, true), (false, false), (true, true)] {
+        let old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
+        let (new, address) = (Redis::replica_of(old.addr()).await, Relay::to(old.addr()).await);
+        let origin = Origin::start().await;
+        let builder = Envoy::builder().workers(1).plugin(on_redis(default_plugin(), Pace::STEADY));
+        let builder = builder.origin_addr(origin.addr());
+        let envoy = if is_direct {
+            with_direct_link(builder.native(false), "redis-link", address.addr()).start().await
+        } else {
+            linked(builder, address.addr(), Pace::STEADY).start().await
+        };
+        first_payment(&envoy).await;
+        let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
+        let running = begin(&envoy, Protocol::Http1, &request).await;
+        barrier.wait_arrived(1, PATIENCE).await;
+        if is_demoted {
+            old.fail_over_to(&new).await;
+        } else {
+            old.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK").await;
+            old.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
+            new.ask(&["REPLICAOF", "NO", "ONE"]).await;
+            old.wait_reply("INFO replication", "connected_slaves:0").await;
+        }
+        address.follow(new.addr());
+        barrier.open();
+        let first = running.finish().await.unwrap();
+
+        first_payment(&envoy).await;
+        envoy.settled().await;
+        assert_replayed(&envoy, &origin, Protocol::Http2, &request, &first).await;
+        assert_eq!(origin.executions_of(&key), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! The filter reports an evicting Redis in the log and in a gauge.
+//! The filter reports a Redis that can lose records, or has lost some, in the log and in metrics.
 
 use serde_json::json;
 
@@ -22,6 +22,7 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
     assert_runs_once(&envoy, &origin, "/pay").await;
     envoy.wait_metric("redis.evicting", 1, PATIENCE).await;
+    envoy.wait_metric("redis.without_aof", 1, PATIENCE).await;
     envoy.wait_log(TOLD, PATIENCE).await;
     let log = envoy.log_text();
     let line = log.lines().find(|line| line.contains(TOLD)).unwrap();
@@ -61,4 +62,21 @@ async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
     let gone = ask(&envoy, Protocol::Http1, &Request::post("/pay").key(unique_key())).await;
     assert_eq!(gone.status, 503);
     assert_eq!(envoy.metric("redis.evicting").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
+    let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
+    let (origin, envoy) = world(&redis, Wasm::Dist).await;
+    let (key, request) = new_payment("/pay");
+    assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
+    envoy.wait_metric("redis.eviction_unknown", 1, PATIENCE).await;
+    envoy.wait_log("whether it evicts records is unknown", PATIENCE).await;
+    assert!(envoy.log_text().lines().any(|line| line.contains("is unknown") && line.contains("[warning]")));
+
+    redis.ask(&["FLUSHALL"]).await;
+    assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
+    envoy.wait_metric("redis.losses", 1, PATIENCE).await;
+    envoy.wait_log("Redis: it has lost a record", PATIENCE).await;
+    assert_eq!(origin.executions_of(&key), 2);
 }

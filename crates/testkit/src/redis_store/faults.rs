@@ -107,7 +107,10 @@ fn a_claim_whose_reply_is_lost_finds_itself(call: Call, scripts: &Scripts) {
     assert!(lost.iter().map(|(ticket, _)| ticket).all(|ticket| tickets.contains(ticket)) && lost.len() == 2);
     for (_, answer) in lost {
         assert!(
-            matches!(answer, Answer::Claim(Err(StoreError::Unavailable)) | Answer::Write(Err(_))),
+            matches!(
+                answer,
+                Answer::Claim(Err(StoreError::Unavailable)) | Answer::Write(Err(_)) | Answer::ResponseRefused
+            ),
             "{answer:?}"
         );
     }

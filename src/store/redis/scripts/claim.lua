@@ -78,6 +78,12 @@ if record then
     attempt = math.min(record.attempt + 1, 4294967295)
 end
 
-store({ state = 'in_flight', owner = owner, attempt = attempt, lease_until = now + lock_ttl, created = now, fingerprint = fingerprint,
-    fingerprint_version = fingerprint_version, rule = ARGV[7], trace = ARGV[8], request = ARGV[9] }, life)
+local claim = { state = 'in_flight', owner = owner, attempt = attempt, lease_until = now + lock_ttl, created = now,
+    fingerprint = fingerprint, fingerprint_version = fingerprint_version, rule = ARGV[7], trace = ARGV[8], request = ARGV[9] }
+if not record then
+    store(claim, life)
+elseif not pcall(store, claim, life) then
+    -- As above, an error would hide the record.
+    return in_flight(grace)
+end
 return { 'claimed', decimal(attempt) }

@@ -1,0 +1,69 @@
+//! Notices that Redis has lost records, as after a restart without persistence or a failover to a replica that was behind.
+//!
+//! A worker remembers one record that it has completed, and looks for it shortly after each use of the store. If it is still there, the
+//! latest one takes its place. A loss takes the latest writes first, so this needs neither `INFO` nor a visible outage.
+
+use std::time::Duration;
+
+use crate::clock::Timestamp;
+use crate::record::Owner;
+use crate::request::key::StoreKey;
+use crate::store::{StoreError, WriteReply};
+
+/// The least time between two checks.
+const PAUSE: Duration = Duration::from_secs(2);
+
+pub const LOST: &str = "Redis: it has lost a record that it had accepted, and the keys of lost records run again: has it \
+    restarted, failed over or evicted, or was the record deleted?";
+
+/// A completed record.
+#[derive(Debug, Clone, Copy)]
+pub struct Sample {
+    pub key: StoreKey,
+    pub owner: Owner,
+    /// It certainly has not expired before this time.
+    pub kept_until: Timestamp,
+}
+
+#[derive(Debug, Default)]
+pub struct LostRecords {
+    watched: Option<Sample>,
+    latest: Option<Sample>,
+    due: Option<Timestamp>,
+    is_asking: bool,
+}
+
+impl LostRecords {
+    /// The store has answered an operation of a request, which may have completed a record.
+    pub fn on_use(&mut self, completed: Option<Sample>, now: Timestamp) {
+        if self.watched.is_some() {
+            self.latest = completed.or(self.latest);
+            self.due.get_or_insert(now.after(PAUSE));
+        } else {
+            self.watched = completed;
+        }
+    }
+
+    /// Returns the record to look for, if a check is due.
+    pub fn begin_check(&mut self, now: Timestamp) -> Option<Sample> {
+        self.due.take_if(|due| now >= *due && !self.is_asking)?;
+        self.watched = self.watched.filter(|sample| now < sample.kept_until).or_else(|| self.latest.take());
+        self.is_asking = self.watched.is_some();
+        self.watched
+    }
+
+    /// Returns whether the answer to a check shows a loss.
+    pub fn on_answer(&mut self, answer: Result<WriteReply, StoreError>, now: Timestamp) -> bool {
+        self.is_asking = false;
+        match answer {
+            Ok(WriteReply::Stale) => {
+                // The latest one may be of the same loss.
+                self.latest = None;
+                return self.watched.take().is_some_and(|sample| now < sample.kept_until);
+            }
+            Err(StoreError::Unavailable) => {}
+            Ok(_) | Err(_) => self.watched = self.latest.take().or(self.watched),
+        }
+        false
+    }
+}
