@@ -84,6 +84,23 @@ groups:
       description: '{{ $value | printf "%.0f" }} workers found a maxmemory-policy other than noeviction. A key whose record was evicted runs again.'
       runbook_url: docs/runbooks/redis-evicts.md
 
+  - alert: IdempotencyRedisCanLoseRecords
+    expr: idempotency_redis_without_aof > 0 or idempotency_redis_eviction_unknown > 0
+    for: 1m
+    labels: { severity: warning }
+    annotations:
+      summary: 'Redis can lose idempotency records of {{ $labels.instance }}'
+      description: 'Redis has no append-only file, or does not say whether it evicts. A key whose record is lost runs again.'
+      runbook_url: docs/runbooks/redis-loses-records.md
+
+  - alert: IdempotencyRedisLostRecords
+    expr: increase(idempotency_redis_losses[15m]) > 0
+    labels: { severity: critical }
+    annotations:
+      summary: 'Redis has lost idempotency records of {{ $labels.instance }}'
+      description: 'A record that Redis had accepted is gone before its time. Retries of the lost records run again.'
+      runbook_url: docs/runbooks/redis-loses-records.md
+
   - alert: IdempotencyRecordsEvicted
     expr: increase(idempotency_evictions[15m]) > 0
     labels: { severity: critical }

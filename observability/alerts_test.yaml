@@ -176,6 +176,38 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyRedisEvicts",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRedisCanLoseRecords fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_redis_eviction_unknown{job="envoy",instance="a"}', values: '0x10 2x30' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRedisCanLoseRecords",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRedisCanLoseRecords stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_redis_without_aof{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRedisCanLoseRecords",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRedisLostRecords fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_redis_losses{job="envoy",instance="a"}', values: '0x15 1x25' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRedisLostRecords",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRedisLostRecords stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_redis_losses{job="envoy",instance="a"}', values: '1x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRedisLostRecords",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyRecordsEvicted fires
   interval: 1m
   input_series:

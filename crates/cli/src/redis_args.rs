@@ -80,7 +80,8 @@ impl RedisArgs {
             )));
         }
         let certificates = self.tls.certificates(with_tls != 0)?;
-        Ok(Access { servers, role, certificates, login_advice: LOGIN_ADVICE })
+        let password_file = self.redis_password_file.clone();
+        Ok(Access { servers, role, certificates, password_file, login_advice: LOGIN_ADVICE })
     }
 
     /// The option that makes this Redis a cluster, if it is one.

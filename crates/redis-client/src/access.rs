@@ -1,5 +1,7 @@
 //! Where a Redis is, and what it takes to be let in.
 
+use std::path::PathBuf;
+
 use idempotency::config::ServerConfig;
 use redis::{ConnectionInfo, IntoConnectionInfo as _};
 
@@ -12,6 +14,8 @@ pub struct Access {
     pub servers: Vec<ConnectionInfo>,
     pub role: Role,
     pub certificates: Certificates,
+    /// Where the password is from. Each new connection reads it again, since it may be a token that expires.
+    pub password_file: Option<PathBuf>,
     /// Tells the operator where the user and the password are set, if Redis refuses them.
     pub login_advice: &'static str,
 }
@@ -47,6 +51,7 @@ impl Access {
             servers: servers.collect::<Result<_, _>>()?,
             role: Role::of(server.urls.len(), server.sentinel.clone()),
             certificates: Certificates::default(),
+            password_file: None,
             login_advice: "check the user in the URL, and the password that password_env names",
         })
     }

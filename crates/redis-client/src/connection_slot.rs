@@ -5,13 +5,13 @@ use std::io;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::cluster::{Cluster, learn};
 use crate::connection::Connection;
 use crate::topology::Topology;
 use crate::warnings::{Topic, warn};
-use crate::{PATIENCE, PAUSE};
+use crate::{LOOK_AGAIN, PATIENCE, PAUSE};
 
 /// A connection that waits for its replacement is closed once commands of this total size have timed out on it. The cluster client
 /// keeps them in memory while it waits for the slots.
@@ -36,6 +36,8 @@ pub enum DisconnectReason {
     TimedOut(usize),
     /// The server is a replica.
     ReadOnly,
+    /// The server refuses commands, and may be a former primary or have had an older password.
+    Refused,
     /// The server is a cluster node.
     Cluster,
 }
@@ -102,6 +104,7 @@ async fn maintain(
         }
         state.send_replace(Some((number, connection.clone())));
         timed_out = 0;
+        let opened_at = Instant::now();
         let reason = loop {
             let report = tokio::select! {
                 report = disconnects.recv() => report,
@@ -109,6 +112,9 @@ async fn maintain(
                 () = topology.moved_from(&addresses) => break DisconnectReason::Dead,
             };
             match report {
+                // This state can last, and the nodes of a cluster redirect to a new primary.
+                Some((_, DisconnectReason::Refused))
+                    if opened_at.elapsed() < LOOK_AGAIN || matches!(topology, Topology::Cluster(_)) => {}
                 Some((lost, reason)) if lost == number => break reason,
                 Some(_) => {}
                 None => return,

@@ -91,22 +91,37 @@ impl Redis {
     }
 
     pub fn send(&self, words: &[impl AsRef<[u8]>], timeout: Duration, on_outcome: OnOutcome) {
+        self.submit(words, Instant::now() + timeout, Some(timeout), on_outcome);
+    }
+
+    /// Sends a command that is not a filter's. It can be awaited on any runtime.
+    pub async fn probe(&self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Outcome {
+        let (sender, outcome) = oneshot::channel();
+        self.submit(words, Instant::now() + timeout, None, Box::new(|outcome| drop(sender.send(outcome))));
+        outcome.await.unwrap_or(Outcome::Missing)
+    }
+
+    fn submit(
+        &self,
+        words: &[impl AsRef<[u8]>],
+        deadline: Instant,
+        timeout: Option<Duration>,
+        on_outcome: OnOutcome,
+    ) {
         let size = words.iter().map(|word| word.as_ref().len()).sum();
         let mut command = Cmd::with_capacity(words.len(), size);
         for word in words {
             command.arg(word.as_ref());
         }
         let slot = words.get(KEY_WORD).map_or(0, |key| slot_of(key.as_ref()));
-        let (deadline, outcome, on_outcome) = (Instant::now() + timeout, Outcome::Unsent, Some(on_outcome));
+        let (outcome, on_outcome) = (Outcome::Unsent, Some(on_outcome));
         // If the thread has exited, dropping the request runs its callback.
         let _ = self.requests.send(Request { command, size, slot, timeout, deadline, outcome, on_outcome });
     }
 
-    /// Whether Redis, or any node of a cluster, runs a script within `timeout`. It can be awaited on any runtime.
+    /// Whether Redis, or any node of a cluster, runs a script within `timeout`.
     pub async fn is_reachable(&self, timeout: Duration) -> bool {
-        let (sender, outcome) = oneshot::channel();
-        self.send(&["EVAL", "return 1", "0"], timeout, Box::new(|outcome| drop(sender.send(outcome))));
-        matches!(outcome.await, Ok(Outcome::Reply(reply)) if reply == b":1\r\n")
+        matches!(self.probe(&["EVAL", "return 1", "0"], timeout).await, Outcome::Reply(reply) if reply == b":1\r\n")
     }
 }
 
@@ -122,8 +137,11 @@ async fn serve(
     let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
     let mut connection_slots = vec![ConnectionSlot::open(topology, cluster.clone())];
     while let Some(request) = requests.recv().await {
-        if min_replicas > 0 && node::nonce_of(&request.command).is_some() {
-            barrier::note_timeout(request.timeout);
+        if min_replicas > 0
+            && node::nonce_of(&request.command).is_some()
+            && let Some(timeout) = request.timeout
+        {
+            barrier::note_timeout(timeout);
         }
         let Cluster { seeds, primaries, shards } = &*known.borrow();
         let missing = connection_slots.len()..MAX_CLUSTER_CONNECTIONS.min(primaries.len());

@@ -1,8 +1,9 @@
 //! One connection to one server: a single Redis, a Sentinel or a node of a cluster.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::{FutureExt as _, select_ok};
@@ -28,6 +29,7 @@ use crate::{NONCE_WORD, PATIENCE, PAUSE, tls};
 // The cluster client passes no state to the connections that it opens, and each configuration has its own thread.
 thread_local! {
     static LOGIN_ADVICE: Cell<&'static str> = Cell::default();
+    static PASSWORD_FILE: RefCell<Option<PathBuf>> = RefCell::default();
 }
 
 /// Applies `access` to the connections that this thread opens.
@@ -35,6 +37,14 @@ pub fn prepare_thread(access: &Access) {
     let hosts = access.servers.iter().filter_map(endpoint_of).map(|(host, _)| host);
     tls::prepare_thread(hosts.collect(), access.certificates.clone());
     LOGIN_ADVICE.set(access.login_advice);
+    PASSWORD_FILE.set(access.password_file.clone());
+}
+
+/// What the password file has now. `None` for a pipe, which can be read only once, and for a file that is being replaced.
+fn current_password() -> Option<String> {
+    let text = PASSWORD_FILE
+        .with_borrow(|path| std::fs::read_to_string(path.as_ref().filter(|path| path.is_file())?).ok())?;
+    Some(text.trim_end_matches(['\r', '\n']).to_owned()).filter(|password| !password.is_empty())
 }
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -102,8 +112,12 @@ impl Node {
         } else {
             select_ok(addresses.iter().map(|address| open_socket(info, *address).boxed())).await?.0
         };
-        let opened =
-            MultiplexedConnection::new_with_config(info.redis_settings(), socket, config.clone()).await;
+        let settings = info.redis_settings().clone();
+        let settings = match current_password() {
+            Some(password) => settings.set_password(password),
+            None => settings,
+        };
+        let opened = MultiplexedConnection::new_with_config(&settings, socket, config.clone()).await;
         let (connection, driver) = opened.inspect_err(|error| {
             if error.kind() == ErrorKind::AuthenticationFailed {
                 let (server, advice) = (info.addr(), LOGIN_ADVICE.get());

@@ -20,8 +20,9 @@ use crate::warnings::{Topic, warn};
 use crate::{KEY_WORD, PAUSE, SCRIPT_WORD, shortage};
 
 /// The replies that don't wait: with them nothing runs, and no owner takes a write for stored. An error in their place would hide the
-/// record, and `on_store_error: allow` would run its request again.
-const READS: [&[u8]; 11] = [
+/// record, and `on_store_error: allow` would run its request again. An upload must go on too, so that the primary can replay
+/// its response; the last part waits for all.
+const READS: [&[u8]; 13] = [
     b"in_flight",
     b"completed",
     b"large",
@@ -33,6 +34,8 @@ const READS: [&[u8]; 11] = [
     b"late",
     b"memory",
     b"unknown",
+    b"received",
+    b"no_outcome",
 ];
 
 thread_local!(static MIN_REPLICAS: Cell<u32> = Cell::default());

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use redis::Cmd;
+use idempotency::store::redis::{Cause, Fault};
+use redis::{Cmd, RedisError};
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Connection;
@@ -27,7 +28,8 @@ pub struct Request {
     pub command: Cmd,
     pub size: usize,
     pub slot: u16,
-    pub timeout: Duration,
+    /// `None` for a probe, whose timeout says nothing about the time that the filters leave to the replicas.
+    pub timeout: Option<Duration>,
     pub deadline: Instant,
     /// What is true if nothing else happens.
     pub outcome: Outcome,
@@ -64,9 +66,12 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     let reason = match &reply {
         Err(_) => Some(DisconnectReason::TimedOut(request.size)),
         Ok(Some(Err(error))) if error.is_timeout() => Some(DisconnectReason::TimedOut(request.size)),
-        Ok(Some(Err(error))) if error.code() == Some("READONLY") => Some(DisconnectReason::ReadOnly),
+        Ok(Some(Err(error))) if refusal_of(error) == Some(DisconnectReason::ReadOnly) => {
+            Some(DisconnectReason::ReadOnly)
+        }
         Ok(Some(Err(error))) if error.is_cluster_error() => Some(DisconnectReason::Cluster),
         Ok(Some(Err(error))) if error.is_unrecoverable_error() => Some(DisconnectReason::Dead),
+        Ok(Some(Err(error))) => refusal_of(error),
         Ok(_) => None,
     };
     if let (Some(number), Some(reason)) = (used, reason) {
@@ -75,4 +80,13 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     if let Some(reply) = reply.ok().flatten().and_then(encode) {
         request.outcome = Outcome::Reply(reply);
     }
+}
+
+/// Reads an error as the filter does, which also knows how Redis 6 words the error of a command in a script.
+fn refusal_of(error: &RedisError) -> Option<DisconnectReason> {
+    let text = format!("{} {}", error.code()?, error.detail().unwrap_or_default());
+    let Fault::Unavailable(cause) = Fault::of_error(text.as_bytes()) else { return None };
+    let reason =
+        if cause == Cause::ReadOnly { DisconnectReason::ReadOnly } else { DisconnectReason::Refused };
+    cause.needs_new_connection().then_some(reason)
 }

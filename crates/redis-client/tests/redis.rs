@@ -533,3 +533,24 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     println!("{rate:.0} attempts per second");
     assert!(rate > 0.0 && rate <= MOST_PER_SECOND as f64, "{rate:.0} attempts per second");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_wording_of_a_former_primary_gets_a_new_connection() {
+    let redis = testkit::Redis::start().await;
+    let client = open(&[redis.blocking().url()], None);
+    for error in [
+        "READONLY You can't write against a read only replica.",
+        "ERR Error running script (call to f_00): @user_script:9: @user_script: 9: -READONLY You can't write",
+        "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
+        "NOREPLICAS Not enough good replicas to write.",
+        "NOPERM this user has no permissions to run the 'evalsha' command",
+    ] {
+        let first =
+            poll_until(PATIENCE, "a reply", async || reply(&client, &["CLIENT", "ID"], PATIENCE).await).await;
+        poll_until(PATIENCE, error, async || {
+            reply(&client, &["EVAL", "return {err = ARGV[1]}", "0", error], PATIENCE).await;
+            reply(&client, &["CLIENT", "ID"], PATIENCE).await.filter(|id| *id != first)
+        })
+        .await;
+    }
+}

@@ -108,6 +108,7 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let open_as_filter = |min_replicas| {
         let info = format!("redis://filter:x@{}", redis.addr()).into_connection_info();
         let access = Access {
+            password_file: None,
             servers: vec![info.unwrap()],
             role: Role::Server,
             certificates: Certificates::default(),

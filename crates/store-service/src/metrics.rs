@@ -24,6 +24,9 @@ pub struct Metrics {
     pub connections: Gauge,
     pub streams: Gauge,
     pub redis_up: Gauge,
+    pub redis_evicting: Gauge,
+    pub redis_eviction_unknown: Gauge,
+    pub redis_without_aof: Gauge,
     pub replied: Counter,
     pub failed: Counter,
     pub unanswered: Counter,
@@ -47,6 +50,10 @@ impl Metrics {
         let connections = gauge("connections", "Open connections");
         let streams = gauge("streams", "Open streams");
         let redis_up = gauge("redis_up", "Whether Redis answered the latest probe");
+        let redis_evicting = gauge("redis_evicting", "Whether Redis evicts records when its memory is full");
+        let redis_eviction_unknown =
+            gauge("redis_eviction_unknown", "Whether Redis doesn't say if it evicts");
+        let redis_without_aof = gauge("redis_without_aof", "Whether Redis has no append-only file");
         let (commands, refusals) = (Counters::default(), Counters::default());
         let duration = Histogram::new(exponential_buckets(0.000_25, 2.0, 14));
         registry.register("commands", "Commands for Redis, by their outcome", commands.clone());
@@ -66,6 +73,9 @@ impl Metrics {
             connections,
             streams,
             redis_up,
+            redis_evicting,
+            redis_eviction_unknown,
+            redis_without_aof,
             replied,
             failed,
             unanswered,

@@ -1,4 +1,4 @@
-//! Accepts connections, watches Redis, and stops gracefully.
+//! Accepts connections, and stops gracefully.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,13 +17,11 @@ use crate::metrics::Counted;
 use crate::refusal::TOO_MANY_CONNECTIONS;
 use crate::settings::Settings;
 use crate::state::State;
-use crate::{admin, connection};
+use crate::{admin, connection, probe, risks};
 
 /// A further one replaces the oldest, so idle connections can't keep a probe out.
 const MAX_ADMIN_CONNECTIONS: usize = 64;
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const PROBE_PAUSE: Duration = Duration::from_secs(2);
-/// The pause after a failed probe or `accept`.
+/// The pause after a failed `accept`.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Envoy may choose this instance again, and all instances may have lost Redis. Each move then costs a connection.
 const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
@@ -59,7 +57,8 @@ async fn serve_until(
     let mut background = JoinSet::new();
     let (connections, has_lost_redis) = (watch::Sender::new(()), watch::Sender::new(false));
     background.spawn(dismiss_filters(has_lost_redis.subscribe(), connections.clone()));
-    background.spawn(watch_redis(Arc::clone(&state), has_lost_redis));
+    background.spawn(probe::watch(Arc::clone(&state), has_lost_redis));
+    background.spawn(risks::watch(Arc::clone(&state)));
     if let Some(admin) = admin {
         background.spawn(accept_admin(admin, Arc::clone(&state)));
     }
@@ -128,21 +127,5 @@ async fn dismiss_filters(mut has_lost_redis: watch::Receiver<bool>, connections:
     while has_lost_redis.wait_for(|is_lost| *is_lost).await.is_ok() {
         connections.send_replace(());
         sleep(DISMISSAL_PAUSE).await;
-    }
-}
-
-async fn watch_redis(state: Arc<State>, has_lost_redis: watch::Sender<bool>) {
-    let mut was_up = None;
-    loop {
-        let is_up = state.redis.is_reachable(PROBE_TIMEOUT).await;
-        has_lost_redis.send_replace(!is_up);
-        state.metrics.redis_up.set(is_up.into());
-        state.has_reached_redis.fetch_or(is_up, Ordering::Relaxed);
-        match (was_up.replace(is_up) == Some(is_up), is_up) {
-            (true, _) => {}
-            (false, true) => log::info!("Redis answers"),
-            (false, false) => log::warn!("Redis runs no script: is it up, and may this user call EVAL?"),
-        }
-        sleep(if is_up { PROBE_PAUSE } else { RETRY_PAUSE }).await;
     }
 }

@@ -17,6 +17,8 @@ pub struct State {
     pub command_bytes: Budget,
     pub reply_bytes: Budget,
     pub has_reached_redis: AtomicBool,
+    /// Redis has once allowed everything that a filter needs.
+    pub has_written: AtomicBool,
     pub is_stopping: AtomicBool,
 }
 
@@ -35,6 +37,7 @@ impl State {
             command_bytes: Budget::new(settings.limits.command_bytes),
             reply_bytes: Budget::new(settings.limits.reply_bytes),
             has_reached_redis: AtomicBool::new(false),
+            has_written: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             settings,
         }
@@ -45,8 +48,10 @@ impl State {
     pub fn unreadiness(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("stopping")
-        } else if self.has_reached_redis.load(Ordering::Relaxed) {
+        } else if self.has_written.load(Ordering::Relaxed) {
             None
+        } else if self.has_reached_redis.load(Ordering::Relaxed) {
+            Some("Redis has not accepted a write yet: the log says why")
         } else {
             Some("Redis has not answered yet")
         }

@@ -21,6 +21,11 @@ pub fn store(setup: &Setup<'_>) -> String {
     }
 }
 
+/// The ways in which Redis can lose records.
+pub fn risks<'a>(setup: &'a Setup<'_>) -> impl Iterator<Item = String> + 'a {
+    setup.redis.iter().flat_map(|redis| &redis.risks).map(|risk| format!("warning: Redis: {risk}"))
+}
+
 /// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
 const fn redis_record_bytes(format: RecordFormat) -> f64 {
     match format {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
 use idempotency_records::session::{Node, PASSWORD, Store, URL};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 
@@ -15,7 +16,7 @@ use crate::redis_args::{RedisArgs, TlsFiles};
 #[command(next_help_heading = "Redis")]
 #[group(skip)]
 pub struct Args {
-    /// Keep the records in Redis, where they survive a restart: redis://USER@HOST:PORT, or rediss:// for TLS. For a cluster,
+    /// Keep the records in Redis, where they survive a restart of this command: redis://USER@HOST:PORT, or rediss:// for TLS. For a cluster,
     /// name any node. The password is in REDIS_PASSWORD or a file [env: IDEMPOTENCY_REDIS_URL].
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
@@ -41,6 +42,8 @@ pub struct Redis {
     pub names: Vec<Address>,
     /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
     pub max_bytes: Option<u64>,
+    /// The ways in which it can lose records, each as a sentence about "it".
+    pub risks: Vec<String>,
     access: session::Args,
 }
 
@@ -54,13 +57,17 @@ impl Args {
         let is_cluster = {
             let mut session = access.open()?;
             let seed = session.node_of("")?;
-            seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0))?;
+            if let Err(error) = seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0)) {
+                // ElastiCache Serverless refuses a script without a key.
+                let key = format!("idem:{}", "0".repeat(64));
+                seed.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(1).arg(key)).map_err(|_| error)?;
+            }
             self.cluster || info(seed, "cluster", "cluster_enabled").is_some_and(|enabled| enabled == "1")
         };
         access.redis.cluster = is_cluster;
         let session = access.open()?;
         let names = names(&address, session.shards());
-        let mut limits = Vec::new();
+        let (mut limits, mut risks) = (Vec::new(), Vec::new());
         for node in &mut session.into_nodes()? {
             if info(node, "replication", "role").is_some_and(|role| role == "slave") {
                 let name = node.name();
@@ -68,12 +75,17 @@ impl Args {
                     "Redis at {name} is a replica: give the primary's address"
                 )));
             }
+            for risk in risks_of(node) {
+                if !risks.contains(&risk) {
+                    risks.push(risk);
+                }
+            }
             limits.push(info(node, "memory", "maxmemory").and_then(|bytes| bytes.parse::<u64>().ok()));
         }
         // Keys spread evenly, so the smallest shard fills first.
         let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
-        Ok(Some(Redis { names, address, is_cluster, max_bytes, access }))
+        Ok(Some(Redis { names, address, is_cluster, max_bytes, risks, access }))
     }
 
     fn address(&self) -> Result<Option<Address>, Failure> {
@@ -143,6 +155,15 @@ fn read_password(path: &Path) -> Result<String, Failure> {
         "" => Err(wrong(&"the file is empty: write the password of Redis into it")),
         password => Ok(password.to_owned()),
     }
+}
+
+fn risks_of(node: &mut Node) -> impl Iterator<Item = String> + use<> {
+    let [bytes, policy] =
+        ["maxmemory", "maxmemory_policy"].map(|field| info(node, "memory", field).unwrap_or_default());
+    let eviction =
+        Some(Eviction::of(bytes.as_bytes(), policy.as_bytes())).filter(|found| *found != Eviction::Keeps);
+    let is_without_aof = info(node, "persistence", "aof_enabled").is_some_and(|enabled| enabled == "0");
+    eviction.map(|found| found.to_string()).into_iter().chain(is_without_aof.then(|| WITHOUT_AOF.to_owned()))
 }
 
 /// A field of INFO; `None` also if the user lacks the permission.

@@ -9,7 +9,7 @@ use idempotency_console::WriteAudit;
 use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
-use super::notes::{after_a_crash, after_a_disconnect, capacity, enforced, store};
+use super::notes::{after_a_crash, after_a_disconnect, capacity, enforced, risks, store};
 use super::printer::Printer;
 use super::{Setup, hint};
 use crate::address::Address;
@@ -75,6 +75,7 @@ impl Report {
         let grpcurl = enforced(config).find_map(|rule| hint::grpcurl(rule, address));
         let (rate, capacity) = capacity(setup, config);
         let mut notes = vec![store(setup)];
+        notes.extend(risks(setup));
         notes.extend(capacity.into_iter().chain(after_a_crash(config)).chain(after_a_disconnect(config)));
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");

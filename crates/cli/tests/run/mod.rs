@@ -8,6 +8,6 @@ mod recipes;
 mod redis;
 mod reload;
 mod requests;
-mod running;
+pub mod running;
 mod tls;
 mod urls;

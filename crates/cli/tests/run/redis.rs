@@ -1,7 +1,9 @@
 //! `run --redis`: records survive a stop, and a stop lets running requests finish.
 
+use std::time::Duration;
+
 use serde_json::json;
-use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Request, eventually, new_payment};
+use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment};
 use tokio::net::TcpStream;
 
 use super::running::{Running, has_ended, url};
@@ -115,4 +117,56 @@ async fn one_node_of_a_cluster_is_enough() {
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
     assert!(!bootstrap.contains("connect_timeout: 0.1s"), "a remote node needs longer");
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() {
+    let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
+    let write = |ttl: &str| {
+        scratch
+            .put("idempotency.yaml", &format!("rules: [{{ name: pay, scope: shared, record_ttl: {ttl} }}]"))
+    };
+    let road = Relay::to(redis.addr()).await;
+    let (address, file) = (format!("redis://{}", road.addr()), write("24h"));
+    let start =
+        async || Running::start(&url(&origin), &["--config", &file, "--redis", &address, "--json"]).await;
+    let mut running = start().await;
+    let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
+    let pending = running.begin(&origin, &request).await;
+    write("25h");
+    running.wait_output("reloaded").await;
+
+    road.cut();
+    running.signal(libc::SIGTERM);
+    running.wait_output("stopping").await;
+    barrier.open();
+    let first = pending.finish().await.unwrap();
+    // The command looks at the gauges ten times a second.
+    let early = tokio::time::timeout(Duration::from_secs(3), running.exit_code()).await;
+    assert!(early.is_err(), "it has stopped without Redis");
+    road.lead_to(redis.addr());
+    assert_eq!(running.exit_code().await, Some(0));
+    assert!(start().await.ask(&request).await.replays(&first));
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_start_lines_say_how_redis_can_lose_records() {
+    let origin = Origin::start().await;
+    for (arguments, warnings) in [
+        (
+            "--maxmemory 1gb --maxmemory-policy volatile-lru",
+            &["it evicts records", "it has appendonly off"][..],
+        ),
+        ("--rename-command INFO secret", &["whether it evicts records is unknown"]),
+        ("--appendonly yes", &[]),
+    ] {
+        let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
+        let address = format!("redis://{}", redis.addr());
+        let running =
+            Running::start(&url(&origin), &["--scope", "shared", "--redis", &address, "--json"]).await;
+        let notes = running.events("listening")[0]["notes"].to_string();
+        assert_eq!(notes.matches("warning: ").count(), warnings.len(), "{notes}");
+        assert!(warnings.iter().all(|warning| notes.contains(warning)), "{notes}");
+    }
 }

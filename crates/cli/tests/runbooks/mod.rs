@@ -48,8 +48,13 @@ const PROCESS: [Played; 7] = [
 const REDIS: [Played; 4] = [
     ("IdempotencyStoreSlow", "store-slow", 0, ""),
     ("IdempotencyConflictStorm", "conflict-storm", 0, "payments"),
-    ("IdempotencyRedisEvicts", "redis-evicts", 0, "allkeys-lru"),
+    ("IdempotencyRedisEvicts", "redis-evicts", 0, "maxmemory_policy:allkeys-lru"),
     ("IdempotencyRecordsUnreadable", "records-unreadable", 0, "completed"),
+];
+
+const LOSSES: [Played; 2] = [
+    ("IdempotencyRedisCanLoseRecords", "redis-loses-records", 0, "aof_enabled:0"),
+    ("IdempotencyRedisLostRecords", "redis-loses-records", 0, "uptime_in_seconds"),
 ];
 
 const WRITES: [Played; 2] = [
@@ -63,7 +68,7 @@ fn each_alert_is_played() {
     let field = |name: &'static str| rules.lines().filter_map(move |line| line.trim().strip_prefix(name));
     let runbooks = field("runbook_url: docs/runbooks/").map(|page| page.trim_end_matches(".md"));
     let alerts: BTreeSet<(&str, &str)> = field("- alert: ").zip(runbooks).collect();
-    let played = [&REQUESTS[..], &OUTAGE, &PROCESS, &REDIS, &WRITES].concat();
+    let played = [&REQUESTS[..], &OUTAGE, &PROCESS, &REDIS, &LOSSES, &WRITES].concat();
     assert_eq!(played.iter().map(|played| (played.0, played.1)).collect::<BTreeSet<_>>(), alerts);
 }
 
@@ -478,4 +483,17 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     .await;
     all_end(&prometheus, &WRITES, &traffic).await;
     assert!(running.await.unwrap().into_iter().all(|answer| answer.unwrap().status == 200));
+
+    poll_until(PATIENCE, "the loss is noticed", async || {
+        runs_once(&envoy, &origin, "POST", "/pay").await;
+        redis.ask(&["FLUSHALL"]).await;
+        (envoy.metric("redis.losses").await > 0).then_some(())
+    })
+    .await;
+    all_fire(&prometheus, &LOSSES).await;
+    for (_, runbook, code, says) in LOSSES {
+        run_first_command(runbook, &envoy, &redis, code, says);
+    }
+    redis.ask(&["CONFIG", "SET", "appendonly", "yes"]).await;
+    all_end(&prometheus, &LOSSES, async || runs_once(&envoy, &origin, "POST", "/pay").await).await;
 }

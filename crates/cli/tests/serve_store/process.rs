@@ -7,6 +7,7 @@ use testkit::replicated::Replicated;
 use testkit::{Port, Redis, ServiceStream, StoreService, Tls, eventually};
 
 use super::{BINARY, TOKEN};
+use crate::configuration::Scratch;
 use crate::records::command::run_with;
 
 fn claim(key: &str) -> Vec<&str> {
@@ -132,4 +133,70 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
         assert!(ServiceStream::greeted(service.addr()).await.ask(&claim(key)).await.contains("claimed"));
         assert_eq!(redis.ask(&["EXISTS", key]).await, "1");
     }
+}
+
+#[tokio::test]
+async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
+    let redis = Replicated::start(&[]).await;
+    let without = async |rights: &str| {
+        let redis = Redis::start().await;
+        assert!(redis.command(&format!("ACL SETUSER default {rights}")).await.starts_with("+OK"));
+        redis
+    };
+    let (no_set, no_pexpire, no_evalsha) =
+        (without("-set").await, without("-pexpire").await, without("-evalsha").await);
+    let other_keys = without("resetkeys ~other:*").await;
+    for (address, arguments, cause) in [
+        (redis.replica.addr(), &[][..], "read_only"),
+        (redis.addr(), &["--min-replicas", "2"], "no_replicas"),
+        (no_set.addr(), &[], "not_allowed"),
+        (no_pexpire.addr(), &[], "not_allowed"),
+        (no_evalsha.addr(), &[], "not_allowed"),
+        (other_keys.addr(), &[], "not_allowed"),
+    ] {
+        let mut command = StoreService::command(BINARY, address);
+        command.args(arguments);
+        let service = StoreService::spawn(command).await;
+        eventually(cause, async || service.log_text().contains(&format!("accepts no write ({cause})"))).await;
+        assert_eq!(service.admin_get("/readyz").await.status, 503, "{}", service.log_text());
+    }
+
+    let only_hashes = without("-set -setrange -getrange -strlen").await;
+    let service = StoreService::start(BINARY, only_hashes.addr()).await;
+    assert!(service.log_text().contains("can't write compact records"));
+    assert_eq!(only_hashes.ask(&["DBSIZE"]).await, "0");
+}
+
+#[tokio::test]
+async fn a_redis_that_can_lose_records_is_named_before_any_request() {
+    for (arguments, says, gauge) in [
+        ("--appendonly no", "it has appendonly off", "redis_without_aof"),
+        (
+            "--appendonly yes --maxmemory 1gb --maxmemory-policy volatile-lru",
+            "it evicts records",
+            "redis_evicting",
+        ),
+        ("--rename-command INFO secret", "whether it evicts records is unknown", "redis_eviction_unknown"),
+    ] {
+        let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
+        let service = StoreService::start(BINARY, redis.addr()).await;
+        eventually(gauge, async || service.metric(gauge).await == 1).await;
+        let log = service.log_text();
+        assert!(log.contains(&format!("WARN Redis: {says}")) && log.matches("WARN").count() == 1, "{log}");
+    }
+}
+
+#[tokio::test]
+async fn each_new_connection_reads_the_password_file() {
+    let (redis, scratch) = (Redis::start().await, Scratch::new());
+    redis.ask(&["ACL", "SETUSER", "filter", "on", ">first", "~*", "+@all"]).await;
+    let arguments = ["--redis-user", "filter", "--redis-password-file", &scratch.put("password", "first\n")];
+    let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
+    scratch.put("password", "second\n");
+    redis.ask(&["ACL", "SETUSER", "filter", "resetpass", ">second"]).await;
+    redis.ask(&["CLIENT", "KILL", "USER", "filter"]).await;
+    eventually("a claim", async || {
+        ServiceStream::greeted(service.addr()).await.ask(&claim("idem:1")).await.contains("claimed")
+    })
+    .await;
 }

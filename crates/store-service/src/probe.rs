@@ -1,0 +1,100 @@
+//! Finds out whether Redis answers, and whether it allows what the filters need.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use idempotency::store::redis::resp::{Value, decode};
+use idempotency::store::redis::{Cause, Fault};
+use idempotency_redis_client::Outcome;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::state::State;
+
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_secs(2);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+const SCRIPT: &str = include_str!("probe.lua");
+const NO_DIGEST: &str = "0000000000000000000000000000000000000000";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Works,
+    Refuses(Cause),
+    Silent,
+}
+
+/// Probes Redis for as long as the service runs. A refusal also makes the client connect again, before a filter meets it.
+pub async fn watch(state: Arc<State>, has_lost_redis: watch::Sender<bool>) {
+    let (mut before, mut number) = (None, 0_u64);
+    loop {
+        // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
+        let key = format!("{}{number:064x}", state.settings.key_prefix);
+        let probed = probe(&state, &key).await;
+        if probed.is_err() {
+            // In a cluster, another shard may work.
+            number = number.wrapping_add(1);
+        }
+        let condition = match probed {
+            Ok(()) => Condition::Works,
+            // A shard that is down doesn't make the others unreachable.
+            Err(cause) if state.redis.is_reachable(TIMEOUT).await => Condition::Refuses(cause),
+            Err(_) => Condition::Silent,
+        };
+        let is_up = condition != Condition::Silent;
+        has_lost_redis.send_replace(!is_up);
+        state.metrics.redis_up.set(is_up.into());
+        state.has_reached_redis.fetch_or(is_up, Ordering::Relaxed);
+        let is_ready = state.has_written.fetch_or(probed.is_ok(), Ordering::Relaxed) || probed.is_ok();
+        if before.replace(condition) != Some(condition) {
+            log(condition);
+        }
+        sleep(if is_up && is_ready { PAUSE } else { RETRY_PAUSE }).await;
+    }
+}
+
+/// Until the instance is ready, this writes and waits for the replicas.
+async fn probe(state: &State, key: &str) -> Result<(), Cause> {
+    if state.has_written.load(Ordering::Relaxed) {
+        return ask(state, &["EVAL", SCRIPT, "1", key]).await.map(drop);
+    }
+    ask(state, &["EVALSHA", NO_DIGEST, "1", key]).await?;
+    if ask(state, &["EVAL", SCRIPT, "1", key, "1"]).await?.ends_with(b"hashes\r\n") {
+        log::warn!(
+            "Redis: this user can't write compact records, so the filters need store.redis.format: hash"
+        );
+    }
+    Ok(())
+}
+
+async fn ask(state: &State, words: &[&str]) -> Result<Vec<u8>, Cause> {
+    let Outcome::Reply(reply) = state.redis.probe(words, TIMEOUT).await else { return Err(Cause::NoAnswer) };
+    let Ok((Value::Error(error), _)) = decode(&reply) else { return Ok(reply) };
+    match Fault::of_error(error) {
+        Fault::NoScript => Ok(reply),
+        Fault::Unavailable(cause) => Err(cause),
+        Fault::Unreadable => Err(Cause::UnexpectedReply),
+    }
+}
+
+fn log(condition: Condition) {
+    match condition {
+        Condition::Works => log::info!("Redis answers"),
+        Condition::Silent => log::warn!("Redis runs no script: is it up, and may this user call EVAL?"),
+        Condition::Refuses(cause) => {
+            let advice = match cause {
+                Cause::ReadOnly => ": this address leads to a replica",
+                Cause::NoReplicas => {
+                    ": it has fewer replicas than --min-replicas or min-replicas-to-write demands"
+                }
+                Cause::NotAllowed => {
+                    ": this user lacks a right that docs/redis.md lists, or access to --key-prefix"
+                }
+                _ => "",
+            };
+            log::warn!("Redis accepts no write ({}){advice}", cause.as_str());
+        }
+    }
+}

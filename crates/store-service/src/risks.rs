@@ -1,0 +1,50 @@
+//! Says in the log and in gauges whether Redis can lose records, with the filter's own check.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use idempotency::clock::Timestamp;
+use idempotency::store::redis::eviction::{self, Report, WITHOUT_AOF};
+use idempotency::store::redis::resp::{Value, decode};
+use idempotency::store::redis::{Eviction, EvictionWatch};
+use idempotency_redis_client::Outcome;
+use tokio::time::{Instant, sleep};
+
+use crate::probe::{RETRY_PAUSE, TIMEOUT};
+use crate::state::State;
+
+const PAUSE: Duration = Duration::from_secs(600);
+
+pub async fn watch(state: Arc<State>) {
+    let (mut servers, start) = (EvictionWatch::new(PAUSE), Instant::now());
+    let now = || Timestamp::default().after(start.elapsed());
+    loop {
+        if state.has_reached_redis.load(Ordering::Relaxed) {
+            servers.begin(now());
+        }
+        while let Some(range) = servers.asking() {
+            let was_without_aof = servers.is_without_aof();
+            match servers.on_answer(ask(&state, range).await, now()) {
+                Some(found @ Eviction::Keeps) => log::info!("Redis: {found}"),
+                Some(found) => log::warn!("Redis: {found}"),
+                None => {}
+            }
+            if servers.is_without_aof() && !was_without_aof {
+                log::warn!("Redis: {WITHOUT_AOF}");
+            }
+            state.metrics.redis_evicting.set(servers.is_evicting().into());
+            state.metrics.redis_eviction_unknown.set(servers.is_eviction_unknown().into());
+            state.metrics.redis_without_aof.set(servers.is_without_aof().into());
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn ask(state: &State, range: usize) -> Option<Report> {
+    let command = eviction::argv(&state.settings.key_prefix, range, 1);
+    let Outcome::Reply(reply) = state.redis.probe(&command, TIMEOUT).await else { return None };
+    let (Value::Array(words), _) = decode(&reply).ok()? else { return None };
+    // The nonce and the time come first.
+    eviction::read(words.get(2..)?)
+}
