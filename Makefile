@@ -227,6 +227,8 @@ chaos: setup setup-redis build build-test-hooks build-tests ## break and overloa
 	    $(WITH_TEST_MODULE) IDEMPOTENCY_HOST=$$host OVERLOAD_MINUTES=$(or $(MINUTES),10) OVERLOAD_SEED=$(SEED) \
 	        $(CARGO_TEST) --test e2e -- overload::storm --nocapture; \
 	done
+	ENVOY_PATH=$$(scripts/install-envoy.sh) HISTORY_MINUTES=$(or $(MINUTES),10) HISTORY_SEED=$(SEED) \
+	    $(CARGO_TEST) --test main -- history:: --nocapture --test-threads 1
 
 .PHONY: model
 model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=…

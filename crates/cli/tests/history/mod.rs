@@ -1,0 +1,66 @@
+//! Clients retry their keys through the installed product while faults come in pairs. Redis loses no acknowledged write in them.
+//!
+//! Without variables, a few fixed pairs run. `HISTORY_MINUTES` goes through all pairs for that long, in the order of `HISTORY_SEED`.
+
+mod clients;
+mod faults;
+mod proxies;
+
+use std::time::{Duration, Instant};
+
+use testkit::{Origin, Rng};
+
+use self::clients::Clients;
+use self::faults::Fault::{self, Crash, Failover, Full, Kill, Password, ReadOnly, Reload, Stall, Stop};
+use self::faults::{Servers, strike};
+use self::proxies::{Proxies, Way};
+
+/// New keys must be served again this soon after a pair of faults has ended.
+const RECOVERY: Duration = Duration::from_secs(10);
+
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().expect(name))
+}
+
+fn all_pairs(seed: u64) -> Vec<[Fault; 2]> {
+    let after = |at: usize| Fault::ALL[at + 1..].iter().map(move |second| [Fault::ALL[at], *second]);
+    let (mut pairs, mut rng) = ((0..Fault::ALL.len()).flat_map(after).collect::<Vec<_>>(), Rng::new(seed));
+    pairs.sort_by_cached_key(|_| rng.next());
+    pairs
+}
+
+async fn check(way: Way, short: &[[Fault; 2]]) {
+    let (origin, mut servers) = tokio::join!(Origin::start(), Servers::start());
+    let mut proxies = Proxies::start(way, &origin, &servers).await;
+    let clients = Clients::new(&origin, proxies.addrs());
+    let minutes = variable("HISTORY_MINUTES");
+    let seed = variable("HISTORY_SEED").unwrap_or_else(|| std::process::id().into());
+    let pairs = if minutes.is_some() { all_pairs(seed) } else { short.to_vec() };
+    let began = Instant::now();
+    let faults = async {
+        clients.wait_served().await;
+        for (round, pair) in pairs.iter().cycle().enumerate() {
+            if minutes.map_or(round == pairs.len(), |minutes| began.elapsed().as_secs() >= minutes * 60) {
+                break;
+            }
+            clients.label(format!("{pair:?} in round {round}"));
+            strike(*pair, &mut servers, &mut proxies, &clients).await;
+            let recovery = clients.wait_served().await;
+            println!("{way:?}, seed {seed}, round {round}: {pair:?}; new keys ran after {recovery:.1?}");
+            assert!(recovery < RECOVERY, "{pair:?}: {recovery:?}");
+        }
+    };
+    let findings = clients.send_during(faults).await;
+    println!("{way:?}: {findings}");
+    assert!(findings.are_none(), "{findings:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn through_two_instances_of_run() {
+    check(Way::Run, &[[Failover, Reload], [Full, Stop], [ReadOnly, Kill], [Password, Stall]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn through_two_store_services() {
+    check(Way::Service, &[[Failover, Kill], [Password, Crash], [Full, Reload], [Stall, Stop]]).await;
+}

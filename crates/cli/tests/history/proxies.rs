@@ -1,0 +1,169 @@
+//! The two proxies: instances of `run`, or Envoys in front of two store services. A stop or a kill ends the command's process.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testkit::store_service::{CLUSTER, service_cluster};
+use testkit::{Envoy, Origin, Relay, StoreService, eventually};
+
+use super::clients::{Clients, RULES};
+use super::faults::{Servers, USER};
+use crate::configuration::Scratch;
+use crate::run::running::{Running, has_ended, url};
+
+/// Half the default, so that the keys of a killed Envoy end sooner. No fault lasts as long.
+pub const LEASE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy)]
+pub enum Way {
+    Run,
+    Service,
+}
+
+pub struct Proxies {
+    instances: Instances,
+    upstream: String,
+    reloads: u64,
+    scratch: Scratch,
+}
+
+enum Instances {
+    Run(Vec<Running>),
+    /// Each relay keeps the address of a service across its restarts.
+    Service {
+        envoys: Vec<Envoy>,
+        services: Vec<(StoreService, Relay)>,
+    },
+}
+
+/// A reload is a longer life of the records.
+fn rules(reloads: u64) -> Value {
+    let rule = |name| {
+        json!({"name": name, "match": {"path": {"prefix": format!("/{name}")}}, "scope": "shared", "on_abandoned": name,
+            "lock_ttl": format!("{}s", LEASE.as_secs()), "record_ttl": format!("{}h", 24 + reloads)})
+    };
+    RULES.into_iter().map(rule).collect()
+}
+
+async fn service(servers: &Servers) -> StoreService {
+    let file = servers.password_file();
+    let arguments = ["--redis-user", USER, "--redis-password-file", &file, "--drain-time", "1s"];
+    StoreService::start_with(env!("CARGO_BIN_EXE_idempotency"), servers.addr(), &arguments, &[]).await
+}
+
+impl Proxies {
+    pub async fn start(way: Way, origin: &Origin, servers: &Servers) -> Self {
+        let instances = Instances::Run(Vec::new());
+        let mut proxies = Self { instances, upstream: url(origin), reloads: 0, scratch: Scratch::new() };
+        proxies.instances = match way {
+            Way::Run => Instances::Run(vec![proxies.run(servers).await, proxies.run(servers).await]),
+            Way::Service => {
+                let (mut services, mut envoys) = (Vec::new(), Vec::new());
+                for _ in 0..2 {
+                    let service = service(servers).await;
+                    let relay = Relay::to(service.addr()).await;
+                    services.push((service, relay));
+                }
+                let addrs: Vec<_> = services.iter().map(|(_, relay)| relay.addr()).collect();
+                let mut plugin = testkit::default_plugin();
+                plugin["store"] = json!({"redis": {"cluster": CLUSTER, "service": {}, "format": "compact"}});
+                plugin["rules"] = rules(0);
+                for _ in 0..2 {
+                    let builder = Envoy::builder().native(false).workers(2).plugin(plugin.clone());
+                    let builder =
+                        builder.extra_cluster(service_cluster(CLUSTER, &addrs)).origin_addr(origin.addr());
+                    envoys.push(builder.start().await);
+                }
+                Instances::Service { envoys, services }
+            }
+        };
+        proxies
+    }
+
+    fn write_rules(&self) -> String {
+        let config = json!({"defaults": {"execution": "detached"}, "rules": rules(self.reloads)});
+        self.scratch.put("idempotency.json", &config.to_string())
+    }
+
+    async fn run(&self, servers: &Servers) -> Running {
+        let (config, password) = (self.write_rules(), servers.password_file());
+        let address = format!("redis://{USER}@{}", servers.addr());
+        let arguments =
+            ["--config", &config, "--redis", &address, "--redis-password-file", &password, "--json"];
+        Running::start(&self.upstream, &arguments).await
+    }
+
+    pub fn addrs(&self) -> [SocketAddr; 2] {
+        [0, 1].map(|number| match &self.instances {
+            Instances::Run(instances) => instances[number].addr,
+            Instances::Service { envoys, .. } => envoys[number].addr(),
+        })
+    }
+
+    pub async fn reload(&mut self) {
+        self.reloads += 1;
+        if let Instances::Service { envoys, .. } = &mut self.instances {
+            for envoy in envoys {
+                envoy.reload(|main| main.filter_mut().plugin["rules"] = rules(self.reloads)).await.unwrap();
+            }
+        } else if let Instances::Run(instances) = &self.instances {
+            let counts = || [0, 1].map(|number| instances[number].output().matches("\"reloaded\"").count());
+            let before = counts();
+            self.write_rules();
+            eventually("both reload", async || {
+                counts().iter().zip(before).all(|(now, before)| *now > before)
+            })
+            .await;
+        }
+    }
+
+    pub fn stop(&mut self, number: usize) {
+        match &mut self.instances {
+            Instances::Run(instances) => instances[number].signal(libc::SIGTERM),
+            Instances::Service { services, .. } => services[number].0.process.terminate(),
+        }
+    }
+
+    pub async fn kill(&mut self, number: usize, clients: &Clients<'_>) {
+        match &mut self.instances {
+            Instances::Run(instances) => {
+                let envoy = instances[number].envoy();
+                instances[number].signal(libc::SIGKILL);
+                eventually("Envoy ends with the command", async || has_ended(&envoy)).await;
+                clients.excuse(number);
+            }
+            Instances::Service { services, .. } => drop(services[number].0.process.kill()),
+        }
+    }
+
+    /// Waits for the end of a process that was stopped or killed, and starts another.
+    pub async fn replace(&mut self, number: usize, servers: &Servers, clients: &Clients<'_>) {
+        match &mut self.instances {
+            Instances::Run(instances) => {
+                assert!(matches!(instances[number].exit_code().await, None | Some(0)))
+            }
+            Instances::Service { services, .. } => {
+                let (old, relay) = &mut services[number];
+                eventually("the service ends", async || old.process.exited().is_some()).await;
+                *old = service(servers).await;
+                return relay.follow(old.addr());
+            }
+        }
+        let next = self.run(servers).await;
+        if let Instances::Run(instances) = &mut self.instances {
+            instances[number] = next;
+        }
+        clients.move_to(self.addrs());
+    }
+
+    /// The link needs a restart for that. A store service reads the file again.
+    pub async fn take_new_password(&mut self, servers: &Servers, clients: &Clients<'_>) {
+        if let Instances::Run(_) = self.instances {
+            for number in 0..2 {
+                self.stop(number);
+                self.replace(number, servers, clients).await;
+            }
+        }
+    }
+}
