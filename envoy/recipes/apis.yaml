@@ -144,6 +144,7 @@ static_resources:
                             "max_response_body_bytes": 2097152,
                             "in_flight": "wait",
                             "wait_timeout": "30s",
+                            "release_statuses": [ 401, 407, 408, 421, 425, 429, 501, 503, 529 ],
                             "on_abandoned": "retain",
                             "refusals": {
                               "store_unavailable": { "body": { "error": { "message": "${detail}", "type": "server_error", "param": null, "code": "${refusal}" } } },

@@ -6,6 +6,11 @@
 # Each handler must check the sender's signature, and may run twice for an event whose outcome is unknown.
 # A restart empties the embedded store: to know events across restarts, take the store of envoy/redis.yaml.
 
+bootstrap_extensions:
+- name: envoy.bootstrap.internal_listener
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener
+
 admin:
   address:
     socket_address: { address: 127.0.0.1, port_value: 9901 }
@@ -42,8 +47,9 @@ static_resources:
           path_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT
           # Removes the x-envoy-* headers that clients send. Some of them ask for retries.
           use_remote_address: true
-          # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above the route's timeout.
-          stream_idle_timeout: 20s
+          # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above the route's timeout and above every
+          # execute_timeout: a detached request is idle here until its response arrives.
+          stream_idle_timeout: 70s
           access_log:
           - name: envoy.access_loggers.stdout
             typed_config:
@@ -81,6 +87,7 @@ static_resources:
                       "store": {
                         "shared_data": { "max_records": 1048576, "max_bytes": 1073741824, "when_full": "reject" }
                       },
+                      "execute_cluster": "idempotency-execute",
                       "defaults": { "trust_route_retries": true },
                       "rules":
                         [
@@ -95,7 +102,10 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "4d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "30s",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "github",
@@ -124,7 +134,7 @@ static_resources:
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/standard" } },
                             "scope": [ { "constant": "standard" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "header": "webhook-id",
+                            "key": { "from": [ { "header": "webhook-id" }, { "header": "svix-id" } ] },
                             "max_request_body_bytes": "unlimited",
                             "body_deadline": "30s",
                             "fingerprint": { "body": false },
@@ -164,7 +174,10 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "31d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "30s",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "cloudevents",
@@ -184,7 +197,10 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "4d",
-                            "statuses": { "in_flight": 503, "body_timeout": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "body_timeout": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "30s",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "square",
@@ -197,14 +213,17 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "4d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "30s",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "shopify",
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/shopify" } },
                             "scope": [ { "constant": "shopify" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "header": "x-shopify-webhook-id",
+                            "key": { "from": [ { "header": "x-shopify-webhook-id" }, { "header": "shopify-webhook-id" } ] },
                             "max_request_body_bytes": "unlimited",
                             "body_deadline": "30s",
                             "fingerprint": { "body": false },
@@ -226,7 +245,10 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "2d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "30s",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "sns",
@@ -247,7 +269,10 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "1d",
-                            "statuses": { "in_flight": 503, "body_timeout": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "body_timeout": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "30s",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "paypal-ipn",
@@ -269,7 +294,10 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "5d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "detached",
+                            "execute_timeout": "60s",
+                            "on_abandoned": "takeover"
                           }
                         ]
                     }
@@ -314,26 +342,92 @@ static_resources:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
           route_config:
             name: ingress
-            virtual_hosts:
+            virtual_hosts: &payments_hosts
             - name: payments
               domains: ["*"]
               routes:
-              - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off:
-                #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
+              # PayPal waits for 30 s, and its handler may take longer.
+              - match: { prefix: "/webhooks/paypal-ipn" }
                 route:
                   cluster: payments
-                  timeout: 15s
+                  timeout: 55s
+                  retry_policy:
+                    # The filter cannot see Envoy's own retries. These conditions only resend requests that never reached
+                    # the service. Don't add 5xx, reset, per_try_timeout or hedging.
+                    retry_on: connect-failure,refused-stream,reset-before-request
+                    num_retries: 1
+              - match: { prefix: "/" }
+                route:
+                  cluster: payments
+                  timeout: 25s
                   retry_policy:
                     # The filter cannot see Envoy's own retries. These conditions only resend requests that never reached
                     # the service. Don't add 5xx, reset, per_try_timeout or hedging.
                     retry_on: connect-failure,refused-stream,reset-before-request
                     num_retries: 1
 
+  - name: idempotency_execute
+    internal_listener: {}
+    filter_chains:
+    - filters:
+      - name: envoy.filters.network.http_connection_manager
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          stat_prefix: idempotency_execute
+          # The main listener has set the request id and the forwarding headers.
+          generate_request_id: false
+          forward_client_cert_details: ALWAYS_FORWARD_ONLY
+          # Keep it above every execute_timeout, as in the main listener.
+          stream_idle_timeout: 70s
+          # The main listener has checked the number of headers, and the filter adds a few.
+          common_http_protocol_options: { max_headers_count: 1000 }
+          access_log:
+          - name: envoy.access_loggers.stdout
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
+              log_format:
+                text_format_source:
+                  inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
+          http_filters:
+          # Tells the filter how the execution ended. It stands first, so that it sees every response, and removes what
+          # the service sends under these names. The filter removes the headers again.
+          - name: execution_report
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                request_mutations:
+                - remove: x-envoy-internal
+                response_mutations:
+                - remove: x-idempotency-execution-details
+                - remove: x-idempotency-execution-attempts
+                - remove: x-idempotency-execution-redirected
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
+          # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
+          # the idempotency filter itself.
+          - name: envoy.filters.http.router
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+          route_config:
+            name: idempotency_execute
+            virtual_hosts: *payments_hosts
+
   clusters:
   - name: payments
     type: STATIC
     connect_timeout: 1s
+    # One caller can have about 1,100 detached requests running on each worker. With the default of 1,024 for all workers,
+    # it would keep the other callers from the service.
+    circuit_breakers:
+      thresholds:
+      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
@@ -347,3 +441,23 @@ static_resources:
         - endpoint:
             address:
               socket_address: { address: 127.0.0.1, port_value: 8080 }
+
+  - name: idempotency-execute
+    # Requests stay here for as long as the service works, so the default of 1,024 is low. limits.detached_bytes of the
+    # filter limits them.
+    circuit_breakers:
+      thresholds:
+      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
+    # HTTP/2 reports a truncated response at once; HTTP/1.1 only when the connection closes.
+    typed_extension_protocol_options:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        common_http_protocol_options: { max_headers_count: 1000 }
+        explicit_http_config: { http2_protocol_options: {} }
+    load_assignment:
+      cluster_name: idempotency-execute
+      endpoints:
+      - lb_endpoints:
+        - endpoint:
+            address:
+              envoy_internal_address: { server_listener_name: idempotency_execute }

@@ -168,8 +168,8 @@ impl Value for AuthorityPart {
 
 impl Value for BodyPart {
     type Allowed = ();
-    const ABOUT: &'static str = "Whether the body counts, and how it is compared: `true` is `{\"as\": \"bytes\"}`. A detached rule can't \
-                                 have `false`.";
+    const ABOUT: &'static str = "Whether the body counts, and how it is compared: `true` is `{\"as\": \"bytes\"}`. A detached rule can \
+                                 have `false` only if its key can be in the body.";
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         if let Json::Bool(counts) = json {

@@ -28,3 +28,7 @@
   on_unknown: release
   record_ttl: 31d
   statuses: { in_flight: 503, response_not_kept: 200 }
+  # The handler runs to its end even if the sender gives up. After a crash of Envoy, it runs again.
+  execution: detached
+  execute_timeout: 30s
+  on_abandoned: takeover

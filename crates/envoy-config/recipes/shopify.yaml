@@ -8,7 +8,7 @@
   match: { methods: [POST], path: { prefix: /webhooks/shopify } }
   scope: [{ constant: shopify }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
-  header: x-shopify-webhook-id
+  key: { from: [{ header: x-shopify-webhook-id }, { header: shopify-webhook-id }] }
   max_request_body_bytes: unlimited
   body_deadline: 30s
   fingerprint: { body: false }

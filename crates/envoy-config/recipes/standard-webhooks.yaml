@@ -7,7 +7,7 @@
   match: { methods: [POST], path: { prefix: /webhooks/standard } }
   scope: [{ constant: standard }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
-  header: webhook-id
+  key: { from: [{ header: webhook-id }, { header: svix-id }] }
   max_request_body_bytes: unlimited
   body_deadline: 30s
   fingerprint: { body: false }

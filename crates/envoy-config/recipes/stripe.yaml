@@ -1,4 +1,5 @@
 # Stripe retries for 3 days. The handler must check the signature before it answers 2xx.
+# An event can be resent by hand for 30 days. After record_ttl, it then runs again.
 # After a time-out, a lost connection or an answer other than 2xx, the handler may run twice for one event.
 # validate --allow on_failure@rule/stripe
 # validate --allow on_unknown@rule/stripe
@@ -14,3 +15,7 @@
   on_unknown: release
   record_ttl: 4d
   statuses: { in_flight: 503, response_not_kept: 200 }
+  # The handler runs to its end even if the sender gives up. After a crash of Envoy, it runs again.
+  execution: detached
+  execute_timeout: 30s
+  on_abandoned: takeover

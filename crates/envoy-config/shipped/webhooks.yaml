@@ -8,3 +8,22 @@
 # A restart empties the embedded store: to know events across restarts, take the store of envoy/redis.yaml.
 --- # store
 "shared_data": { "max_records": 1048576, "max_bytes": 1073741824, "when_full": "reject" }
+--- # route_timeout
+timeout: 25s
+--- # execution_idle
+70s
+--- # virtual_hosts
+- name: payments
+  domains: ["*"]
+  routes:
+  # PayPal waits for 30 s, and its handler may take longer.
+  - match: { prefix: "/webhooks/paypal-ipn" }
+    route:
+      cluster: payments
+      timeout: 55s
+      {{retries}}
+  - match: { prefix: "/" }
+    route:
+      cluster: payments
+      {{route_timeout}}
+      {{retries}}

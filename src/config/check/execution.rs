@@ -21,6 +21,11 @@ fn needs_listener(rule: &SharedSettings) -> bool {
     matches!(rule.execution.known(), Some((ExecutionKind::Detached, _)))
 }
 
+/// Whether the key can be in the body. The rule then holds each body, whatever its fingerprint is.
+fn has_key_in_body(rule: &SharedSettings) -> bool {
+    key_sources(rule).iter().flat_map(|source| &source.0).any(|part| matches!(part, KeyPart::Body(_)))
+}
+
 /// Checks the other settings that detached rules require.
 pub(super) fn check_detached(
     cluster: &Field<String>,
@@ -56,6 +61,7 @@ pub(super) fn check_detached(
         }
         if let Some(fingerprint) = rule.shared.fingerprint.get()
             && let Some((BodyPart::Ignored, at)) = fingerprint.body.given()
+            && !has_key_in_body(&rule.shared)
         {
             problems.refuse(
                 at,
@@ -106,7 +112,6 @@ pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut P
     let fingerprint = rule.fingerprint.get();
     let body = fingerprint.and_then(|fingerprint| fingerprint.body.get());
     let mut previous = fingerprint.and_then(|fingerprint| fingerprint.previous.get()).into_iter().flatten();
-    let mut key_parts = key_sources(rule).iter().flat_map(|source| &source.0);
     let needs = [
         (is_detached(rule), "its execution is not \"inline\""),
         (rule.protects_calls(), "its grpc is \"protect\""),
@@ -115,7 +120,7 @@ pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut P
             previous.any(|spec| spec.body != BodyPart::Ignored),
             "an entry of its fingerprint.previous has the body",
         ),
-        (key_parts.any(|part| matches!(part, KeyPart::Body(_))), "its key can be in the body"),
+        (has_key_in_body(rule), "its key can be in the body"),
     ];
     if let Some((_, why)) = needs.iter().find(|(applies, _)| *applies) {
         problems.refuse(

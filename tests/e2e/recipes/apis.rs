@@ -99,6 +99,7 @@ async fn each_api_runs_a_request_as_often_as_its_specification_says() {
     a_tool_call_with_a_key_runs_once(&site).await;
     a_tool_calls_event_stream_is_replayed(&site).await;
     super::openai::a_stream_runs_once_and_is_kept_if_it_is_whole(&site.envoy, &site.origin).await;
+    super::openai::only_a_status_says_that_a_call_was_not_processed(&site.envoy, &site.origin).await;
     for api in [ICEBERG, CHECKOUT, AIP_155] {
         a_client_that_times_out_gets_the_result(&site, &api).await;
         a_retry_after_a_5xx(&site, &api).await;

@@ -80,3 +80,15 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
         assert_eq!(origin.executions_of(key), 1, "{key}");
     }
 }
+
+pub async fn only_a_status_says_that_a_call_was_not_processed(envoy: &Envoy, origin: &Origin) {
+    for (status, expected) in [(529, (200, 2)), (500, (424, 1))] {
+        let key = unique_key();
+        let call = Request::post(PATH).key(&key).json(&json!({"model": "any"}));
+        let refusal = Reply::status(status).header("x-should-retry", "true");
+        origin.on(PATH, Behaviour::Sequence(vec![refusal, Reply::ok("{}")]));
+        assert_eq!(ask(envoy, Protocol::Http1, &call).await.status, status);
+        let retry = ask(envoy, Protocol::Http1, &call).await;
+        assert_eq!((retry.status, origin.executions_of(&key)), expected, "after {status}");
+    }
+}

@@ -3,6 +3,9 @@
 use serde_json::json;
 use testkit::*;
 
+/// Counts the clients that have left during a request.
+const LEFT: &str = "http.ingress.downstream_cx_destroy_remote_active_rq";
+
 struct Site {
     envoy: Envoy,
     origin: Origin,
@@ -18,18 +21,19 @@ impl Site {
         }
     }
 
-    /// The client disconnects while the handler, which would answer `status`, has its request.
+    /// The client disconnects while the handler has its request. The handler then answers `status`.
     async fn abandon(&self, request: &Request, status: u16) {
         let barrier = Barrier::new();
         self.origin
             .on(&request.path, Behaviour::first_waits_and_gets(&barrier, move || Reply::status(status)));
-        let released = self.envoy.metric("released.failure").await;
         let pending = Client::connect(self.envoy.addr(), Protocol::Http1).await.start(request).await.unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
-        assert_eq!(ask(&self.envoy, Protocol::Http1, request).await.kind(), refusal(503, "in-flight"));
+        let left = self.envoy.stat(LEFT).await;
         pending.abort();
-        self.envoy.wait_metric("released.failure", released + 1, PATIENCE).await;
+        self.envoy.wait_stat(LEFT, left + 1, PATIENCE).await;
+        assert_eq!(ask(&self.envoy, Protocol::Http1, request).await.kind(), refusal(503, "in-flight"));
         barrier.open();
+        self.envoy.settled().await;
     }
 }
 
@@ -48,6 +52,7 @@ async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
     let bootstrap = shipped("envoy/recipes/webhooks.yaml", &[("payments", &[origin.addr()])]);
     let site = Site { envoy: Envoy::shipped(bootstrap).start().await, origin };
     a_payment_that_failed_first_is_paid(&site).await;
+    a_handler_that_is_slower_than_its_sender_runs_once(&site).await;
     an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(&site).await;
     only_the_bytes_of_the_key_count(&site).await;
     a_large_push_is_delivered_once(&site).await;
@@ -68,12 +73,15 @@ async fn a_payment_that_failed_first_is_paid(site: &Site) {
     }
 }
 
-async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site) {
-    let [slow, dropped, forged] =
-        ["slow", "dropped", "forged"].map(|path| event(&format!("stripe/{path}"), r#"{"id":"evt_1"}"#));
+async fn a_handler_that_is_slower_than_its_sender_runs_once(site: &Site) {
+    let slow = event("slack", r#"{"event_id":"Ev1","token":"t"}"#);
     site.abandon(&slow, 200).await;
-    site.expect(&[(&slow, 2), (&slow, 2)]).await;
+    site.expect(&[(&slow, 1), (&slow, 1)]).await;
+}
 
+async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site) {
+    let [dropped, forged] =
+        ["dropped", "forged"].map(|path| event(&format!("stripe/{path}"), r#"{"id":"evt_1"}"#));
     site.origin.on(&dropped.path, Behaviour::Sequence(vec![Reply::hang_up(), Reply::ok("done")]));
     assert_eq!(ask(&site.envoy, Protocol::Http1, &dropped).await.status, 503);
     site.expect(&[(&dropped, 2), (&dropped, 2)]).await;

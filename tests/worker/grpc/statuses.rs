@@ -49,6 +49,17 @@ fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
 }
 
 #[test]
+fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_shows() {
+    let page = testkit::files::read("docs/grpc.md");
+    let setting = page.lines().find(|line| line.starts_with("grpc_release_statuses:")).unwrap();
+    let shed = [("grpc-status", "8"), ("grpc-message", "Concurrent RPC limit exceeded!")];
+    check(&json!({}), TrailersOnly, &shed, "failed.status");
+    let rule = serde_saphyr::from_str(setting).unwrap();
+    check(&rule, TrailersOnly, &shed, "runs");
+    check(&rule, WithMessage, &shed, "failed.status");
+}
+
+#[test]
 fn each_status_has_its_outcome_and_none_releases_after_a_message() {
     for (codes, expected) in [
         (&[0, 3, 5, 6, 7, 9, 10, 11][..], "replayed"),

@@ -9,6 +9,7 @@ use simulation::proxy::{Memory, Proxy, Request};
 
 use super::senders::{SENDERS, Sender};
 use crate::SECOND;
+use crate::detached::{ATTEMPTS, DETAILS};
 use crate::redis::Redis;
 
 pub const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/envoy-config/recipes");
@@ -17,7 +18,10 @@ pub const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/envoy-con
 #[derive(Debug, Clone, Copy)]
 pub enum Handling {
     Answers(u16),
+    /// It never answers.
     OutlastsTheSender,
+    /// It answers 200 a second after the sender has given up.
+    AnswersLate,
     DropsTheConnection,
     OutlastsTheRoute,
     EnvoyCrashes,
@@ -59,7 +63,7 @@ impl Endpoint {
             Store::SharedData => (json!({"shared_data": {"max_records": 1024}}), None),
             Store::Redis => (json!({"redis": {"cluster": "redis-link"}}), Some(Redis::default())),
         };
-        let configuration = json!({"store": store, "rules": rules});
+        let configuration = json!({"store": store, "execute_cluster": "execute", "rules": rules});
         Self { proxy: Proxy::new(&Memory::default(), &configuration), redis, sender, runs: 0 }
     }
 
@@ -79,8 +83,43 @@ impl Endpoint {
     }
 
     pub fn respond(&mut self, id: StreamId, status: u16, body: impl AsRef<[u8]>) {
-        self.proxy.respond(id, status, body);
+        self.respond_with(id, status, &[], body);
+    }
+
+    pub fn respond_with(
+        &mut self,
+        id: StreamId,
+        status: u16,
+        lines: &[(&str, &str)],
+        body: impl AsRef<[u8]>,
+    ) {
+        if self.proxy.executions.contains(&id) {
+            self.proxy.respond_with(id, status, lines, body);
+        } else {
+            self.end_execution(status, "via_upstream", lines, body);
+        }
         self.serve();
+    }
+
+    /// Answers the detached execution as the execution listener does.
+    fn end_execution(&mut self, status: u16, details: &str, lines: &[(&str, &str)], body: impl AsRef<[u8]>) {
+        let status = status.to_string();
+        let report = [(":status", status.as_str()), (DETAILS, details), (ATTEMPTS, "1")];
+        self.proxy.answer_callout(&[&report, lines].concat(), body);
+    }
+
+    /// Envoy answers in the handler's place.
+    fn lose(&mut self, id: StreamId, status: u16, details: &str) {
+        if self.proxy.executions.contains(&id) {
+            self.proxy.respond_as(id, (details, Some(1)), status);
+        } else {
+            self.end_execution(status, details, &[], "");
+        }
+    }
+
+    /// Grows by one when the handler gets a request, inline or detached. Only the end of a detached one lowers it.
+    fn sent(&mut self) -> usize {
+        self.proxy.executions.len() + self.proxy.host().callouts.len()
     }
 
     pub fn set_store_down(&mut self, is_down: bool) {
@@ -93,21 +132,22 @@ impl Endpoint {
 
     /// Sends a request, and leaves it with the handler if it gets there.
     pub fn begin(&mut self, request: &Request) -> StreamId {
-        let id = self.proxy.send(request);
+        let (before, id) = (self.sent(), self.proxy.send(request));
         self.serve();
-        self.runs += usize::from(self.proxy.executions.contains(&id));
+        self.runs += self.sent() - before;
         id
     }
 
     /// One delivery. Returns the status that the sender gets within its time-out.
     pub fn attempt(&mut self, request: &Request, handling: Handling) -> Option<u16> {
-        let id = self.proxy.send(request);
+        let (before, id) = (self.sent(), self.proxy.send(request));
         self.serve();
         let deadline = self.proxy.memory.now().after(self.sender.timeout);
-        while self.proxy.outcome(id) == "held" && self.proxy.memory.now() < deadline {
+        while self.proxy.outcome(id) == "held" && self.sent() == before && self.proxy.memory.now() < deadline
+        {
             self.pass(SECOND);
         }
-        if self.proxy.executions.contains(&id) {
+        if self.sent() > before {
             self.runs += 1;
             self.handle(id, handling);
             self.serve();
@@ -149,16 +189,23 @@ impl Endpoint {
 
     fn handle(&mut self, id: StreamId, handling: Handling) {
         match handling {
-            Handling::Answers(status) => self.proxy.respond(id, status, "done"),
+            Handling::Answers(status) => self.respond(id, status, "done"),
+            Handling::AnswersLate => {
+                self.handle(id, Handling::OutlastsTheSender);
+                self.pass(SECOND);
+                // An inline request has ended with its sender's connection.
+                if !self.proxy.executions.contains(&id) {
+                    self.respond(id, 200, "done");
+                }
+            }
             Handling::OutlastsTheSender => {
                 self.pass(self.sender.timeout);
                 self.proxy.disconnect(id);
             }
             Handling::DropsTheConnection => {
-                let reset = "upstream_reset_before_response_started{connection_termination}";
-                self.proxy.respond_as(id, (reset, Some(1)), 503);
+                self.lose(id, 503, "upstream_reset_before_response_started{connection_termination}");
             }
-            Handling::OutlastsTheRoute => self.proxy.respond_as(id, ("response_timeout", Some(1)), 504),
+            Handling::OutlastsTheRoute => self.lose(id, 504, "response_timeout"),
             Handling::EnvoyCrashes => self.proxy = self.proxy.another(),
         }
     }

@@ -131,7 +131,7 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
             &[DropsTheConnection],
             &[OutlastsTheRoute],
             &[EnvoyCrashes],
-            &[OutlastsTheSender, DropsTheConnection, Answers(502)],
+            &[OutlastsTheRoute, DropsTheConnection, Answers(502)],
         ] {
             let mut endpoint = Endpoint::of(sender, store);
             for delivery in [troubles, &[]] {
@@ -143,6 +143,53 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
 }
 
 #[test]
+fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body() {
+    for (sender, store) in each_sender_and_store() {
+        let takes_any_size = ["github", "shopify", "standard-webhooks"].contains(&sender.recipe);
+        let expected = if takes_any_size { (false, sender.retries.len() + 1) } else { (true, 1) };
+        let mut endpoint = Endpoint::of(sender, store);
+        assert_eq!((endpoint.deliver("e1", &[Handling::AnswersLate; 5]), endpoint.runs), expected);
+    }
+}
+
+#[test]
+fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
+    let page = testkit::files::read("docs/howto/webhooks.md");
+    let block = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
+    let mut settings: serde_json::Value = serde_saphyr::from_str(block).unwrap();
+    settings["max_request_body_bytes"] = json!("1MiB");
+    for recipe in ["github", "shopify", "standard-webhooks"] {
+        let mut endpoint = Endpoint::with(named(recipe), Store::SharedData, &settings);
+        assert_eq!((endpoint.deliver("e1", &[Handling::AnswersLate; 5]), endpoint.runs), (true, 1));
+    }
+}
+
+#[test]
+fn both_spellings_of_a_header_name_the_same_event() {
+    for (recipe, usual, other) in [
+        ("standard-webhooks", "webhook-id", "svix-id"),
+        ("shopify", "x-shopify-webhook-id", "shopify-webhook-id"),
+    ] {
+        let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
+        let nameless = endpoint.sender.delivery("", 0).without(usual);
+        for names in [&[other][..], &[usual], &[usual, other]] {
+            let request = names.iter().fold(nameless.clone(), |request, name| request.with(name, "e1"));
+            assert_eq!((endpoint.send(&request), endpoint.runs), (OK, 1), "{names:?}");
+        }
+    }
+}
+
+#[test]
+fn a_stripe_event_that_is_resent_after_30_days_runs_again_unless_its_record_lasts_longer() {
+    for (settings, runs) in [(json!({}), 2), (json!({"record_ttl": "31d"}), 1)] {
+        let mut endpoint = Endpoint::with(named("stripe"), Store::SharedData, &settings);
+        assert!(endpoint.deliver("e1", &[]));
+        endpoint.idle(Duration::from_hours(30 * 24));
+        assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, runs));
+    }
+}
+
+#[test]
 fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
     let refusals = [302, 400, 401, 403, 404, 500].map(Handling::Answers);
     for (sender, store) in each_sender_and_store() {
@@ -150,7 +197,7 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
             let mut endpoint = Endpoint::of(sender, store);
             // Even one with a secret that has leaked.
             endpoint.attempt(&sender.delivery("e1", 9), handling);
-            assert_eq!((endpoint.send(&sender.delivery("e1", 0)), endpoint.runs), (OK, 2), "{handling:?}");
+            assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 2), "{handling:?}");
         }
     }
 }
@@ -184,7 +231,7 @@ fn a_handler_that_answers_200_to_a_forged_call_can_release_the_event() {
     for (sender, store) in each_sender_and_store() {
         let mut endpoint = Endpoint::with(sender, store, &control);
         let forged = endpoint.begin(&sender.forgery("e1"));
-        endpoint.proxy.respond_with(forged, 200, &[("x-idempotency-control", "outcome=release")], "");
+        endpoint.respond_with(forged, 200, &[("x-idempotency-control", "outcome=release")], "");
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 2));
     }
 }

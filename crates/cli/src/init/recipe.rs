@@ -81,6 +81,9 @@ impl Rules {
                 "--grpc: a recipe has the rule that its requests need: leave the option out",
             ));
         }
+        if execution.inline {
+            self.0.iter_mut().filter(|rule| rule.is_webhook()).for_each(Rule::make_inline);
+        }
         if execution.timeout.is_some() && !self.0.iter().any(Rule::is_detached) {
             return Err(Failure::usage(
                 "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
@@ -171,6 +174,16 @@ impl Rule {
             }
         }
         self.lines = self.lines.iter().flat_map(|line| line.split('\n')).map(str::to_owned).collect();
+    }
+
+    /// Removes the settings of a detached rule, and the comments above them. An inline rule has `takeover` by default.
+    fn make_inline(&mut self) {
+        for setting in ["execution", "execute_timeout", "on_abandoned"] {
+            if let Some(at) = self.lines.iter().position(|line| value_in(line, setting).is_some()) {
+                let comments = self.lines.iter().take(at).rev().take_while(|line| line.starts_with("  #"));
+                self.lines.drain(at - comments.count()..=at);
+            }
+        }
     }
 
     fn record_ttl(&self) -> Duration {

@@ -70,12 +70,28 @@ fn options_apply_unless_they_contradict_a_recipe() {
         ("--recipe stripe --scope shared", 2, "--scope: a recipe for webhooks has"),
         ("--recipe stripe --record-ttl 1h", 2, "--record-ttl: the recipe stripe keeps records for at least"),
         ("--recipe checkout --inline", 2, "--inline: the recipe checkout is detached"),
+        ("--recipe slack --timeout 5s", 0, "execute_timeout: 5s"),
+        ("--recipe slack --inline --timeout 5s", 2, "give it to `idempotency run`"),
         ("--recipe mcp --timeout 5s", 2, "give it to `idempotency run`"),
         ("--recipe adyen --rate 10", 2, "lower it"),
         ("--recipe strpie", 2, "a similar value exists: 'stripe'"),
         ("--recipe none", 2, "possible values: stripe, github"),
     ] {
         run(&init(options)).expect(code, said);
+    }
+}
+
+#[test]
+fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
+    let scratch = Scratch::new();
+    for recipe in recipe::WEBHOOKS {
+        let [usual, inline] = ["", " --inline"]
+            .map(|option| run(&init(&format!("--recipe {}{option}", recipe.name))).expect(0, "").out);
+        assert!(usual.starts_with(&inline) && !inline.contains("execut"), "{inline}");
+        assert!(inline.lines().last().unwrap().starts_with("  statuses:"), "{inline}");
+        let (usual, inline) = (scratch.put("usual.yaml", &usual), scratch.put("inline.yaml", &inline));
+        run(&["validate", "--strict", &inline]).expect(0, "ok, ");
+        run(&["validate", "--strict", &usual, "--against", &inline]).expect(0, "ok, ");
     }
 }
 
