@@ -117,17 +117,36 @@ static_resources:
                             "match": { "methods": [ "POST" ], "path": { "exact": "/mcp" } },
                             "scope": [ { "header": "x-account-id" } ],
                             "missing_key": "pass",
-                            "fingerprint": { "body": { "as": "value", "exclude": [ "/params/_meta" ] } },
+                            "mcp": true,
+                            "fingerprint": {
+                              "body": { "as": "value", "exclude": [ "/id", "/params/_meta", "/params/inputResponses", "/params/requestState" ] },
+                              "previous": [
+                                { "body": { "as": "value", "exclude": [ "/params/_meta" ] } },
+                                { "body": { "as": "value", "exclude": [ "/params/_meta" ] }, "authority": "host" }
+                              ]
+                            },
                             "record_ttl": "24h",
+                            "release_statuses": [ 401, 403, 404, 407, 408, 421, 425, 429, 501, 503 ],
                             "execution": "inline",
                             "event_streams": {},
                             "on_abandoned": "retain",
                             "refusals": {
+                              "mismatch": {
+                                "body": {
+                                  "jsonrpc": "2.0",
+                                  "id": "${jsonrpc_id}",
+                                  "error": {
+                                    "code": "${status}",
+                                    "message": "${title}. That request may have run; this one did not.",
+                                    "data": { "refusal": "${refusal}" }
+                                  }
+                                }
+                              },
                               "default": {
                                 "body": {
                                   "jsonrpc": "2.0",
-                                  "id": null,
-                                  "error": { "code": -32000, "message": "${detail}", "data": { "refusal": "${refusal}" } }
+                                  "id": "${jsonrpc_id}",
+                                  "error": { "code": "${status}", "message": "${detail}", "data": { "refusal": "${refusal}" } }
                                 }
                               }
                             }

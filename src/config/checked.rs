@@ -154,6 +154,8 @@ pub struct Rule {
     pub grpc_calls: Option<GrpcCalls>,
     /// `None`: event streams are not kept.
     pub event_streams: Option<EventStreams>,
+    /// Requests are calls of the Model Context Protocol.
+    pub mcp: bool,
     pub upgrade: Unprotectable,
     pub namespace: String,
     pub scope: Scope,

@@ -46,7 +46,12 @@ impl RefusalFormat {
     /// Writes the body, which is valid JSON whatever the values hold.
     #[must_use]
     pub fn render(&self, values: &RefusalValues<'_>) -> Vec<u8> {
-        self.body.render(values)
+        self.render_for(values, None)
+    }
+
+    /// The same for a request with this JSON-RPC `id`, which must be valid JSON.
+    pub(crate) fn render_for(&self, values: &RefusalValues<'_>, jsonrpc_id: Option<&str>) -> Vec<u8> {
+        self.body.render(values, jsonrpc_id)
     }
 }
 

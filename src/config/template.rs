@@ -48,9 +48,10 @@ enum Placeholder {
     Reason,
     RetryAfter,
     Instance,
+    JsonRpcId,
 }
 
-const PLACEHOLDERS: [(&str, Placeholder); 7] = [
+const PLACEHOLDERS: [(&str, Placeholder); 8] = [
     ("status", Placeholder::Status),
     ("refusal", Placeholder::Refusal),
     ("title", Placeholder::Title),
@@ -58,18 +59,21 @@ const PLACEHOLDERS: [(&str, Placeholder); 7] = [
     ("reason", Placeholder::Reason),
     ("retry_after", Placeholder::RetryAfter),
     ("instance", Placeholder::Instance),
+    ("jsonrpc_id", Placeholder::JsonRpcId),
 ];
 
 impl Template {
-    pub(super) fn render(&self, values: &RefusalValues<'_>) -> Vec<u8> {
+    pub(super) fn render(&self, values: &RefusalValues<'_>, jsonrpc_id: Option<&str>) -> Vec<u8> {
         let texts = self.0.iter().map(|piece| match piece {
             Piece::Literal(text) => Cow::from(text),
-            Piece::Whole(placeholder) => match placeholder.text(values) {
+            Piece::Whole(placeholder) => match placeholder.text(values, jsonrpc_id) {
                 None => "null".into(),
-                Some(digits) if placeholder.is_number() => digits,
+                Some(json) if placeholder.is_json() => json,
                 Some(text) => format!("\"{}\"", escaped(&text)).into(),
             },
-            Piece::InString(placeholder) => escaped(&placeholder.text(values).unwrap_or_default()).into(),
+            Piece::InString(placeholder) => {
+                escaped(&placeholder.text(values, jsonrpc_id).unwrap_or_default()).into()
+            }
         });
         texts.collect::<String>().into_bytes()
     }
@@ -89,7 +93,7 @@ impl Placeholder {
         })
     }
 
-    fn text<'a>(self, values: &RefusalValues<'a>) -> Option<Cow<'a, str>> {
+    fn text<'a>(self, values: &RefusalValues<'a>, jsonrpc_id: Option<&'a str>) -> Option<Cow<'a, str>> {
         Some(match self {
             Self::Status => values.status.to_string().into(),
             Self::Refusal => values.refusal.into(),
@@ -98,11 +102,13 @@ impl Placeholder {
             Self::Reason => values.reason?.into(),
             Self::RetryAfter => values.retry_after?.to_string().into(),
             Self::Instance => values.instance?.into(),
+            Self::JsonRpcId => jsonrpc_id?.into(),
         })
     }
 
-    fn is_number(self) -> bool {
-        matches!(self, Self::Status | Self::RetryAfter)
+    /// Whether its text is a JSON value already.
+    fn is_json(self) -> bool {
+        matches!(self, Self::Status | Self::RetryAfter | Self::JsonRpcId)
     }
 }
 

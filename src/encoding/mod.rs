@@ -5,3 +5,4 @@ pub mod framing;
 pub mod hex_text;
 pub mod json_pointer;
 pub mod json_text;
+pub(crate) mod json_tokens;

@@ -7,6 +7,7 @@ use crate::metrics::Counter;
 use crate::record::codec::StoredResponse;
 use crate::record::encryption::OpenError;
 use crate::request::fingerprint::Fingerprint;
+use crate::response::mcp::replay_to;
 use crate::response::outcome::ClaimEnd;
 use crate::response::refusal::Problem;
 use crate::response::replay::{FIRST_TIME, FIRST_TRACE, replay};
@@ -44,6 +45,14 @@ impl Request {
         let mut reply = replay(&stored, body.start, &self.rule, self.origin.as_deref());
         reply.content = encoded;
         reply.content.truncate(body.end);
+        if let Some(call) = cx.refusal_context.mcp() {
+            cx.env.add_work(reply.body().len());
+            let status = reply.status;
+            let Some(own) = replay_to(call, reply) else {
+                return self.answer_not_kept(not_kept(status, &[]), cx);
+            };
+            reply = own;
+        }
         match cx.answer(reply, ClaimEnd::Complete, (&self.client_key, &self.key)) {
             Ok(reply) => self.send_replay(reply, cx),
             Err(problem) => self.answer_not_kept(problem, cx),

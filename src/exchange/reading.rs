@@ -227,6 +227,10 @@ impl Reading {
         {
             return cx.refuse(problem, counter, Some(&self.request.rule));
         }
+        if let Some(Err(why)) = cx.refusal_context.mcp().map(|call| call.read_id(unhashed)) {
+            let problem = Problem::InvalidRequest { why };
+            return cx.refuse(problem, Counter::RejectedInvalidRequest, Some(&self.request.rule));
+        }
         self.hasher.update_body(unhashed);
         cx.env.add_work(self.hasher.inflated_bytes());
         if let Cow::Owned(copy) = last {

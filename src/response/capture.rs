@@ -4,6 +4,7 @@ use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
 use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
+use super::mcp::Progress;
 use super::outcome::{
     ClosingFacts, Outcome, TELLTALE_BYTES, UNREADABLE, closed_reason, may_be_intermediary,
     may_become_intermediary, may_report_loss,
@@ -40,6 +41,8 @@ pub(crate) struct Capture {
     expects_trailers: bool,
     received: u64,
     kept: Kept,
+    /// Set if the rule has `mcp`.
+    mcp: Option<Box<Progress>>,
 }
 
 /// The head of a response.
@@ -111,6 +114,7 @@ impl Capture {
             expects_trailers: headers.is_some_and(announces_trailers),
             received: 0,
             kept,
+            mcp: rule.mcp.then(|| Box::new(Progress::new(is_stream))),
         };
         if let Some(headers) = headers.filter(|_| end) {
             capture.judge_grpc(Ending::TrailersOnly(headers), rule);
@@ -135,9 +139,10 @@ impl Capture {
         self.announced == Some(self.received) && self.grpc_head.is_none()
     }
 
-    /// Whether an event stream has reached the rule's `last_event`. Nothing that follows counts.
+    /// Whether an event stream has reached the rule's `last_event`, or the response to an MCP call. Nothing that follows counts.
     pub fn has_last_event(&self) -> bool {
         self.last_event.as_ref().is_some_and(LastEvent::is_reached)
+            || self.mcp.as_deref().is_some_and(Progress::has_last_event)
     }
 
     /// Whether a retry would get the response that has ended, and not only a tombstone.
@@ -145,7 +150,7 @@ impl Capture {
         let is_complete = match &self.last_event {
             Some(last_event) => last_event.is_reached(),
             // If the length differs from `content-length`, the capture is unreliable.
-            None => self.announced.is_none_or(|length| length == self.received),
+            None => self.has_last_event() || self.announced.is_none_or(|length| length == self.received),
         };
         is_complete && matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
     }
@@ -168,6 +173,9 @@ impl Capture {
             bytes.extend(chunk.iter().take(room));
         }
         self.kept.push(chunk);
+        if let (Some(mcp), Some(body)) = (&mut self.mcp, self.kept.body()) {
+            mcp.on_body(body);
+        }
     }
 
     /// Takes the trailers; `None` if the host could not return them.
@@ -182,6 +190,9 @@ impl Capture {
         self.judge_grpc(Ending::Missing(Reason::Truncated), rule);
         if let Some(last_event) = &mut self.last_event {
             last_event.end();
+        }
+        if let (Some(mcp), Some(body)) = (&mut self.mcp, self.kept.body()) {
+            mcp.end(body);
         }
     }
 
@@ -208,6 +219,9 @@ impl Capture {
 
     /// Returns the outcome of a response that has ended.
     pub fn outcome(&self) -> Outcome {
+        if self.verdict.terms.stated.is_none() && self.mcp.as_deref().is_some_and(Progress::asks_for_retry) {
+            return Outcome::NotProcessed;
+        }
         self.verdict.outcome(self.refusal.as_deref(), self.telltale.as_deref().unwrap_or_default())
     }
 
@@ -225,6 +239,11 @@ impl Capture {
         if self.grpc_head.is_some() {
             self.judge_grpc(Ending::Missing(reason), rule);
             return self.verdict.terms.stated.is_none().then(|| self.outcome());
+        }
+        // To close the stream of an MCP call is to cancel it.
+        if self.verdict.terms.stated.is_none() && self.mcp.as_deref().is_some_and(Progress::lacks_last_event)
+        {
+            return Some(Outcome::Failed(reason));
         }
         if self.has_announced_length() && self.received > 0 {
             // The body was complete, so the close doesn't affect the outcome.

@@ -84,7 +84,7 @@ impl LastEvent {
 }
 
 /// Splits a line into the name and the value of its field.
-fn split(line: &[u8]) -> (&[u8], &[u8]) {
+pub(super) fn split(line: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = line.splitn(2, |byte| *byte == b':');
     let (name, value) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     (name, value.strip_prefix(b" ").unwrap_or(value))

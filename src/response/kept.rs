@@ -89,6 +89,11 @@ impl Kept {
         Self::Tombstone(ResponseEncoder::tombstone(status, lines).unwrap_or_default())
     }
 
+    /// The body so far, unless a part of it is lost.
+    pub fn body(&self) -> Option<&[u8]> {
+        if let Self::Whole { encoder, .. } = self { Some(encoder.body()) } else { None }
+    }
+
     pub fn push(&mut self, chunk: &[u8]) {
         if let Self::Whole { encoder, room, .. } = self {
             let spare = encoder.body().len() / GROWTH;

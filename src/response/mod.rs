@@ -10,6 +10,7 @@ mod grpc_refusal;
 mod grpc_status;
 mod intermediary;
 mod kept;
+pub(crate) mod mcp;
 pub mod outcome;
 pub mod refusal;
 pub mod refusal_reply;

@@ -12,6 +12,7 @@ use super::reply::LocalReply;
 use crate::config::{Config, Cors, RefusalValues, Refusals, Rule};
 use crate::http::headers::HeaderBlock;
 use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::request::mcp::McpCall;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
 pub const LONGEST_ORIGIN: usize = 1024;
@@ -30,6 +31,8 @@ pub struct RefusalContext {
     origin: Option<Box<[u8]>>,
     /// Set only if the rule protects gRPC calls.
     call: Option<Box<GrpcCall>>,
+    /// Set only if the rule has `mcp`.
+    mcp: Option<Box<McpCall>>,
 }
 
 #[derive(Serialize)]
@@ -65,14 +68,15 @@ impl RefusalContext {
         let origin = rule.refusals.cors.as_ref().and_then(|_| origin());
         let origin =
             origin.as_ref().map(O::as_ref).filter(|origin| (1..=LONGEST_ORIGIN).contains(&origin.len()));
-        Self { rule: Some(Rc::clone(rule)), origin: origin.map(Box::from), call: None }
+        Self { rule: Some(Rc::clone(rule)), origin: origin.map(Box::from), call: None, mcp: None }
     }
 
     /// The context of a request whose head is readable.
     #[must_use]
     pub fn of_request(rule: &Rc<Rule>, headers: &HeaderBlock) -> Self {
         let call = rule.grpc_calls.as_ref().and_then(|_| GrpcCall::of(headers)).map(Box::new);
-        Self { call, ..Self::new(rule, || headers.first("origin")) }
+        let mcp = (rule.mcp && call.is_none()).then(|| Box::new(McpCall::of(headers)));
+        Self { call, mcp, ..Self::new(rule, || headers.first("origin")) }
     }
 
     /// Gives refusals the gRPC form if that is the `content_type` of the request, for which [`Self::of_request`] is not possible.
@@ -86,6 +90,10 @@ impl RefusalContext {
     #[must_use]
     pub const fn is_grpc(&self) -> bool {
         self.call.is_some()
+    }
+
+    pub(crate) fn mcp(&self) -> Option<&McpCall> {
+        self.mcp.as_deref()
     }
 
     /// Adapts a replay, or the response of a detached execution, to the request. `end` is how the response's claim ends.
@@ -128,7 +136,10 @@ impl RefusalContext {
                 content: Vec::new(),
                 exposed: EXPOSED_OF_GRPC,
             },
-            None => Form::of_http(problem, refusals, should_retry, &type_uri, instance.as_deref()),
+            None => {
+                let id = self.mcp().and_then(McpCall::id);
+                Form::of_http(problem, refusals, should_retry, &type_uri, instance.as_deref(), id)
+            }
         };
 
         let link = format!("<{type_uri}>; rel=\"describedby\"");
@@ -173,6 +184,7 @@ impl<'a> Form<'a> {
         should_retry: bool,
         type_uri: &str,
         instance: Option<&str>,
+        jsonrpc_id: Option<&str>,
     ) -> Self {
         let values = RefusalValues {
             status: problem.status(&refusals.statuses),
@@ -184,7 +196,7 @@ impl<'a> Form<'a> {
             instance,
         };
         let (content_type, content) = match refusals.format(values.refusal) {
-            Some(format) => (format.content_type.as_str(), format.render(&values)),
+            Some(format) => (format.content_type.as_str(), format.render_for(&values, jsonrpc_id)),
             None => ("application/problem+json", problem_details(problem, type_uri, &values)),
         };
         let retry_after = values.retry_after.map(|seconds| (&b"retry-after"[..], seconds.to_string()));

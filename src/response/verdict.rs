@@ -124,7 +124,7 @@ impl Verdict {
                 verdict.is_success && verdict.meaning == StatusMeaning::Replay
             }
         };
-        is_kept && rule.control.is_none()
+        is_kept && rule.control.is_none() && !rule.mcp
     }
 
     fn obey(&mut self, directives: Directives, control: &Control, rule: &Rule) {

@@ -120,6 +120,7 @@ pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut P
             previous.any(|spec| spec.body != BodyPart::Ignored),
             "an entry of its fingerprint.previous has the body",
         ),
+        (rule.mcp.get() == Some(&true), "its mcp is true"),
         (has_key_in_body(rule), "its key can be in the body"),
     ];
     if let Some((_, why)) = needs.iter().find(|(applies, _)| *applies) {

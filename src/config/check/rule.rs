@@ -60,6 +60,7 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
             .event_streams
             .get()
             .map(|it| EventStreams { last_event: it.last_event.value() }),
+        mcp: shared.mcp.value()?,
         upgrade: shared.upgrade.value()?,
         namespace: shared.namespace.value()?,
         scope: shared.scope.value()?,

@@ -118,6 +118,9 @@ settings! {
         /// How long a protected call may stay open after its first whole message. Then it is refused as a streaming call.
         grpc_end_timeout: Duration [Span("1ms", LONGEST, "1s")] = "1s";
         event_streams: EventStreamSettings;
+        /// Whether requests are calls of the [Model Context Protocol](howto/apis.md#model-context-protocol). A replay then has the retry's
+        /// JSON-RPC `id`, and a response that asks for input releases the key.
+        mcp: bool = false;
         /// What happens to covered requests that ask for another protocol, such as WebSocket.
         upgrade: Unprotectable = "reject";
         /// Separates APIs that share a store: in each, a caller may use the same key.

@@ -104,7 +104,10 @@ impl FingerprintHasher {
     /// Whether [`Self::update_body`] needs the whole body in one call.
     #[must_use]
     pub fn takes_whole_body(&self) -> bool {
-        self.call.is_some() || !self.rule.key_pointers.is_empty() || recipes(&self.rule).any(is_by_value)
+        self.call.is_some()
+            || self.rule.mcp
+            || !self.rule.key_pointers.is_empty()
+            || recipes(&self.rule).any(is_by_value)
     }
 
     /// Hashes the next bytes of the body; how it is cut into chunks makes no difference.

@@ -127,11 +127,12 @@ async fn tool_calls_with_the_same_id_each_run(site: &Site) {
 async fn a_tool_call_with_a_key_runs_once(site: &Site) {
     let key = unique_key();
     let call = |id, token: u8| tool_call(id, 1, &json!({"progressToken": token})).key(&key);
+    site.origin.respond("/mcp", Reply::ok(r#"{"jsonrpc":"2.0","id":1,"result":{}}"#));
     let first = site.send(&call(1, 1)).await;
     assert!(site.send(&call(1, 2)).await.replays(&first));
-    let other = site.send(&call(2, 1)).await;
+    let other = site.send(&tool_call(2, 2, &json!({})).key(&key)).await;
     let body = other.json();
-    assert_eq!((other.status, &body["jsonrpc"], body.get("id")), (422, &json!("2.0"), Some(&Value::Null)));
+    assert_eq!((other.status, &body["jsonrpc"], body.get("id")), (422, &json!("2.0"), Some(&json!(2))));
     assert_eq!(body["error"]["data"]["refusal"], "mismatch");
     assert_eq!(site.origin.executions_of(&key), 1);
 }

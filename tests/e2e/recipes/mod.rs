@@ -2,5 +2,6 @@
 
 mod apis;
 mod howto;
+mod mcp;
 mod openai;
 mod webhooks;

@@ -36,6 +36,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     changes.extend(limits(old, new));
     changes.extend(added_source(old, new));
     changes.extend(grpc_calls(old, new));
+    changes.extend(mcp_calls(old, new));
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
             Kind::Policy,
@@ -178,6 +179,20 @@ fn grpc_calls(old: &Rule, new: &Rule) -> Option<Change> {
                 old.name
             ),
             format!("change the clients first, and the setting {} later", life(old)),
+        )
+    })
+}
+
+fn mcp_calls(old: &Rule, new: &Rule) -> Option<Change> {
+    (old.mcp && !new.mcp).then(|| {
+        Change::possible(
+            Kind::Limit,
+            "mcp",
+            format!(
+                "rule {}: without mcp, a retry with a new JSON-RPC id gets no response under that id",
+                old.name
+            ),
+            format!("keep mcp: true in rule {} until {} after the last call", new.name, life(old)),
         )
     })
 }

@@ -1,10 +1,8 @@
 //! Searches JSON by its brackets, commas and quotes alone, in one pass. Only the sought values have to be valid.
 
-use std::borrow::Cow;
-
 use super::hits::{Hits, MOST_COMPARED};
 use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
-use crate::encoding::json_text::{plain_end, push_text};
+use crate::encoding::json_tokens::{canonical_name, next_token, skip_container};
 use crate::request::payload::error::CanonicalizeError;
 use crate::request::payload::json;
 
@@ -86,54 +84,6 @@ const fn has(paths: u64, at: usize) -> bool {
 fn matching(sought: &[Pointer], paths: u64, test: impl Fn(&Pointer) -> bool) -> u64 {
     let passed = sought.iter().enumerate().filter(|(at, pointer)| has(paths, *at) && test(pointer));
     passed.fold(0, |paths, (at, _)| paths | 1 << at)
-}
-
-/// Takes a punctuation mark, a string with its quotes, or a word. `None` at the end, and for a token that the end may have cut.
-fn next_token<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let is_mark = |byte: &u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');
-    *text = text.trim_ascii_start();
-    let length = match text.first()? {
-        b'"' => string_length(text)?,
-        first if is_mark(first) => 1,
-        _ => text.iter().position(|byte| is_mark(byte) || *byte == b'"' || byte.is_ascii_whitespace())?,
-    };
-    text.split_off(..length)
-}
-
-fn string_length(text: &[u8]) -> Option<usize> {
-    let mut at = 1;
-    loop {
-        at = plain_end(text, at);
-        match text.get(at)? {
-            b'"' => return Some(at + 1),
-            b'\\' => at += 2,
-            _ => at += 1,
-        }
-    }
-}
-
-/// Passes over the rest of a container. `None` if it never ends.
-fn skip_container(text: &mut &[u8]) -> Option<()> {
-    let mut depth = 1_usize;
-    while depth > 0 {
-        match next_token(text)? {
-            b"{" | b"[" => depth += 1,
-            b"}" | b"]" => depth -= 1,
-            _ => {}
-        }
-    }
-    Some(())
-}
-
-/// Returns the name as pointers spell it, or `None` if it is no valid string.
-fn canonical_name(token: &[u8]) -> Option<Cow<'_, [u8]>> {
-    let written = token.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
-    if !written.contains(&b'\\') {
-        return Some(written.into());
-    }
-    let mut name = Vec::new();
-    push_text(&serde_json::from_slice::<String>(token).ok()?, &mut name);
-    Some(name.into())
 }
 
 fn canonical_value(token: &[u8]) -> Vec<u8> {

@@ -188,7 +188,7 @@ fn record_cases() -> Vec<Case> {
         .collect()
 }
 
-/// The changes that only gRPC calls and event streams notice.
+/// The changes that only gRPC calls, MCP calls and event streams notice.
 fn call_and_stream_cases() -> Vec<Case> {
     let protect = |more: Value| merged(json!({ "grpc": "protect" }), &more);
     let from = |source: Value| protect(json!({ "key": { "from": [source] } }));
@@ -206,6 +206,8 @@ fn call_and_stream_cases() -> Vec<Case> {
         [calls, from(json!({ "all": [field, { "header": "x-b" }] })), "error changed-key"],
         [{}, streams, ""],
         [streams, {}, ""],
+        [{}, { "mcp": true }, ""],
+        [{ "mcp": true }, {}, "warning changed-limit"],
     ]);
     cases(table, with_rule)
 }

@@ -1,0 +1,81 @@
+//! Passes over JSON by its brackets, commas and quotes, without checking the values.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use super::json_text::{plain_end, push_text};
+
+/// Finds the values of these members, as they are written. `None` if the text is not one object, or has one of them twice.
+pub(crate) fn find_members<const N: usize>(
+    text: &[u8],
+    names: [&str; N],
+) -> Option<[Option<Range<usize>>; N]> {
+    let mut found = [const { None }; N];
+    let mut rest = text.trim_ascii_start().strip_prefix(b"{")?;
+    loop {
+        let name = canonical_name(next_token(&mut rest)?)?;
+        rest = rest.trim_ascii_start().strip_prefix(b":")?.trim_ascii_start();
+        let start = text.len() - rest.len();
+        if matches!(next_token(&mut rest)?, b"{" | b"[") {
+            skip_container(&mut rest)?;
+        }
+        if let Some((_, place)) = names.iter().zip(&mut found).find(|(sought, _)| *sought.as_bytes() == *name)
+            && place.replace(start..text.len() - rest.len()).is_some()
+        {
+            return None;
+        }
+        match next_token(&mut rest)? {
+            b"," => {}
+            b"}" if rest.trim_ascii().is_empty() => return Some(found),
+            _ => return None,
+        }
+    }
+}
+
+/// Takes a punctuation mark, a string with its quotes, or a word. `None` at the end, and for a token that the end may have cut.
+pub(crate) fn next_token<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let is_mark = |byte: &u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');
+    *text = text.trim_ascii_start();
+    let length = match text.first()? {
+        b'"' => string_length(text)?,
+        first if is_mark(first) => 1,
+        _ => text.iter().position(|byte| is_mark(byte) || *byte == b'"' || byte.is_ascii_whitespace())?,
+    };
+    text.split_off(..length)
+}
+
+fn string_length(text: &[u8]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at = plain_end(text, at);
+        match text.get(at)? {
+            b'"' => return Some(at + 1),
+            b'\\' => at += 2,
+            _ => at += 1,
+        }
+    }
+}
+
+/// Passes over the rest of a container. `None` if it never ends.
+pub(crate) fn skip_container(text: &mut &[u8]) -> Option<()> {
+    let mut depth = 1_usize;
+    while depth > 0 {
+        match next_token(text)? {
+            b"{" | b"[" => depth += 1,
+            b"}" | b"]" => depth -= 1,
+            _ => {}
+        }
+    }
+    Some(())
+}
+
+/// Returns the name as pointers spell it, or `None` if it is no valid string.
+pub(crate) fn canonical_name(token: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let written = token.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
+    if !written.contains(&b'\\') {
+        return Some(written.into());
+    }
+    let mut name = Vec::new();
+    push_text(&serde_json::from_slice::<String>(token).ok()?, &mut name);
+    Some(name.into())
+}

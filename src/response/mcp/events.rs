@@ -1,0 +1,58 @@
+//! Finds the JSON-RPC response among the events of a stream (HTML standard, "Parsing an event stream").
+
+use super::message::Response;
+use crate::response::event_stream::split;
+
+/// A place in a stream that may still grow. Each event is searched once, however the stream is cut into frames.
+#[derive(Debug, Default)]
+pub(super) struct Events {
+    start: usize,
+    read: usize,
+    is_in_line: bool,
+}
+
+impl Events {
+    /// Returns the data of the next event that is a response. `stream` begins with all that earlier calls were given.
+    pub fn next_response(&mut self, stream: &[u8]) -> Option<Vec<u8>> {
+        std::iter::from_fn(|| self.next_event(stream))
+            .filter_map(message_in)
+            .find(|data| Response::of(data).is_some())
+    }
+
+    fn next_event<'a>(&mut self, stream: &'a [u8]) -> Option<&'a [u8]> {
+        loop {
+            let (read, byte) = (stream.get(..self.read)?, stream.get(self.read)?);
+            self.read += 1;
+            match byte {
+                b'\n' if read.ends_with(b"\r") => {}
+                b'\r' | b'\n' if self.is_in_line => self.is_in_line = false,
+                b'\r' | b'\n' => return read.get(std::mem::replace(&mut self.start, self.read)..),
+                _ => self.is_in_line = true,
+            }
+        }
+    }
+}
+
+/// Returns the event's data, unless clients ignore its type.
+fn message_in(event: &[u8]) -> Option<Vec<u8>> {
+    let (mut data, mut is_message) = (Vec::new(), true);
+    for line in event.split(|byte| matches!(byte, b'\r' | b'\n')) {
+        match split(line) {
+            (b"data", value) => data.extend(value.iter().chain(b"\n")),
+            (b"event", kind) => is_message = matches!(kind, b"" | b"message"),
+            _ => {}
+        }
+    }
+    data.pop();
+    is_message.then_some(data)
+}
+
+/// Writes a stream that has only this message.
+pub(super) fn stream_of(message: &[u8]) -> Vec<u8> {
+    let mut stream = b"event: message\n".to_vec();
+    for line in message.split(|byte| *byte == b'\n') {
+        stream.extend(b"data: ".iter().chain(line).chain(b"\n"));
+    }
+    stream.push(b'\n');
+    stream
+}
