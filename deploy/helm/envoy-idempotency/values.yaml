@@ -6,6 +6,7 @@ target: ""
 # Where you pushed the two images of the release, such as registry.example/team.
 registry: ""
 # The name of a Secret with the password of that registry. The module's pull can't use the nodes' credentials.
+# If the password expires, as that of Amazon ECR does, set `module.url`.
 imagePullSecret: ""
 
 # The labels of the proxies' pods: istio-sidecar, and istio-gateway without the Gateway API.
@@ -71,6 +72,12 @@ module:
   # The tag or the digest of an earlier version keeps that module while an upgrade replaces the store's pods.
   tag: ""
   digest: ""
+  # An https:// address of idempotency.wasm, and that file's SHA-256. They replace the image, for a registry whose passwords expire.
+  # An upgrade keeps this module until you change both.
+  url: ""
+  sha256: ""
+  # envoy-gateway: the name of a Secret with ca.crt, if no public authority signed the certificate of that address or of the registry.
+  caSecret: ""
 
 store:
   repository: envoy-idempotency-command

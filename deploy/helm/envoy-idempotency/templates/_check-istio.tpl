@@ -18,6 +18,9 @@
 {{- if not $found }}
   {{- fail (printf "no pod in the namespace %s has the labels %s, so nothing would be protected: correct `selector` or `gateway`, or install the chart in the proxies' namespace" $namespace (toJson $selector)) }}
 {{- end }}
+{{- if and .Values.selector (eq $namespace "istio-system") }}
+  {{- include "idempotency.checkOtherNamespaces" . }}
+{{- end }}
 
 {{- $namespaceLabels := (lookup "v1" "Namespace" "" $namespace).metadata.labels | default dict }}
 {{- if and (include "idempotency.storeHasSidecar" .) (eq (get $namespaceLabels "istio-injection") "disabled") }}
@@ -46,6 +49,21 @@
   {{- $isLocal := hasSuffix (print ".svc." $.Values.clusterDomain) $host }}
   {{- if and $isLocal (not (lookup "v1" "Service" (index $parts 1) (first $parts))) }}
     {{- fail (printf "correct `detachedDirect`: there is no Service %s" $host) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* From Istio's root namespace, a selector applies in all others, whose proxies the store doesn't admit. */}}
+{{- define "idempotency.checkOtherNamespaces" -}}
+{{- range $pod := (lookup "v1" "Pod" "" "").items }}
+  {{- $hasEnded := or $pod.metadata.deletionTimestamp (has $pod.status.phase (list "Succeeded" "Failed")) }}
+  {{- $isElsewhere := and (not $hasEnded) (ne $pod.metadata.namespace $.Release.Namespace) }}
+  {{- if and $isElsewhere (include "idempotency.matches" (list $.Values.selector $pod.metadata.labels)) }}
+    {{- range concat $pod.spec.containers ($pod.spec.initContainers | default list) }}
+      {{- if eq .name "istio-proxy" }}
+        {{- fail (printf "from istio-system, `selector` also reaches the pod %s in the namespace %s, which could not call the store: add a label that only your proxies have" $pod.metadata.name $pod.metadata.namespace) }}
+      {{- end }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -14,6 +14,7 @@
 {{- if and $values.module.tag $values.module.digest }}
   {{- fail "remove `module.tag`, or empty `module.digest`: the digest alone decides which module runs" }}
 {{- end }}
+{{- include "idempotency.checkModule" . }}
 
 {{- $needed := get (dict
   "istio-gateway" (ternary (list "gateway" "hosts") (list "selector" "serviceAccounts" "hosts") (not (empty $values.gateway)))
@@ -68,6 +69,24 @@
 {{- end }}
 {{- include "idempotency.checkFilter" . }}
 {{- include "idempotency.checkGrpc" . }}
+{{- end }}
+
+{{- define "idempotency.checkModule" -}}
+{{- $module := .Values.module }}
+{{- if $module.url }}
+  {{- if not (regexMatch "^https://[^/@ ]+/[^ ]+$" $module.url) }}
+    {{- fail "begin `module.url` with https:// and a host, without a password, and end it with the path of the file" }}
+  {{- end }}
+  {{- $_ := required "set `module.sha256` to what `sha256sum idempotency.wasm` prints" $module.sha256 }}
+  {{- if $module.tag }}
+    {{- fail "remove `module.tag`: `module.url` alone decides which module runs" }}
+  {{- end }}
+{{- else if $module.sha256 }}
+  {{- fail "set `module.url`, or remove `module.sha256`: an image has `module.digest`" }}
+{{- end }}
+{{- if and $module.caSecret (ne .Values.target "envoy-gateway") }}
+  {{- fail "remove `module.caSecret`: a WasmPlugin has no such field, and Istio trusts the authorities of the container istio-proxy" }}
+{{- end }}
 {{- end }}
 
 {{- define "idempotency.checkGrpc" -}}

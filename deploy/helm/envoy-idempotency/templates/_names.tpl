@@ -119,9 +119,8 @@ priorityClassName: {{ quote . }}
 image: {{ include "idempotency.commandImage" . | quote }}
 resources: {{ toJson .Values.store.resources }}
 securityContext:
+  # The image has a numeric user. OpenShift refuses a pod that names one.
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
   readOnlyRootFilesystem: true
   allowPrivilegeEscalation: false
   capabilities: { drop: [ ALL ] }

@@ -11,6 +11,7 @@
   {{- $secrets := list
     (list $here $redis.passwordSecret.name $redis.passwordSecret.key)
     (list $here .Values.imagePullSecret ".dockerconfigjson")
+    (list $here .Values.module.caSecret "ca.crt")
     (list $here $redis.caSecret "ca.crt")
     (list $here $redis.clientSecret "tls.key")
     (list $here $token.name $token.key) }}

@@ -1,11 +1,20 @@
 {{- if eq .Values.target "envoy-gateway" }}
 {{- if .Values.enabled }}
-{{- $image := dict "url" (include "idempotency.moduleImage" .) }}
-{{- with .Values.module.digest }}
-  {{- $_ := set $image "sha256" (trimPrefix "sha256:" .) }}
+{{- $module := .Values.module }}
+{{- $source := dict "url" $module.url "sha256" $module.sha256 }}
+{{- $code := dict "type" "HTTP" "http" $source }}
+{{- if not $module.url }}
+  {{- $source = dict "url" (include "idempotency.moduleImage" .) }}
+  {{- $code = dict "type" "Image" "image" $source }}
+  {{- with $module.digest }}
+    {{- $_ := set $source "sha256" (trimPrefix "sha256:" .) }}
+  {{- end }}
+  {{- with .Values.imagePullSecret }}
+    {{- $_ := set $source "pullSecretRef" (dict "name" .) }}
+  {{- end }}
 {{- end }}
-{{- with .Values.imagePullSecret }}
-  {{- $_ := set $image "pullSecretRef" (dict "name" .) }}
+{{- with $module.caSecret }}
+  {{- $_ := set $source "tls" (dict "caCertificateRef" (dict "name" .)) }}
 {{- end }}
 ---
 apiVersion: gateway.envoyproxy.io/v1alpha1
@@ -35,12 +44,12 @@ spec:
   - name: idempotency-body-reader
     rootID: idempotency-body-reader
     failOpen: false
-    code: { type: Image, image: {{ toJson $image }} }
+    code: {{ toJson $code }}
     config: { role: body_reader }
   - name: idempotency
     rootID: idempotency
     failOpen: false
-    code: { type: Image, image: {{ toJson $image }} }
+    code: {{ toJson $code }}
     env:
       hostKeys: {{ include "idempotency.variables" . }}
     config: {{- include "idempotency.filter" . | fromJson | toYaml | nindent 6 }}

@@ -27,12 +27,17 @@ spec:
   match:
   - mode: SERVER
   {{- end }}
+  {{- if $.Values.module.url }}
+  url: {{ quote $.Values.module.url }}
+  sha256: {{ quote $.Values.module.sha256 }}
+  {{- else }}
   url: oci://{{ include "idempotency.moduleImage" $ }}
   {{- with $.Values.module.digest }}
   sha256: {{ trimPrefix "sha256:" . | quote }}
   {{- end }}
   {{- with $.Values.imagePullSecret }}
   imagePullSecret: {{ quote . }}
+  {{- end }}
   {{- end }}
   pluginName: {{ .root }}
   type: HTTP

@@ -118,7 +118,11 @@ impl ApiServer {
 
     /// Renders the chart as an install would, with its lookups in this cluster.
     pub fn render(&self, target: &str, values: &str) -> Result<String, String> {
-        let arguments = ["--dry-run=server", "--disable-openapi-validation"];
+        self.render_in("default", target, values)
+    }
+
+    pub fn render_in(&self, namespace: &str, target: &str, values: &str) -> Result<String, String> {
+        let arguments = ["--dry-run=server", "--disable-openapi-validation", "--namespace", namespace];
         output(self.connected(helm("template", target)).args(arguments), values)
     }
 

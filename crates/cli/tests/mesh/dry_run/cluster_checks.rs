@@ -58,6 +58,18 @@ pub fn istio(server: &ApiServer) {
     }
     let notes = server.install("istio-waypoint", "{}").unwrap();
     assert!(notes.contains("The store asks for no token") && !notes.contains("not compared"), "{notes}");
+    a_selector_of_the_root_namespace_reaches_all_others(server);
+}
+
+fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
+    let labels = json!({"istio": "ingressgateway", "app": "public"});
+    let mut own = pod("public", labels, "istio-ingressgateway-service-account", Some("router"));
+    own["metadata"]["namespace"] = json!("istio-system");
+    server.apply(&[own, secret("istio-system", "redis", "password")]);
+    let render = |values| server.render_in("istio-system", "istio-gateway", values);
+    assert_refused(render("{}"), "also reaches the pod ingress in the namespace default");
+    render(r#"{"selector": {"app": "public"}}"#).unwrap();
+    server.render("istio-gateway", "{}").unwrap();
 }
 
 pub fn envoy_gateway(server: &ApiServer) {
@@ -113,6 +125,7 @@ pub fn envoy_gateway(server: &ApiServer) {
     let disabled = r#"{"enabled": false}"#;
     refuses(disabled, "in the namespace envoy-gateway-system");
     server.apply(&[secret("envoy-gateway-system", "idempotency-store", "token")]);
+    refuses(r#"{"enabled": false, "module": {"caSecret": "ca"}}"#, "Secret ca with the key ca.crt");
     let notes = server.install("envoy-gateway", disabled).unwrap();
     assert!(notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"), "{notes}");
     server.apply(&[gateway(Some("idempotency"))]);

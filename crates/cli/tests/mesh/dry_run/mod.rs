@@ -7,6 +7,7 @@ mod values;
 
 use std::io::Write;
 
+use serde_json::json;
 use testkit::files::{files, read};
 
 use api_server::ApiServer;
@@ -48,9 +49,17 @@ fn an_api_server_accepts_the_chart_and_the_chart_checks_the_cluster() {
 fn accepts_each_target(server: &ApiServer) {
     server.kubectl(&["create", "priorityclass", "high", "--value=1000"], "").unwrap();
     let direct = r#"{"gateway": "public", "selector": null, "detachedDirect": ["payments.default.svc.cluster.local"]}"#;
+    let module = json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)});
+    let mut at_address = json!({"module": module});
+    let of_istio = at_address.to_string();
+    at_address["module"]["caSecret"] = json!("ca");
     let usual = TARGETS.into_iter().flat_map(|target| [(target, "{}"), (target, OPTIONAL)]);
     let rendered: Vec<String> = usual
-        .chain([("istio-gateway", direct)])
+        .chain([
+            ("istio-gateway", direct),
+            ("istio-gateway", &of_istio),
+            ("envoy-gateway", &at_address.to_string()),
+        ])
         .map(|(target, values)| render(target, values).unwrap())
         .collect();
     let accepted = server.dry_run(&rendered.concat()).unwrap();

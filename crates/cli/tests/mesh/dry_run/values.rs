@@ -82,6 +82,49 @@ fn a_module_with_a_digest_is_pulled_without_a_tag() {
 }
 
 #[test]
+fn a_module_at_an_address_needs_no_registry_password() {
+    let (url, sum) = ("https://files.example/idempotency.wasm", "1".repeat(64));
+    let mut values =
+        json!({"imagePullSecret": "pull", "module": {"url": url, "sha256": sum, "digest": digest()}});
+    let specs = |target, kind: &str, values: &Value| -> Vec<Value> {
+        let all = resources(target, &values.to_string()).into_iter();
+        all.filter(|it| it["kind"] == kind).map(|mut it| it["spec"].take()).collect()
+    };
+    let plugins = specs("istio-gateway", "WasmPlugin", &values);
+    let sources = plugins.iter().map(|it| json!([it["url"], it["sha256"], it["imagePullSecret"]]));
+    assert_eq!(Vec::from_iter(sources), vec![json!([url, sum, null]); 2]);
+
+    values["module"]["caSecret"] = json!("ca");
+    assert_refused(render("istio-gateway", &values.to_string()), "remove `module.caSecret`");
+    let tls = json!({"caCertificateRef": {"name": "ca"}});
+    let wasm = specs("envoy-gateway", "EnvoyExtensionPolicy", &values).remove(0)["wasm"].take();
+    let code = json!({"type": "HTTP", "http": {"url": url, "sha256": sum, "tls": tls}});
+    assert_eq!([&wasm[0]["code"], &wasm[1]["code"]], [&code; 2]);
+    let pulled = specs("envoy-gateway", "EnvoyExtensionPolicy", &json!({"module": {"caSecret": "ca"}}));
+    assert_eq!(pulled[0]["wasm"][1]["code"]["image"]["tls"], tls);
+
+    for (module, advice) in [
+        (json!({"url": url}), "set `module.sha256`"),
+        (json!({"sha256": sum}), "set `module.url`"),
+        (json!({"url": url, "sha256": sum, "tag": "0.3.0"}), "remove `module.tag`"),
+        (json!({"url": "http://files.example/a.wasm", "sha256": sum}), "with https://"),
+        (json!({"url": "https://a:b@files.example/a.wasm", "sha256": sum}), "without a password"),
+    ] {
+        assert_refused(render("envoy-gateway", &json!({"module": module}).to_string()), advice);
+    }
+}
+
+/// OpenShift gives each namespace its own range of users, and refuses a pod that names another.
+#[test]
+fn no_pod_names_its_user() {
+    for target in TARGETS {
+        let rendered = render(target, "{}").unwrap();
+        assert_eq!(rendered.matches("runAsNonRoot: true").count(), 3, "{target}");
+        assert!(!rendered.contains("runAsUser") && !rendered.contains("runAsGroup"), "{target}");
+    }
+}
+
+#[test]
 fn with_ipv6_the_store_listens_where_its_sidecar_connects() {
     let rendered = resources("istio-sidecar", r#"{"store": {"bindAddress": "[::]"}}"#);
     let sidecar = rendered.iter().find(|resource| resource["kind"] == "Sidecar").unwrap();
