@@ -92,6 +92,12 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     changes
 }
 
+/// How long the records of a configuration live.
+pub fn longest_life(config: &Config) -> Duration {
+    let enforced = config.rules.iter().filter(|rule| rule.mode == Mode::Enforce);
+    enforced.map(|rule| record_life(rule).0).max().unwrap_or_default()
+}
+
 /// How long the records of a rule live, and the setting that says so.
 fn record_life(rule: &Rule) -> (Duration, &'static str) {
     let extended = rule.control.as_ref().and_then(|control| control.max_ttl).unwrap_or_default();

@@ -1,14 +1,57 @@
 //! Decides whether the running Envoy takes a changed configuration, and with which warnings.
 
+use std::time::{Duration, Instant};
+
 use idempotency::config::{Config, RedisConfig, StoreConfig};
 
 use crate::change::{self, Change, Kind, Surroundings, Version};
 use crate::envoy_parts::{buffer_limit, held_bytes, variables};
 use crate::validate::protects_grpc;
 
+/// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
+#[derive(Default)]
+pub struct Earlier(Vec<Replaced>);
+
+struct Replaced {
+    config: Config,
+    at: Instant,
+    /// How long after that its last record expires.
+    life: Duration,
+}
+
+impl Earlier {
+    /// `patience` is how long its requests may still run.
+    #[allow(clippy::disallowed_methods, reason = "records expire in real time")]
+    pub fn add(&mut self, config: Config, patience: Duration) {
+        self.0.retain(Replaced::has_records);
+        let life = change::longest_life(&config).saturating_add(patience);
+        self.0.push(Replaced { config, at: Instant::now(), life });
+    }
+
+    /// What `new` does to the records of any configuration so far, unless `current` does that already.
+    fn changes(&self, current: &Config, new: &Config) -> Vec<Change> {
+        let mut all = changes(current, new);
+        for Replaced { config, .. } in self.0.iter().rev().filter(|it| it.has_records()) {
+            let known = changes(config, current);
+            for change in changes(config, new) {
+                if known.iter().chain(&all).all(|it| it.message != change.message) {
+                    all.push(change);
+                }
+            }
+        }
+        all
+    }
+}
+
+impl Replaced {
+    fn has_records(&self) -> bool {
+        self.at.elapsed() < self.life
+    }
+}
+
 /// Why the running Envoy can't take `new` in place of `current`, if it can't. It started with `first`.
-pub fn refusal(first: &Config, current: &Config, new: &Config) -> Option<String> {
-    let loss = changes(current, new).into_iter().find(|change| is_refused(change.kind));
+pub fn refusal(first: &Config, earlier: &Earlier, current: &Config, new: &Config) -> Option<String> {
+    let loss = earlier.changes(current, new).into_iter().find(|change| is_refused(change.kind));
     let why = match loss {
         Some(change) => change.message,
         None => format!("{} needs a new Envoy", fixed_setting(first, new)?),
@@ -16,12 +59,12 @@ pub fn refusal(first: &Config, current: &Config, new: &Config) -> Option<String>
     Some(format!("{why}: undo the change, or restart the command to apply it"))
 }
 
-/// How retries of the requests that ran under `old` fare worse under `new`.
-pub fn consequences(old: &Config, new: &Config) -> Vec<String> {
+/// How retries of the requests that ran under `old` or before it fare worse under `new`.
+pub fn consequences(earlier: &Earlier, old: &Config, new: &Config) -> Vec<String> {
     let warning = |Change { kind, message, advice, .. }| {
         if kind == Kind::Fingerprint { format!("{message}: {advice}") } else { message }
     };
-    let mut warnings: Vec<String> = changes(old, new).into_iter().map(warning).collect();
+    let mut warnings: Vec<String> = earlier.changes(old, new).into_iter().map(warning).collect();
     warnings.dedup();
     warnings
 }
@@ -80,7 +123,12 @@ mod tests {
 
     /// The refusal, or else the warnings.
     fn assert_judged(old: &Config, new: &Config, expected: &str) {
-        let said = refusal(old, old, new).unwrap_or_else(|| consequences(old, new).join("\n"));
+        assert_judged_after(&Earlier::default(), old, new, expected);
+    }
+
+    fn assert_judged_after(earlier: &Earlier, old: &Config, new: &Config, expected: &str) {
+        let said =
+            refusal(old, earlier, old, new).unwrap_or_else(|| consequences(earlier, old, new).join("\n"));
         assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{expected:?}: {said:?}");
     }
 
@@ -129,6 +177,28 @@ mod tests {
     }
 
     #[test]
+    fn records_count_until_they_expire_whatever_became_of_their_rule() {
+        let (pay, other) = (rule("pay", "/pay/"), rule("other", "/other/"));
+        let apart = with(&pay, "namespace", json!("apart"));
+        let mut earlier = Earlier::default();
+        earlier.add(config(&[&pay, &other], None), Duration::ZERO);
+        let off = |rule: &Value| with(rule, "mode", json!("off"));
+        for pause in [off(&apart), with(&pay, "mode", json!("shadow")), off(&rule("x", "/x/"))] {
+            let current = config(&[&pause, &other], None);
+            for (next, expected) in [
+                (&apart, "another namespace"),
+                (&with(&pay, "fingerprint", json!({ "headers": ["x-a"] })), "get 422"),
+                (&pay, ""),
+                (&pause, ""),
+            ] {
+                assert_judged_after(&earlier, &current, &config(&[next, &other], None), expected);
+            }
+        }
+        earlier.0[0].life = Duration::ZERO;
+        assert_judged_after(&earlier, &config(&[&other], None), &config(&[&apart, &other], None), "");
+    }
+
+    #[test]
     fn a_rule_in_front_is_refused_unless_it_matches_other_requests() {
         let matcher = json!({ "hosts": ["*.a.test"], "path": { "regex": "/v[0-9]/pay" } });
         let pay = json!({ "name": "pay", "match": matcher });
@@ -165,6 +235,6 @@ mod tests {
         let pay = rule("pay", "/pay/");
         let (plain, grpc) = (config(&[&pay], None), config(&[&with(&pay, "grpc", json!("protect"))], None));
         assert_judged(&plain, &grpc, "the first rule with `grpc: protect` needs a new Envoy");
-        assert_eq!(refusal(&grpc, &plain, &grpc), None);
+        assert_eq!(refusal(&grpc, &Earlier::default(), &plain, &grpc), None);
     }
 }

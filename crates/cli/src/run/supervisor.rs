@@ -44,6 +44,7 @@ pub struct Supervisor<'a> {
     signals: Signals,
     /// The configuration with which Envoy started.
     first: Config,
+    earlier: change::Earlier,
     plugin: Plugin,
     /// How many filters Envoy was given after the first.
     version: usize,
@@ -92,6 +93,7 @@ impl<'a> Supervisor<'a> {
             console: None,
             signals,
             first,
+            earlier: change::Earlier::default(),
             plugin,
             version: 0,
             longest,
@@ -165,7 +167,7 @@ impl<'a> Supervisor<'a> {
     /// Loads a changed file, unless the running Envoy can't take it.
     fn prepare(&self, file: &File) -> Result<Plugin, Failure> {
         let plugin = Plugin::load(file, self.setup)?;
-        if let Some(why) = change::refusal(&self.first, &self.plugin.config, &plugin.config) {
+        if let Some(why) = change::refusal(&self.first, &self.earlier, &self.plugin.config, &plugin.config) {
             return Err(Failure::refused(format!("{}: {why}", file.name)));
         }
         rights::check_change(self.setup.redis.as_ref(), &self.plugin.config, &plugin.config)?;
@@ -189,10 +191,11 @@ impl<'a> Supervisor<'a> {
             console.follow(&self.plugin);
         }
         self.report.reloaded(name);
-        for consequence in change::consequences(&old.config, &self.plugin.config) {
+        for consequence in change::consequences(&self.earlier, &old.config, &self.plugin.config) {
             self.report.warning(&consequence);
         }
         self.report_warnings(&old.warnings);
+        self.earlier.add(old.config, self.longest);
         Ok(())
     }
 

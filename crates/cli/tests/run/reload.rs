@@ -83,3 +83,25 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     running.signal(libc::SIGQUIT);
     assert_eq!((running.exit_code().await, running.folder()), (Some(0), None));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let file = scratch.put("idempotency.yaml", FIRST);
+    let running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+    let write = |text: &str| std::fs::write(&file, text).unwrap();
+    let (key, payment) = new_payment("/pay");
+    let first = running.ask(&payment).await;
+
+    answer(&running, "reloaded", || write(&FIRST.replace("name: pay,", "name: pay, mode: off,"))).await;
+    for (text, reason) in [
+        (FIRST.replace("name: pay,", "name: pay, namespace: new,"), "another namespace"),
+        (format!("{FIRST}store: {{ shared_data: {{}} }}"), "would lose the records"),
+    ] {
+        let failed = answer(&running, "reload_failed", || write(&text)).await;
+        assert!(failed["error"].as_str().unwrap().contains(reason), "{failed}");
+    }
+    answer(&running, "reloaded", || write(FIRST)).await;
+    assert!(running.ask(&payment).await.replays(&first));
+    assert_eq!(origin.executions_of(&key), 1);
+}
