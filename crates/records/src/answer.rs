@@ -127,6 +127,10 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
     if matches!(status, 204 | 205 | 304) && !body.is_empty() {
         return Err(format!("{}: a response with status {status} has none", labels.body));
     }
+    // Retries would get `response-not-kept`.
+    if body.is_empty() && !response.trailers.is_empty() {
+        return Err(format!("{}: Envoy can't send them without a body", labels.trailer));
+    }
     if is_json(body) {
         response.content_type_or("application/json");
     }

@@ -148,12 +148,12 @@ impl Site<'_> {
         self.operator.change(&paid.record, &FORGET).await.expect(200, "Removed");
         self.retry(&paid, 200, 2).await;
 
-        // Unlike the form, the command takes trailers without a body.
         let bare = self.pay("usual", Reply::status(500)).await;
         let (url, config) = (self.redis.url(), Config::whole(plugin("hash")));
         let resolve = ["resolve", "--yes", "--redis", &url, "--config", &config.file(), &bare.record];
-        run(&[&resolve[..], &["--status", "201", "--trailer", "x-sum: 7"]].concat()).expect(0, "Resolved");
-        self.retry(&bare, 409, 1).await;
+        run(&[&resolve[..], &["--status", "201", "--trailer", "x-sum: 7"]].concat())
+            .expect(2, "without a body");
+        self.retry(&bare, 424, 1).await;
 
         let unpaid = self.pay("usual", Reply::status(500)).await;
         self.operator.change(&unpaid.record, &RELEASE).await.expect(200, "Released");

@@ -66,6 +66,8 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
         (&["--grpc-status", "5", "--trailer", "grpc-status: 0"], "give it with --grpc-status"),
         (&["--grpc-status", "5", "--trailer", "x-bin: {}"], "expected base64"),
         (&["--grpc-status", "5", "--trailer", "x"], "--trailer: expected 'name: value'"),
+        (&["--status", "201", "--plain-http", "--trailer", "x-sum: 7"], "--trailer: Envoy can't send them"),
+        (&["--status", "204", "--plain-http", "--data", "", "--trailer", "x-sum: 7"], "without a body"),
         (&["--grpc-status", "5", "--status", "404"], "cannot be used with"),
         (&["--grpc-status", "5", "--release"], "cannot be used with"),
         (&["--status", "404", "--plain-http", "--grpc-message", "gone"], "cannot be used with"),

@@ -104,10 +104,6 @@ impl Fields {
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Error> {
         let grpc_status = self.grpc_status(rule)?;
         let (status, body) = (self.status(grpc_status)?, self.body(grpc_status)?);
-        // Retries would get `response-not-kept`.
-        if grpc_status.is_none() && body.is_empty() && !self.trailers.trim().is_empty() {
-            return Err(Error::invalid("Trailers: Envoy can't send them without a body"));
-        }
         let lines = |text: &str| {
             text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect::<Vec<_>>()
         };
