@@ -1,5 +1,7 @@
 //! Fills in the parts of Envoy's configuration that `envoy-snippet` and `run` have in common.
 
+use std::time::Duration;
+
 use envoy_configuration::{GRPC, Parts};
 use idempotency::config::{Config, RedisConfig, Rule, StoreConfig};
 
@@ -28,6 +30,11 @@ pub fn set_upstream(parts: &mut Parts, upstream: &Address, ca: &str) {
         parts.set("upstream_authority", format!("{:?}", upstream.authority()));
         parts.choose("upstream_tls", "verified_upstream").choose("host_rewrite", "own_host");
     }
+}
+
+/// The route times out just before the filter would, and so tells it how the execution ended.
+pub fn route_timeout(execute_timeout: Duration) -> Duration {
+    execute_timeout - (execute_timeout / 10).min(Duration::from_millis(100))
 }
 
 /// Gives gRPC calls a route and an HTTP/2 cluster of their own. Call it when all else about the service is set.

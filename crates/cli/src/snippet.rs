@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use envoy_configuration::{
     EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, SNIPPET, SNIPPET_ADDITIONS,
 };
-use idempotency::config::{BodyFrom, Config, InFlight, StoreConfig};
+use idempotency::config::{BodyFrom, Config, InFlight, StoreConfig, shown};
 
 use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
@@ -16,7 +17,7 @@ use crate::output::Output;
 use crate::validate::native::RedisUrl;
 use crate::validate::{
     active,
-    execution::{through_listener, timeout_of},
+    execution::{ROUTE_SECONDS, through_listener, timeout_of},
     protects_grpc,
 };
 
@@ -176,6 +177,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             );
         }
     }
+    set_route_timeout(&mut parts, &config);
     outlast_waiting(&mut parts, &config, longest_execution);
     if args.skip_uncovered {
         skip_other_paths(&mut parts, &config);
@@ -201,13 +203,38 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// All rules share one route, which must time out before the filter gives up on any of them.
+fn set_route_timeout(parts: &mut Parts, config: &Config) {
+    let Some(shortest) = through_listener(config).filter_map(timeout_of).min() else {
+        let wait = longest_wait(config);
+        if wait.as_secs_f64() > ROUTE_SECONDS {
+            parts.set("timeout", format!("{}s", wait.as_secs_f64()));
+            parts.choose("route_timeout", "timeout_of_waiting");
+        }
+        return;
+    };
+    parts.set("timeout", format!("{}s", envoy_parts::route_timeout(shortest).as_secs_f64()));
+    parts.choose("route_timeout", "timeout_of_detached");
+    for rule in through_listener(config).filter(|rule| timeout_of(rule) > Some(shortest)) {
+        eprintln!(
+            "warning: the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
+            shown(shortest),
+            rule.name
+        );
+    }
+}
+
 /// Raises the idle timeout if it would end a duplicate that still waits.
 fn outlast_waiting(parts: &mut Parts, config: &Config, longest_execution: Option<u64>) {
-    let waiting = active(config).filter(|rule| rule.in_flight == InFlight::Wait);
-    let wait = waiting.map(|rule| rule.wait_timeout.as_secs()).max().unwrap_or(0);
+    let wait = longest_wait(config).as_secs();
     if wait >= idle_seconds(longest_execution.unwrap_or(0)) {
         parts.set("execution_idle", format!("{}s", idle_seconds(wait)));
     }
+}
+
+fn longest_wait(config: &Config) -> Duration {
+    let waiting = active(config).filter(|rule| rule.in_flight == InFlight::Wait);
+    waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default()
 }
 
 /// The idle timeout for requests that may be idle for so many seconds.

@@ -2,6 +2,12 @@
 --- # about
 # Made by `idempotency envoy-snippet --whole`: Envoy {{oldest}} or newer with the idempotency filter.
 --- # plugin_notes
+--- # timeout_of_detached
+# Just below execute_timeout, so that the filter learns how an execution ended.
+timeout: {{timeout}}
+--- # timeout_of_waiting
+# The service may take as long as a retry waits for it: wait_timeout.
+timeout: {{timeout}}
 --- # snippet
 {{snippet_filter}}
 

@@ -80,10 +80,9 @@ impl Folder {
         let mut parts = self.parts.clone();
         parts.set("execution_idle", seconds(plugin.patience())).set("timeout", seconds(plugin.timeout));
         self.write(ROUTES, parts.set("routes_name", "ingress").text("routes_file"))?;
-        // The route times out just before the filter would, and so tells it how the execution ended.
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
-        let margin = (longest / 10).min(Duration::from_millis(100));
-        parts.set("timeout", seconds(longest - margin)).choose("route_timeout", "execution_timeout");
+        let timeout = seconds(envoy_parts::route_timeout(longest));
+        parts.set("timeout", timeout).choose("route_timeout", "execution_timeout");
         self.write(EXECUTION_ROUTES, parts.set("routes_name", "execution").text("routes_file"))
     }
 

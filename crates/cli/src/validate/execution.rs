@@ -19,7 +19,7 @@ const REPORTED: [&str; 3] = [
 ];
 /// Envoy's default.
 const STREAM_IDLE_SECONDS: f64 = 300.0;
-const ROUTE_SECONDS: f64 = 15.0;
+pub const ROUTE_SECONDS: f64 = 15.0;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {

@@ -46,3 +46,30 @@ fn a_file_is_only_replaced_on_request() {
     run(&["init", &file, "--force"]).expect(0, "wrote");
     assert!(read(&file).contains("execution: detached") && read(&file).contains("on_abandoned: takeover"));
 }
+
+#[test]
+fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
+    let scratch = Scratch::new();
+    let snippet =
+        |yaml: &str| run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "");
+    for (options, timeout) in [
+        (&[][..], "29.9s"),
+        (&["--timeout=5s"], "4.9s"),
+        (&["--timeout=2m", "--grpc"], "119.9s"),
+        (&["--recipe=checkout", "--timeout=500ms"], "0.45s"),
+        (&["--inline", "--timeout=2m"], "120s"),
+        (&["--inline", "--timeout=5s"], "15s"),
+    ] {
+        let whole = snippet(&run(&[&["init", "-"], options].concat()).expect(0, "").out).out;
+        let timeouts: Vec<_> =
+            whole.lines().filter_map(|line| line.trim().strip_prefix("timeout: ")).collect();
+        assert!(!timeouts.is_empty() && timeouts.iter().all(|it| *it == timeout), "{timeouts:?}");
+        run(&["validate", "--strict", "--allow=on_failure", &scratch.put("envoy.yaml", &whole)])
+            .expect(0, "ok, rule");
+    }
+    let usual = scratch.put("usual.yaml", &run(&["init", "-"]).out);
+    run(&["envoy-snippet", &usual]).expect(0, " timeout: 29.9s");
+    let slow = "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
+    snippet(&run(&["init", "-"]).out.replace("rules:\n", slow))
+        .expect(0, "give rule slow a route of its own");
+}
