@@ -15,8 +15,8 @@ const ENVOYS_BUFFER: u64 = 1024 * 1024;
 const GATEWAYS_BUFFER: u64 = 32 * 1024;
 /// Envoy Gateway's default for the window of an HTTP/2 stream.
 const GATEWAYS_WINDOW: u64 = 64 * 1024;
-const BUFFER: &str = "per_connection_buffer_limit_bytes";
-const WINDOW: &str = "initial_stream_window_size";
+pub const BUFFER: &str = "per_connection_buffer_limit_bytes";
+pub const WINDOW: &str = "initial_stream_window_size";
 
 /// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
 /// stream's window over HTTP/2.

@@ -41,6 +41,7 @@ pub const CODES: &[&str] = &[
     "filter-order",
     "grpc-http2",
     "grpc-lua",
+    "grpc-refused",
     "grpc-transcoder",
     "grpc-web",
     "hedging",
@@ -94,6 +95,7 @@ pub const CODES: &[&str] = &[
     "store-service-token",
     "stream-idle-timeout",
     "trust-route-retries",
+    "unknown-kind",
     "unread-file",
     "upgrade-filters",
 ];

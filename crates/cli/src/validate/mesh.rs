@@ -162,7 +162,8 @@ fn check_patches(names: &BTreeSet<String>, patch: &Placed, report: &mut Report) 
                 "the name has the namespace and the name of the EnvoyExtensionPolicy",
             );
         }
-        let listener = entry.get("name");
+        // The patches of a GatewayClass name listeners of any of its Gateways.
+        let listener = entry.get("name").filter(|_| patch.targets().all(|(kind, _)| kind != "GatewayClass"));
         if let Some((node, name)) = listener.and_then(|node| Some((node, node.text()?)))
             && let [in_namespace, of_gateway, _] = name.split('/').collect::<Vec<_>>().as_slice()
             && (*of_gateway != gateway || (!namespace.is_empty() && *in_namespace != namespace))

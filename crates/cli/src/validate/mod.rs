@@ -94,7 +94,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let has_filter = !args.separately && set.filters().next().is_some();
     let mut reports: Vec<Report> = set.groups.iter().map(|group| check(&set, group)).collect();
     for (group, report) in set.groups.iter().zip(&mut reports) {
-        presence::check_filter(group, has_filter && !set.needs_own_filter(group), report);
+        presence::check_filter(group, has_filter && !set.needs_own_filter(group), args.separately, report);
+        presence::check_kinds(&group.manifest, report);
         module_path::check(&set, group, args.require_module, report);
     }
     if !args.separately {

@@ -1,6 +1,6 @@
 //! Sorts the findings of a set by the files in which they must be mended.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::allow::Allowance;
 use super::report::{Finding, Found, Report, Resource, Severity};
@@ -105,7 +105,7 @@ impl Outcome {
         resources.sort_by_key(|resource| resource.node.line);
         let referred = group.referred.iter().filter_map(|referred| File::read(&referred.path).ok());
         let of_referred: Vec<u8> = referred.flat_map(|file| [file.bytes, vec![b'\n']].concat()).collect();
-        let mut comments = std::collections::HashMap::new();
+        let mut comments = HashMap::new();
         for mut finding in findings {
             let line = finding.line.unwrap_or_default();
             let holder = group.holder(&finding.path, line);
@@ -142,7 +142,31 @@ impl Outcome {
                 covering.filter(|covers| *covers).count() == 0 && known.insert(finding.identity())
             });
             findings.sort_by_key(|finding| finding.severity);
+            *findings = one_for_each_line(std::mem::take(findings));
         }
         self.allow_mistakes = allowances.iter().filter_map(Allowance::mistake).collect();
     }
+}
+
+/// Many routes can take one setting, from their virtual host or by a YAML alias. The first of their findings stands for all.
+/// This comes after `--allow`, whose places may name single routes.
+fn one_for_each_line(findings: Vec<Finding>) -> Vec<Finding> {
+    let (mut kept, mut places) = (Vec::<(Finding, usize)>::new(), HashMap::new());
+    for finding in findings {
+        // A doubt about the route follows the semicolon.
+        let fault = finding.message.split("; ").next().unwrap_or_default().to_owned();
+        let place =
+            *places.entry((finding.code, finding.line, fault, finding.advice.clone())).or_insert(kept.len());
+        match kept.get_mut(place).filter(|_| finding.line.is_some() && finding.code != "config") {
+            Some((_, others)) => *others += 1,
+            None => kept.push((finding, 0)),
+        }
+    }
+    let counted = |(finding, others): (Finding, usize)| match others {
+        0 => finding,
+        _ => {
+            Finding { message: format!("{} (and {others} more with this line)", finding.message), ..finding }
+        }
+    };
+    kept.into_iter().map(counted).collect()
 }

@@ -146,13 +146,22 @@ impl<'c> RuleSet<'c> {
 
     /// Whether a route with this match takes requests of any rule.
     pub fn overlap(&self, route: &RouteMatch) -> Overlap {
+        self.overlap_with(route, |_| true).0
+    }
+
+    /// The same for the rules that pass the test, and one of them.
+    pub fn overlap_with(
+        &self,
+        route: &RouteMatch,
+        test: impl Fn(&Rule) -> bool,
+    ) -> (Overlap, Option<&'c Rule>) {
         let requests = Requests {
             paths: PathSet::of_route(route.path, route.ignores_case),
             methods: Some(route.methods.clone()).filter(|methods| !methods.is_empty()),
             unread: if let RoutePath::Unknown(kind) = route.path { Some(kind) } else { None },
             authorities: Vec::new(),
         };
-        self.find(&requests, &Hosts::new(route.hosts.iter().copied()), &(), |_| true).0
+        self.find(&requests, &Hosts::new(route.hosts.iter().copied()), &(), test)
     }
 
     /// The closest overlap with a rule that passes the test, and that rule.

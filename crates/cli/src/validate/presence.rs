@@ -5,14 +5,21 @@ use std::collections::HashMap;
 use super::Report;
 use crate::manifest::{Filter, Group, Host, Manifest, Set, namespace};
 
+/// The kinds whose absence no other check would notice.
+const KINDS: &str = "WasmPlugin TrafficExtension EnvoyFilter VirtualService EnvoyExtensionPolicy EnvoyPatchPolicy EnvoyProxy \
+    BackendTrafficPolicy ClientTrafficPolicy SecurityPolicy Gateway GatewayClass HTTPRoute GRPCRoute";
+
 /// `is_elsewhere` says that the filter of another group is enough.
-pub fn check_filter(group: &Group, is_elsewhere: bool, report: &mut Report) {
+pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report: &mut Report) {
     const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
                           root_id or module; give a file of routes together with the file that loads the filter";
     let manifest = &group.manifest;
     let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
-    // The filter of a reader can be in another file, unless this one shows all that a request passes.
-    let is_beside_filter = |reader: &Filter| reader.host == Host::EnvoyGateway || manifest.is_closed;
+    // The filter of a reader can be in another file, unless this one shows all that a request passes, or the set has no filter.
+    let is_beside_filter = |reader: &Filter| {
+        let is_in_whole_set = reader.host != Host::None && !is_elsewhere && !is_separate;
+        reader.host == Host::EnvoyGateway || manifest.is_closed || is_in_whole_set
+    };
     if !manifest.filters.is_empty() || is_link_plugin || !manifest.readers.iter().all(is_beside_filter) {
         return;
     }
@@ -24,6 +31,31 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, report: &mut Report) {
             report.unchecked("files that no filter applies to");
         } else {
             report.error("no-filter", (path, 0), "there is no idempotency filter in this file", ADVICE);
+        }
+    }
+}
+
+/// Finds a kind that is mistyped, so that its resource is in no check.
+pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
+    for resource in &manifest.resources {
+        let kind = resource.kind();
+        let is_meant = |known: &&str| {
+            strsim::damerau_levenshtein(&kind.to_ascii_lowercase(), &known.to_ascii_lowercase()) <= 1
+        };
+        // The Gateway API puts an X in front of its experimental kinds.
+        let meant = KINDS.split(' ').find(is_meant).filter(|known| *known != kind.trim_start_matches('X'));
+        let is_of_mesh = resource.node.text_of("apiVersion").is_none_or(|api| {
+            ["istio.io/", "envoyproxy.io/", "gateway.networking."].iter().any(|group| api.contains(group))
+        });
+        let is_malformed = !kind.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if is_of_mesh && (meant.is_some() || is_malformed) {
+            report.error(
+                "unknown-kind",
+                (&resource.path, resource.node.line_at(&["kind"])),
+                format!("there is no kind {kind}: Kubernetes refuses the resource, and it is not checked"),
+                meant
+                    .map_or_else(|| "write it in ASCII letters".to_owned(), |it| format!("write kind: {it}")),
+            );
         }
     }
 }

@@ -175,6 +175,33 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
 }
 
 #[test]
+fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
+    let (protecting, mut cases) = (bootstrap(&["--inline"], &[]), Cases::default());
+    let with = |place, package, kind, setting| {
+        edit(
+            &with_chain(&protecting, |filters| filters.insert(place, entry(package, kind))),
+            r#"\"protect\""#,
+            setting,
+        )
+    };
+    let (reject, only_rest) = (r#"\"reject\""#, r#"\"path\": { \"prefix\": \"/v1/\" }, \"methods\""#);
+    cases.add(with(0, "grpc_web", "GrpcWeb", reject), &["warning/grpc-web rule default refuses"]);
+    cases.add(with(2, "grpc_web", "GrpcWeb", reject), &["warning/grpc-web rule default refuses"]);
+    cases.add(edit(&with(0, "grpc_web", "GrpcWeb", reject), r#"\"methods\""#, only_rest), &[]);
+    cases.add(
+        edit(&with(0, "grpc_web", "GrpcWeb", reject), r#"\"methods\""#, &only_rest.replace("v1", "Payments")),
+        &["warning/grpc-web rule default refuses"],
+    );
+    cases.add(with(0, "connect_grpc_bridge", "FilterConfig", reject), &["warning/grpc-refused"]);
+    cases.add(
+        with(0, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
+        &["warning/grpc-transcoder refuses"],
+    );
+    cases.add(with(2, "grpc_json_transcoder", "GrpcJsonTranscoder", reject), &[]);
+    cases.check();
+}
+
+#[test]
 fn the_resources_of_a_mesh_show_where_lua_is() {
     let filter = edit(FILTER, "name: p,", "name: p, grpc: protect,");
     let mut cases = Cases::default();

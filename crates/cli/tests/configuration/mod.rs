@@ -1,5 +1,6 @@
 //! The `idempotency` command's side of the configuration: schema, reference, `validate`, `explain`, `envoy-snippet`.
 
+mod absent;
 mod against;
 mod cases;
 mod direct;

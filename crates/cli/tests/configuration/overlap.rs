@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::deep_merge;
 use testkit::merge::value_of;
 
-use super::cases::Cases;
+use super::cases::{Cases, edit};
 use super::read;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
@@ -177,6 +177,27 @@ fn one_mistake_is_found_among_many_rules_and_routes() {
     cases.add(
         file(&rules, &[host("*", &routes)]),
         &["error/route-retries", "warning/rule-unreachable r7 comes first"],
+    );
+    cases.check();
+}
+
+#[test]
+fn a_setting_that_many_routes_take_has_one_finding() {
+    let routes =
+        (0..27).map(|at| format!("\n              - {}", plain(prefix(&format!("/payments/{at}/")))));
+    let with_routes = |file: &str, setting: &str| {
+        let routes = format!("{setting}\n              routes:{}", routes.clone().collect::<String>());
+        edit(&read(file), "routes:\n              - match", &format!("{routes}\n              - match"))
+    };
+    let mut cases = Cases::default();
+    for file in ["envoy/embedded.yaml", "envoy/detached.yaml"] {
+        cases.add(with_routes(file, "retry_policy: { retry_on: 5xx }"), &["error/route-retries and 26 more"]);
+        cases.add(with_routes(file, "request_mirror_policies: [{}]"), &["warning/mirroring request_mirror"]);
+    }
+    let timed = "retry_policy:\n                retry_on: 5xx\n                per_try_timeout: 1s";
+    cases.add(
+        with_routes("envoy/embedded.yaml", timed),
+        &[YES[0], "warning/route-retries per_try_timeout: 1s"],
     );
     cases.check();
 }

@@ -106,7 +106,6 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
             "request_direction_config: { common_config: { enabled: { default_value: false } } }",
             &[],
         ),
-        ("grpc_json_transcoder.v3.GrpcJsonTranscoder", "", changes),
         ("compressor.v3.Compressor", "request_direction_config: {}", changes),
         ("compressor.v3.Compressor", "", &[]),
         ("buffer.v3.Buffer", "", holds),
@@ -127,6 +126,10 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         cases.add(envoy(&[&reader, &other]), findings);
         cases.add(envoy(&[&other, &reader]), &[]);
     }
+    let (transcoder, refuses) =
+        (entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", ""), "warning/grpc-transcoder refuses");
+    cases.add(envoy(&[&reader, &transcoder]), &[changes[0], refuses]);
+    cases.add(envoy(&[&transcoder, &reader]), &[refuses]);
     cases.add(envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]), holds);
     cases.add(envoy(&[&reader, "{ name: envoy.filters.http.buffer, disabled: true }"]), &[]);
     cases.check();

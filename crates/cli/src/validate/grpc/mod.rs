@@ -4,6 +4,7 @@ mod chain;
 mod http2;
 mod lua;
 mod mesh;
+pub mod refused;
 
 use idempotency::config::Config;
 
@@ -12,6 +13,9 @@ use super::{Report, protects_grpc};
 use crate::manifest::{Chain, Filter, Host, Manifest};
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    for (index, place) in manifest.places(filter) {
+        manifest.chains.get(index).into_iter().for_each(|chain| refused::check(chain, place, config, report));
+    }
     if filter.host == Host::None || !protects_grpc(config) {
         return;
     }

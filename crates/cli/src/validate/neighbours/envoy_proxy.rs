@@ -34,6 +34,60 @@ pub struct Settings<'m> {
     pub doubt: Option<&'static str>,
 }
 
+/// The `EnvoyProxy` with `mergeGateways` of a Gateway's class, which then is the only one that applies.
+#[derive(Clone, Copy)]
+pub struct Merging<'m> {
+    pub proxy: &'m Placed,
+    pub doubt: Option<&'static str>,
+}
+
+impl<'m> Merging<'m> {
+    /// For any of the filter's Gateways.
+    pub fn of_all(index: &Index<'m>, attachment: &Attachment<'m>) -> Option<Self> {
+        let mut gateways = attachment.gateways.iter().filter_map(|id| index.find(*id)).peekable();
+        if gateways.peek().is_none() {
+            return Self::guess(index);
+        }
+        gateways.find_map(|gateway| Self::of(index, gateway))
+    }
+
+    fn of(index: &Index<'m>, gateway: &'m Placed) -> Option<Self> {
+        match of_class(index, gateway) {
+            Some(proxy) => proxy.filter(merges).map(|proxy| Self { proxy, doubt: None }),
+            None => Self::guess(index),
+        }
+    }
+
+    fn guess(index: &Index<'m>) -> Option<Self> {
+        let doubt = Some("these files don't show whether the Gateway's class names that EnvoyProxy");
+        index.of_kind("EnvoyProxy").find(merges).map(|proxy| Self { proxy, doubt })
+    }
+}
+
+fn merges(proxy: &&Placed) -> bool {
+    proxy.node.at(&["spec", "mergeGateways"]).is_some_and(Node::is_true)
+}
+
+fn own_reference(gateway: &Placed) -> Option<&Node> {
+    gateway.node.at(&["spec", "infrastructure", "parametersRef"])
+}
+
+fn named<'m>(index: &Index<'m>, reference: &'m Node, namespace: &'m str) -> Option<&'m Placed> {
+    let kind = reference.text_of("kind").unwrap_or("EnvoyProxy");
+    let id = (kind, reference.text_of("name")?, reference.text_of("namespace").unwrap_or(namespace));
+    index.find(id).filter(|_| kind == "EnvoyProxy")
+}
+
+/// The `EnvoyProxy` of a Gateway's class, if it has one. The outer `None` says that the set doesn't show it.
+#[allow(clippy::option_option)]
+fn of_class<'m>(index: &Index<'m>, gateway: &'m Placed) -> Option<Option<&'m Placed>> {
+    let class = index.find(("GatewayClass", class_of(gateway)?, ""))?;
+    match class.node.at(&["spec", "parametersRef"]) {
+        Some(reference) => named(index, reference, "").map(Some),
+        None => Some(None),
+    }
+}
+
 impl<'m> Settings<'m> {
     /// One for each Gateway. If the set doesn't show the way to an `EnvoyProxy`, its only one is taken to be meant.
     pub fn of(index: &Index<'m>, attachment: &Attachment<'m>) -> Vec<Self> {
@@ -49,27 +103,18 @@ impl<'m> Settings<'m> {
     }
 
     fn of_gateway(index: &Index<'m>, gateway: &'m Placed) -> Option<Self> {
-        let named = |reference: &'m Node, namespace| {
-            index.find((
-                "EnvoyProxy",
-                reference.text_of("name")?,
-                reference.text_of("namespace").unwrap_or(namespace),
-            ))
-        };
-        let class = class_of(gateway).and_then(|name| index.find(("GatewayClass", name, "")));
-        let of_class = class.map(|class| class.node.at(&["spec", "parametersRef"]));
-        let proxies = match gateway.node.at(&["spec", "infrastructure", "parametersRef"]) {
+        let (of_class, merging) = (of_class(index, gateway), Merging::of(index, gateway));
+        if let Some(Merging { proxy, doubt: None }) = merging {
+            return Some(Self { proxies: vec![proxy], doubt: None });
+        }
+        let proxies = match own_reference(gateway) {
             Some(reference) => {
-                let own = named(reference, gateway.identity().1)?;
+                let own = named(index, reference, gateway.identity().1)?;
                 let merges =
                     own.node.at(&["spec", "mergeType"]).is_some_and(|it| it.text() != Some("Replace"));
-                let of_class = of_class.flatten().filter(|_| merges).and_then(|it| named(it, ""));
-                [own].into_iter().chain(of_class).collect()
+                [own].into_iter().chain(of_class.flatten().filter(|_| merges)).collect()
             }
-            None => match of_class? {
-                Some(reference) => vec![named(reference, "")?],
-                None => Vec::new(),
-            },
+            None => Vec::from_iter(of_class?),
         };
         Some(Self { proxies, doubt: None })
     }
@@ -102,11 +147,47 @@ pub fn check<'m>(
         let using = policies.iter().filter(|it| has(it.policy, setting));
         (kind, using.map(|it| it.doubt).min())
     });
+    check_merging(index, attachment, report);
     for settings in all {
+        if settings.doubt.is_some() {
+            report.unchecked("which EnvoyProxy the filter's Gateway takes");
+        }
         check_order(settings, &gates, own.0, report);
         check_variables(settings, own, report);
         check_cluster(index, settings, own, report);
     }
+}
+
+fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
+    let gateways: Vec<_> = attachment.gateways.iter().filter_map(|id| index.find(*id)).collect();
+    if gateways.is_empty()
+        && let Some(merging) = Merging::guess(index)
+        && let Some(other) = index.of_kind("EnvoyProxy").find(|it| !merges(it))
+    {
+        report_ignored(merging, (&other.path, other.node.line), report);
+    }
+    for gateway in gateways {
+        let Some(reference) = own_reference(gateway) else { continue };
+        if of_class(index, gateway).is_none() {
+            report.unchecked("whether the Gateway's class merges its Gateways");
+        }
+        let own = named(index, reference, gateway.identity().1);
+        let is_other = |it: &Merging<'m>| own.is_none_or(|own| !std::ptr::eq(own, it.proxy));
+        if let Some(merging) = Merging::of(index, gateway).filter(is_other) {
+            report_ignored(merging, (&gateway.path, reference.line), report);
+        }
+    }
+}
+
+fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: (&str, usize), report: &mut Report) {
+    judge(
+        report,
+        doubt,
+        "policy-conflict",
+        place,
+        format!("{} has mergeGateways, so Envoy Gateway ignores the Gateway's own EnvoyProxy", title(proxy)),
+        "move its settings into the EnvoyProxy of the class, and name no other in the Gateway",
+    );
 }
 
 /// `gates` has each type of filter, and if a policy may use it on the filter's routes, the doubt about that.
@@ -204,7 +285,11 @@ fn check_cluster(
             "redis-cluster",
             (&filter.path, filter.plugin.line_at("store.redis.cluster")),
             format!("the cluster {} is in {}, which the filter's Gateway doesn't use: the store is never available", redis.cluster, title(proxy)),
-            "name it in infrastructure.parametersRef of the Gateway",
+            if settings.proxies.iter().any(merges) {
+                "move the cluster into the EnvoyProxy that has mergeGateways"
+            } else {
+                "name it in infrastructure.parametersRef of the Gateway"
+            },
         );
     }
 }

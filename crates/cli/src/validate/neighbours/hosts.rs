@@ -3,6 +3,7 @@
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
 
 use crate::manifest::Filter;
+use crate::validate::overlap::{Overlap, RouteMatch, RuleSet};
 use crate::validate::{Report, active};
 
 pub const CODE: &str = "rule-hosts";
@@ -38,11 +39,19 @@ pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, repor
     }
 }
 
-/// Whether some rule has every host that a route's wildcard stands for.
-pub fn covers_wildcard(config: &Config, wildcard: &str) -> bool {
+/// Whether a route takes requests of a rule, and also the same with a host of its wildcard that no rule has.
+pub fn is_wider(config: &Config, rules: &RuleSet<'_>, route: &RouteMatch<'_>, wildcard: &str) -> bool {
     let covers =
         |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
-    active(config).any(|rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers))
+    let is_wide = |rule: &Rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers);
+    let wide: Vec<&Rule> = active(config).filter(|rule| is_wide(rule)).collect();
+    let can_be_left = |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| has_paths_of(other, rule));
+    rules.overlap_with(route, can_be_left).0 == Overlap::Yes
+}
+
+/// Whether a rule is only for some hosts.
+pub fn are_named(config: &Config) -> bool {
+    !active(config).all(has_all_hosts)
 }
 
 fn has_all_hosts(rule: &Rule) -> bool {

@@ -1,6 +1,7 @@
 //! Compares the resource that loads a filter with the other resources of the set, and with what its control plane does.
 //!
-//! `docs/dev/control-planes.md` has that behaviour and its sources. A check is silent if the set lacks the neighbour that it needs.
+//! `docs/dev/control-planes.md` has that behaviour and its sources. A check is silent if the set lacks the neighbour that it needs,
+//! and `unread` names the fields that no check reads.
 
 mod attachment;
 mod drain;
@@ -8,12 +9,15 @@ mod envoy_proxy;
 mod hosts;
 mod index;
 mod jwt;
+mod listeners;
+mod patches;
 mod policies;
 mod proxies;
 mod reach;
 mod replicas;
 mod routes;
 mod selection;
+mod unread;
 mod verdict;
 mod waypoint;
 mod workload;
@@ -57,6 +61,7 @@ fn is_of_istio(instance: &Filter, resource: &Placed) -> bool {
 fn check_istio<'m>(index: &Index<'m>, resource: &'m Placed, own: (&Filter, &Config), report: &mut Report) {
     let proxies = Proxies::of(index, resource);
     selection::check(index, &proxies, report);
+    unread::note_istio(index, &proxies, report);
     waypoint::check(index, &proxies, own, report);
     hosts::check(own, proxies.accepts_any_host(), report);
     jwt::check_istio(index, &proxies, own, report);
@@ -74,6 +79,8 @@ fn check_envoy_gateway<'m>(
     let attachment = Attachment::of(index, policy);
     let settings = Settings::of(index, &attachment);
     policies::check(index, &attachment, own, report);
+    patches::check(index, &attachment, report);
+    unread::note_envoy_gateway(index, policy, report);
     hosts::check(own, false, report);
     jwt::check_envoy_gateway(index, &attachment, own, report);
     envoy_proxy::check(index, &attachment, &settings, own, report);

@@ -2,12 +2,13 @@
 
 use idempotency::config::Config;
 
-use super::attachment::{Attachment, Level, Neighbour};
+use super::attachment::{Attachment, Level, Neighbour, Target};
 use super::index::Index;
+use super::patches;
 use super::routes::overlap_of_target;
 use super::selection::check_target;
 use super::verdict::{at, judge, title};
-use crate::manifest::{Filter, Node, Placed, operations};
+use crate::manifest::{Filter, Node, Placed};
 use crate::validate::Report;
 use crate::validate::overlap::{Overlap, RuleSet};
 
@@ -59,12 +60,10 @@ pub fn check<'m>(
 fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let own = attachment.policy;
     own.targets().for_each(|target| check_target(index, own, target, report));
-    let is_for_filter = |operation: &Node| {
-        operation
-            .text_of("jsonPath")
-            .is_some_and(|path| path.contains(&format!("/{}/wasm/", own.identity().0)))
-    };
-    for patch in index.of_kind("EnvoyPatchPolicy").filter(|patch| operations(patch).any(is_for_filter)) {
+    for target in attachment.targets.iter().filter(|it| it.doubt.is_none()) {
+        check_section(index, own, *target, report);
+    }
+    for patch in patches::of_filter(index, attachment) {
         patch.targets().for_each(|target| check_target(index, patch, target, report));
     }
     let mut kinds = own.node.list_at(&["spec", "targetSelectors"]).iter().filter_map(|it| it.text_of("kind"));
@@ -76,6 +75,20 @@ fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
             at(own, &["spec", "targetSelectors"]),
             format!("targetSelectors match no {kind} of these files: unless one is elsewhere, requests run unprotected"),
             "correct the labels, or the policy's namespace",
+        );
+    }
+}
+
+fn check_section<'m>(index: &Index<'m>, own: &Placed, target: Target<'m>, report: &mut Report) {
+    let Some((resource, section)) = index.find(target.id).zip(target.section) else { return };
+    let parts =
+        resource.node.list_at(&["spec", if target.id.0 == "Gateway" { "listeners" } else { "rules" }]);
+    if !parts.is_empty() && parts.iter().all(|part| part.text_of("name") != Some(section)) {
+        report.error(
+            "not-inserted",
+            at(own, &["spec", "targetRefs"]),
+            format!("{} has no section {section}: there, requests run unprotected", title(resource)),
+            "correct sectionName, or remove it",
         );
     }
 }

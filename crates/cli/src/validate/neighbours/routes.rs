@@ -1,16 +1,18 @@
 //! Finds the routes of a mesh that take covered requests behind the filter, and has their retries and mirrors checked.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use idempotency::config::{Config, PathMatcher};
 
 use super::attachment::Target;
 use super::drain::duration;
-use super::hosts;
 use super::index::{ById, Index, id_of};
 use super::reach::{Reach, texts};
 use super::verdict::{at, judge, title};
+use super::{hosts, listeners};
 use crate::manifest::{Node, Placed};
+use crate::validate::grpc::refused;
 use crate::validate::mesh_routes::{self, Fault};
 use crate::validate::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::validate::{Report, active};
@@ -29,19 +31,38 @@ struct Walk<'a, 'm> {
     ends_segment: bool,
     /// `None` until a route takes covered requests.
     longest: Option<Duration>,
+    /// Whether a rule is only for some hosts.
+    has_hosts: bool,
+    /// The hosts of a route that takes covered requests are known.
+    has_seen_hosts: bool,
 }
 
 /// Returns the longest timeout of those routes.
 pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, report: &mut Report) -> Duration {
-    if ["VirtualService", "HTTPRoute", "BackendTrafficPolicy"]
+    const HOSTS: &str = "whether the routes have more hosts than the rules";
+    let has_hosts = hosts::are_named(config) && !matches!(reach, Reach::Unknown) && reach.routes_by_host();
+    if ["VirtualService", "HTTPRoute", "GRPCRoute", "BackendTrafficPolicy"]
         .iter()
         .all(|it| index.of_kind(it).next().is_none())
     {
+        if has_hosts {
+            report.unchecked(HOSTS);
+        }
         return Duration::ZERO;
     }
     let (rules, beginning) = (RuleSet::new(config), beginning(config));
     let ends_segment = ends_segment(config, beginning.len());
-    let mut walk = Walk { index, reach, config, rules, beginning, ends_segment, longest: None };
+    let mut walk = Walk {
+        index,
+        reach,
+        config,
+        rules,
+        beginning,
+        ends_segment,
+        longest: None,
+        has_hosts,
+        has_seen_hosts: false,
+    };
     let roots: ById<'m, &Placed> = index.of_kind("VirtualService").flat_map(delegates).collect();
     for service in index.of_kind("VirtualService") {
         let roots: Vec<&Placed> = roots.get(id_of(service)).copied().collect();
@@ -50,7 +71,12 @@ pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, repo
         }
     }
     index.of_kind("HTTPRoute").for_each(|route| walk.http_route(route, report));
+    let refusing = LazyCell::new(|| refused::rules(config));
+    index.of_kind("GRPCRoute").for_each(|route| walk.grpc_route(route, &refusing, report));
     walk.traffic_policies(report);
+    if has_hosts && !walk.has_seen_hosts {
+        report.unchecked(HOSTS);
+    }
     if walk.longest.is_none() {
         report.unchecked("the retries of the filter's own routes");
     }
@@ -96,8 +122,33 @@ impl<'m> Walk<'_, 'm> {
             let is_shadowed = matches.iter().all(|it| prefix(it).is_some_and(|own| Some(own.len()) < cover));
             let path = format!("{}spec.rules[{number}]", route.path);
             report_faults(mesh_routes::of_http_rule(rule, &path), &overlap, is_shadowed, report);
-            if !is_shadowed {
+            let redirects =
+                rule.list("filters").iter().any(|it| it.text_of("type") == Some("RequestRedirect"));
+            if !is_shadowed && !redirects {
                 self.note((route, "hostnames"), matches, rule.at(&["timeouts", "request"]), report);
+            }
+        }
+    }
+
+    fn grpc_route(&mut self, route: &'m Placed, refusing: &RuleSet<'_>, report: &mut Report) {
+        let hosts = self.hosts(route, "hostnames");
+        for rule in route.node.list_at(&["spec", "rules"]) {
+            if self.reach.of_http_rule(self.index, route, rule) != Overlap::Yes {
+                continue;
+            }
+            let conditions = rule.list("matches");
+            let paths: Vec<_> =
+                conditions.iter().map(path_of_call).chain(conditions.is_empty().then_some(None)).collect();
+            let matches = paths.iter().map(|path| RouteMatch {
+                path: path.as_deref().map_or(RoutePath::Regex(refused::ANY_METHOD), RoutePath::Prefix),
+                hosts: hosts.clone(),
+                ..RouteMatch::default()
+            });
+            let matches: Vec<_> = matches.collect();
+            self.check_hosts((route, "hostnames"), &matches, report);
+            if let Some(refusing) = matches.iter().find_map(|it| refused::rule_of(refusing, it)) {
+                let message = format!("rule {} refuses the gRPC calls of {}", refusing.name, title(route));
+                report.warn("grpc-refused", (&route.path, rule.line), message, refused::ADVICE);
             }
         }
     }
@@ -124,7 +175,11 @@ impl<'m> Walk<'_, 'm> {
     }
 
     fn hosts(&self, resource: &'m Placed, list: &str) -> Vec<&'m str> {
-        if self.reach.routes_by_host() { texts(resource, list) } else { Vec::new() }
+        match list {
+            _ if !self.reach.routes_by_host() => Vec::new(),
+            "hostnames" => listeners::hosts_of(self.index, resource),
+            _ => texts(resource, list),
+        }
     }
 
     /// The length of the longest prefix, without further conditions, that has the paths of all rules.
@@ -143,31 +198,55 @@ impl<'m> Walk<'_, 'm> {
         path == "/" || rest.is_some_and(|it| it.starts_with('/') || (it.is_empty() && self.ends_segment))
     }
 
-    /// Notes the timeout of a route that takes covered requests, and looks for a host by which a client can leave the rules.
+    /// Notes the timeout and the hosts of a route that takes covered requests.
     fn note(
         &mut self,
-        (resource, list): (&Placed, &str),
+        place: (&Placed, &str),
         matches: &[RouteMatch<'_>],
         timeout: Option<&Node>,
         report: &mut Report,
     ) {
         self.longest = self.longest.max(Some(timeout.and_then(duration).unwrap_or_default()));
-        let covered = matches.iter().find(|it| self.rules.overlap(it) == Overlap::Yes);
-        let Some(covered) = covered.filter(|_| !matches!(self.reach, Reach::Unknown)) else { return };
-        let is_left_out = |host: &&&str| {
-            let alone = RouteMatch { hosts: vec![**host], methods: covered.methods.clone(), ..*covered };
-            self.rules.overlap(&alone) == Overlap::No
-                || (host.starts_with('*') && !hosts::covers_wildcard(self.config, host))
-        };
-        if let Some(host) = covered.hosts.iter().find(is_left_out) {
-            report.warn(
+        self.check_hosts(place, matches, report);
+    }
+
+    /// Looks for a host by which a client can leave the rules.
+    fn check_hosts(
+        &mut self,
+        (resource, list): (&Placed, &str),
+        matches: &[RouteMatch<'_>],
+        report: &mut Report,
+    ) {
+        for covered in matches.iter().filter(|it| self.has_hosts && self.rules.overlap(it) == Overlap::Yes) {
+            self.has_seen_hosts |= !covered.hosts.is_empty();
+            let is_left_out = |host: &&&str| {
+                let alone = RouteMatch { hosts: vec![**host], methods: covered.methods.clone(), ..*covered };
+                self.rules.overlap(&alone) == Overlap::No
+                    || (host.starts_with('*') && hosts::is_wider(self.config, &self.rules, &alone, host))
+            };
+            let Some(host) = covered.hosts.iter().find(is_left_out) else { continue };
+            let (cause, advice) = if texts(resource, list).is_empty() {
+                (
+                    "has no hostnames, so it also routes",
+                    "give it the hosts of the rules as hostnames, or remove those",
+                )
+            } else {
+                ("also routes", "add it to the hosts of the rules, or remove those")
+            };
+            return report.warn(
                 hosts::CODE,
                 at(resource, &["spec", list]),
-                format!("{} also routes {host}, which the rules' hosts lack: if clients can call it, they run unprotected", title(resource)),
-                "add it to the hosts of the rules, or remove those",
+                format!("{} {cause} {host}, which the rules' hosts lack: if clients can call it, they run unprotected", title(resource)),
+                advice,
             );
         }
     }
+}
+
+/// How the paths begin that a condition of a `GRPCRoute` takes; `None` for any service.
+fn path_of_call(condition: &Node) -> Option<String> {
+    let call = condition.get("method").filter(|it| it.text_of("type") != Some("RegularExpression"))?;
+    Some(format!("/{}/{}", call.text_of("service")?, call.text_of("method").unwrap_or_default()))
 }
 
 /// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known `HTTPRoute` may take any.
