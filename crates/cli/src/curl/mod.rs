@@ -1,12 +1,15 @@
 //! Parses a curl command line. Errors quote no value, since any may be a credential.
 
 mod given;
+mod shell;
+mod url;
 mod words;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
-use url::form_urlencoded::byte_serialize;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::given::Given;
 use crate::manifest::File;
@@ -16,8 +19,8 @@ use crate::manifest::File;
 pub struct Curl {
     pub request: Given,
     pub transfer: Transfer,
-    /// The parts that were left out, though curl may send something else because of them.
-    pub not_understood: Vec<String>,
+    /// An option that changes how the request travels, and that `transfer` lacks.
+    pub unread_transfer: Option<String>,
 }
 
 /// How the request reaches the server.
@@ -45,12 +48,25 @@ pub enum Protocol {
 
 /// Options that affect only curl's output, its patience, or what it does after a response.
 const IRRELEVANT: &str = "-s --silent -S --show-error -v --verbose -i --include --show-headers -f --fail \
-    --fail-with-body -L --location -g --globoff -N --no-buffer -# --progress-bar --no-progress-meter -O \
-    --remote-name -q --disable --retry-all-errors --retry-connrefused --basic --http2";
+    --fail-with-body -L --location -N --no-buffer -# --progress-bar --no-progress-meter -O \
+    --remote-name -q --disable --retry-all-errors --retry-connrefused --basic --http2 -J --remote-header-name -R \
+    --remote-time --remote-name-all --create-dirs --no-clobber --remove-on-error --fail-early --styled-output --no-styled-output \
+    --no-progress-bar --suppress-connect-headers -Z --parallel";
 const IRRELEVANT_WITH_VALUE: &str = "-m --max-time --connect-timeout --retry --retry-delay --retry-max-time \
-    -o --output -w --write-out -c --cookie-jar -D --dump-header --max-redirs";
-/// Their value must not be taken for the URL.
-const UNSUPPORTED_WITH_VALUE: &str = "--connect-to --unix-socket -K --config -U --proxy-user --aws-sigv4";
+    -o --output -w --write-out -c --cookie-jar -D --dump-header --max-redirs --output-dir --max-filesize -Y \
+    --speed-limit -y --speed-time --etag-save --libcurl";
+/// Options that leave the request as it is, and change its way.
+const OF_THE_TRANSFER: &str = "-0 --http1.0 --http3 --http3-only -1 --tlsv1 --tlsv1.0 --tlsv1.1 --tlsv1.2 --tlsv1.3 -4 \
+    --ipv4 -6 --ipv6 -p --proxytunnel --proxy-insecure --location-trusted --post301 --post302 --post303 --no-keepalive \
+    --tcp-nodelay --no-alpn --ssl-no-revoke --raw --trace-time --ssl-revoke-best-effort --ca-native --cert-status --no-sessionid \
+    --tcp-fastopen --http0.9 --ignore-content-length --haproxy-protocol";
+const OF_THE_TRANSFER_WITH_VALUE: &str = "--connect-to --unix-socket --abstract-unix-socket -U --proxy-user --noproxy \
+    --socks5 --socks5-hostname --interface --capath --cert-type --key-type --pass --ciphers --tls-max --pinnedpubkey \
+    --limit-rate --keepalive-time --expect100-timeout --trace --trace-ascii --stderr --tls13-ciphers --curves \
+    --crlfile --proxy-cacert --proxy-cert --proxy-key --proxy-header --preproxy --socks4 --socks4a --dns-servers --doh-url \
+    --local-port --proto --proto-redir";
+/// What `--data-urlencode` escapes. It writes a space as `+`.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b' ');
 
 fn is_among(options: &str, option: &str) -> bool {
     options.split(' ').any(|known| known == option)
@@ -67,18 +83,20 @@ struct Parser {
     cookies: Vec<String>,
     is_json: bool,
     is_query: bool,
+    /// The headers of options such as `-A`. One of `-H` wins over them.
+    own_headers: BTreeMap<&'static str, String>,
+    /// It wins over a user and a password.
+    bearer: Option<String>,
+    has_no_globs: bool,
+    keeps_path: bool,
 }
 
 impl Curl {
     /// Parses a shell command line, with or without the leading `curl`.
     pub fn parse(line: &str) -> Result<Self, String> {
-        let line = line.replace("\\\r\n", " ").replace("\\\n", " ");
-        let words = shlex::split(line.trim()).ok_or("a quote is not closed")?;
-        let (mut words, mut parser) =
-            (words.into_iter().skip_while(|word| word == "curl"), Parser::default());
-        if words::needs_shell(&line) {
-            parser.leave_out("what only a shell expands ($NAME, $(…), $'…')");
-        }
+        let is_program = |word: &String| matches!(word.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
+        let words = shell::split(line.trim_start_matches('\u{feff}').trim())?;
+        let (mut words, mut parser) = (words.into_iter().skip_while(is_program), Parser::default());
         while let Some(word) = words.next() {
             let (options, mut attached) = words::options_in(&word);
             for option in options {
@@ -92,17 +110,13 @@ impl Curl {
 }
 
 impl Parser {
-    fn leave_out(&mut self, what: &str) {
-        self.curl.not_understood.push(what.to_owned());
-    }
-
     fn read(
         &mut self,
         option: &str,
         mut value: impl FnMut() -> Result<String, String>,
     ) -> Result<(), String> {
         let Curl { request, transfer, .. } = &mut self.curl;
-        let mut header = |name: &str, value: String| request.headers.push((name.to_owned(), value));
+        let mut header = |name, value| drop(self.own_headers.insert(name, value));
         match option {
             "-X" | "--request" => self.method = Some(value()?),
             "-I" | "--head" => self.method = Some("HEAD".to_owned()),
@@ -114,19 +128,19 @@ impl Parser {
                 }
             }
             "-A" | "--user-agent" => header("user-agent", value()?),
-            "-e" | "--referer" => header("referer", value()?),
-            "--oauth2-bearer" => header("authorization", format!("Bearer {}", value()?)),
+            "-e" | "--referer" => header("referer", value()?.trim_end_matches(";auto").to_owned()),
+            "--oauth2-bearer" => self.bearer = Some(value()?),
             "-u" | "--user" => {
                 let user = value()?;
-                header("authorization", format!("Basic {}", STANDARD.encode(&user)));
                 if !user.contains(':') {
-                    self.leave_out("-u without a colon and a password");
+                    return Err(not_understood("-u without a colon and a password"));
                 }
+                header("authorization", basic(user.as_bytes()));
             }
             "-b" | "--cookie" => {
                 let cookie = value()?;
                 if !cookie.contains('=') {
-                    self.leave_out("-b with a file");
+                    return Err(not_understood("-b with a file"));
                 }
                 self.cookies.push(cookie);
             }
@@ -166,23 +180,31 @@ impl Parser {
             "--key" => transfer.key_file = Some(value()?),
             "--resolve" => transfer.resolve.push(value()?),
             "-x" | "--proxy" => transfer.proxy = Some(value()?).filter(|proxy| !proxy.is_empty()),
-            "--url" => self.set_url(value()?),
+            "-g" | "--globoff" => self.has_no_globs = true,
+            "--path-as-is" => {
+                self.keeps_path = true;
+                self.curl.unread_transfer = Some(option.to_owned());
+            }
+            "--url" => self.set_url(value()?)?,
             _ if is_among(IRRELEVANT, option) => {}
             _ if is_among(IRRELEVANT_WITH_VALUE, option) => drop(value()?),
-            _ if option.starts_with('-') => {
-                if is_among(UNSUPPORTED_WITH_VALUE, option) {
-                    value()?;
-                }
-                self.leave_out(option.split(['=', ' ']).next().unwrap_or_default());
+            _ if is_among(OF_THE_TRANSFER, option) => self.curl.unread_transfer = Some(option.to_owned()),
+            _ if is_among(OF_THE_TRANSFER_WITH_VALUE, option) => {
+                value()?;
+                self.curl.unread_transfer = Some(option.to_owned());
             }
-            _ => self.set_url(option.to_owned()),
+            _ if option.starts_with('-') => {
+                return Err(not_understood(option.split(['=', ' ']).next().unwrap_or_default()));
+            }
+            _ => self.set_url(option.to_owned())?,
         }
         Ok(())
     }
 
-    fn set_url(&mut self, url: String) {
-        if self.url.replace(url).is_some() {
-            self.leave_out("a second URL, or another word without an option");
+    fn set_url(&mut self, url: String) -> Result<(), String> {
+        match self.url.replace(url) {
+            Some(_) => Err(not_understood("a second URL, or another word without an option")),
+            None => Ok(()),
         }
     }
 
@@ -196,12 +218,28 @@ impl Parser {
 
     fn finish(mut self) -> Result<Curl, String> {
         let request = &mut self.curl.request;
-        request.url(&self.url.ok_or("there is no URL in it")?).ok_or("expected a URL with a host")?;
-        if !self.cookies.is_empty() {
-            request.headers.push(("cookie".to_owned(), self.cookies.join("; ")));
+        let url = self.url.ok_or("there is no URL in it")?;
+        let url = if self.has_no_globs { url } else { url::without_globs(&url)? };
+        request.url(&url).ok_or("expected a URL with a host")?;
+        if !self.keeps_path {
+            request.path = url::without_dot_segments(&request.path);
         }
+        if let Some((user, host)) = request.authority.rsplit_once('@') {
+            let mut user: Vec<u8> = percent_decode_str(user).collect();
+            user.extend((!user.contains(&b':')).then_some(b':'));
+            self.own_headers.entry("authorization").or_insert_with(|| basic(&user));
+            request.authority = host.to_owned();
+        }
+        self.own_headers.extend(self.bearer.map(|token| ("authorization", format!("Bearer {token}"))));
+        let own_port = if request.scheme == "https" { ":443" } else { ":80" };
+        request.authority = request.authority.trim_end_matches(own_port).to_owned();
+        if !self.cookies.is_empty() {
+            self.own_headers.insert("cookie", self.cookies.join("; "));
+        }
+        self.own_headers.iter().for_each(|(name, value)| request.default_header(name, value));
         if let Some(data) = self.data.take_if(|_| self.is_query) {
-            request.append_query(&String::from_utf8_lossy(&data));
+            // Curl then leaves out `--url-query`.
+            self.queries = vec![String::from_utf8_lossy(&data).into_owned()];
         }
         for query in &self.queries {
             request.append_query(query);
@@ -212,11 +250,22 @@ impl Parser {
         } else if self.data.is_some() {
             request.default_header("content-type", "application/x-www-form-urlencoded");
         }
+        request.default_header("accept", "*/*");
+        // `-H 'name:'` only keeps curl from sending a header of its own.
+        request.headers.retain(|(_, value)| !value.is_empty());
         request.method =
             self.method.unwrap_or_else(|| if self.data.is_some() { "POST" } else { "GET" }.to_owned());
         request.body = self.data.unwrap_or_default();
         Ok(self.curl)
     }
+}
+
+pub fn not_understood(part: &str) -> String {
+    format!("not understood, and it may change the request: {part}")
+}
+
+fn basic(user: &[u8]) -> String {
+    format!("Basic {}", STANDARD.encode(user))
 }
 
 /// The value itself, or the content of the file for `@FILE`.
@@ -232,6 +281,6 @@ fn url_encoded(value: &str) -> Result<String, String> {
         (None, Some((name, file))) => (name, content(&format!("@{file}"))?),
         (None, None) => ("", value.as_bytes().to_vec()),
     };
-    let encoded: String = byte_serialize(&bytes).collect();
+    let encoded = percent_encode(&bytes, ESCAPED).to_string().replace(' ', "+");
     Ok(if name.is_empty() { encoded } else { format!("{name}={encoded}") })
 }

@@ -1,4 +1,4 @@
-//! The words of a curl command line.
+//! The options in a word of a curl command line.
 
 /// Short options that take a value.
 const WITH_VALUE: &str = "AbcCdDeEFHKmoPQrtTuUwxXyYz";
@@ -17,24 +17,4 @@ pub fn options_in(word: &str) -> (Vec<String>, Option<String>) {
         }
     }
     (options, Some(letters.as_str().to_owned()).filter(|value| !value.is_empty()))
-}
-
-/// Whether a shell would replace a part of the line: a variable, a command, or `$'…'`.
-pub fn needs_shell(line: &str) -> bool {
-    let (mut quote, mut letters) = (None, line.chars().peekable());
-    while let Some(letter) = letters.next() {
-        match (quote, letter) {
-            (Some(open), _) if open == letter => quote = None,
-            (Some('\''), _) => {}
-            (_, '\\') => drop(letters.next()),
-            (None, '\'' | '"') => quote = Some(letter),
-            (_, '`') => return true,
-            (None, '$') if letters.peek() == Some(&'\'') => return true,
-            (_, '$') if letters.peek().is_some_and(|next| next.is_alphabetic() || "_({".contains(*next)) => {
-                return true;
-            }
-            _ => {}
-        }
-    }
-    false
 }

@@ -9,7 +9,7 @@ use crate::exit::Failure;
 use crate::manifest::File;
 
 /// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method.
-pub fn read(path: &Path) -> Result<Given, Failure> {
+pub fn read(path: &Path, has_other_body: bool) -> Result<Given, Failure> {
     let file = File::read(path)?;
     let wrong = |what: &str| Failure::usage(format!("{}: {what}", file.name));
     let har: Value = serde_json::from_slice(file.text_bytes()?).map_err(|error| wrong(&error.to_string()))?;
@@ -33,5 +33,11 @@ pub fn read(path: &Path) -> Result<Given, Failure> {
         }
     }
     given.body = text("/postData/text").as_bytes().to_vec();
+    let had_body = request.pointer("/postData/params/0").is_some()
+        || request.get("bodySize").and_then(Value::as_i64) > Some(0);
+    let is_coded = !text("/postData/encoding").is_empty();
+    if !has_other_body && (is_coded || (had_body && given.body.is_empty())) {
+        return Err(wrong("postData.text is not the request's body: give that with --body FILE"));
+    }
     Ok(given)
 }

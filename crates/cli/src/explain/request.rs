@@ -46,10 +46,8 @@ impl Attributes for Attested {
 impl Request {
     pub fn new(args: &Args) -> Result<Self, Failure> {
         let mut given = match (&args.curl, &args.har) {
-            (Some(line), _) => {
-                Curl::parse(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?.request
-            }
-            (None, Some(file)) => har::read(file)?,
+            (Some(line), _) => of_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?,
+            (None, Some(file)) => har::read(file, args.body.is_some() || args.data.is_some())?,
             (None, None) => Given {
                 method: args.method.clone(),
                 authority: args.authority.clone(),
@@ -111,6 +109,15 @@ impl Request {
         let head = self.head();
         decide_coverage(rules, head.method(), &head.authority(), head.path_and_query(), route)
     }
+}
+
+fn of_curl(line: &str) -> Result<Given, String> {
+    let request = Curl::parse(line)?.request;
+    // Versions of curl differ in what they send for these.
+    if !request.path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("the URL has a space or a character outside ASCII: write it with %".to_owned());
+    }
+    Ok(request)
 }
 
 fn pairs(option: &str, given: &[String]) -> Result<Vec<(String, String)>, Failure> {

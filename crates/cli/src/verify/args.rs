@@ -20,7 +20,7 @@ use super::check::Check;
     3: the server didn't respond; 5: not confirmed.")]
 pub struct Args {
     /// The request as a curl command line, or @FILE with one. Its key is replaced; name an unusual place of it
-    /// with --key-header or --key-field.
+    /// with --key-header, --key-field or --config.
     #[arg(
         long,
         value_name = "COMMAND",
@@ -29,6 +29,16 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     pub curl: String,
+    /// The filter's configuration, or a file that contains it. The checks then take the key's place from the request's rule, and
+    /// expect what that rule promises.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The filter to use, if the file has several.
+    #[arg(long, value_name = "NAME", requires = "config")]
+    pub filter: Option<String>,
+    /// The rule, if the route names it, or if the proxy rewrites the request in front of the filter.
+    #[arg(long, value_name = "NAME", requires = "config")]
+    pub rule: Option<String>,
     /// The header that carries the key [default: Idempotency-Key, or one of the request such as X-Idempotency-Token].
     #[arg(long, value_name = "NAME")]
     pub key_header: Option<HeaderName>,

@@ -10,6 +10,8 @@ pub const PROBE: &str = "verify_probe";
 /// A name with a string or a number.
 pub struct Field {
     pub name: String,
+    /// Its JSON pointer; empty in a query or a form.
+    pub pointer: String,
     /// The place of the value, without its quotes.
     pub value: Range<usize>,
 }
@@ -21,7 +23,8 @@ pub fn of_form(form: &[u8]) -> Vec<Field> {
         let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default();
         if name.len() < pair.len() {
             let value = start + name.len() + 1..start + pair.len();
-            fields.push(Field { name: percent_decode(name).decode_utf8_lossy().into_owned(), value });
+            let name = percent_decode(name).decode_utf8_lossy().into_owned();
+            fields.push(Field { name, pointer: String::new(), value });
         }
         start += pair.len() + 1;
     }
@@ -31,9 +34,19 @@ pub fn of_form(form: &[u8]) -> Vec<Field> {
 /// The members of valid JSON, at any depth.
 fn of_json(json: &[u8]) -> Vec<Field> {
     let (mut fields, mut at, mut previous, mut name) = (Vec::new(), 0, 0..0, None);
+    // For each open object the name of its last member, and for each open list the index of its last item.
+    let mut path: Vec<Result<String, usize>> = Vec::new();
     while let Some(&byte) = json.get(at) {
         let start = at;
         at += 1;
+        match (byte, path.last_mut()) {
+            (b'{', _) => path.push(Ok(String::new())),
+            (b'[', _) => path.push(Err(0)),
+            (b'}' | b']', _) => drop(path.pop()),
+            (b',', Some(Err(index))) => *index += 1,
+            (b':', Some(Ok(last))) => *last = text_at(json, &previous).replace('~', "~0").replace('/', "~1"),
+            _ => {}
+        }
         let value = match byte {
             b'"' => {
                 while let Some(&inner) = json.get(at).filter(|inner| **inner != b'"') {
@@ -56,7 +69,9 @@ fn of_json(json: &[u8]) -> Vec<Field> {
             }
         };
         previous = value.clone();
-        fields.extend(name.take().map(|name| Field { name, value }));
+        let pointer =
+            || path.iter().map(|step| format!("/{}", step.clone().unwrap_or_else(|it| it.to_string())));
+        fields.extend(name.take().map(|name| Field { name, pointer: pointer().collect(), value }));
     }
     fields
 }

@@ -1,5 +1,7 @@
 //! Fresh keys in the format of the user's own.
 
+use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax};
+
 /// Longer than any limit that a server is known to have.
 const MALFORMED_LENGTH: usize = 1100;
 const UUID: &str = "xxxxxxxx-xxxx-4xxx-axxx-xxxxxxxxxxxx";
@@ -40,6 +42,19 @@ impl Format {
             (prefix, "x".repeat((bare.len() - prefix.len()).max(20)), "")
         };
         Self { before: format!("{quote}{before}"), pattern, after: format!("{after}{quote}") }
+    }
+
+    /// Like [`Self::of`], for a rule that may take only some keys.
+    pub fn within(own: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
+        let mut format = Self::of(if policy.format == KeyFormat::Uuid { "" } else { own });
+        if format.before.len() + format.pattern.len() + format.after.len() > policy.max_length {
+            format = Self::of("x");
+        }
+        if is_in_header && policy.syntax == KeySyntax::Strict && !format.before.starts_with('"') {
+            format.before.insert(0, '"');
+            format.after.push('"');
+        }
+        format
     }
 
     pub fn fresh(&self) -> Result<String, String> {

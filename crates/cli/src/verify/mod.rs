@@ -20,9 +20,13 @@ mod preview;
 mod redact;
 mod report;
 mod request;
+mod rule;
 mod timed_body;
 
 use std::path::Path;
+
+use idempotency::config::Config;
+use reqwest::header::HeaderName;
 
 pub use self::args::Args;
 use self::checks::Means;
@@ -34,10 +38,13 @@ use self::report::Report;
 use self::request::Template;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
+use crate::manifest;
 use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let (plan, means) = prepare(args).map_err(Failure::usage)?;
+    let loaded =
+        args.config.as_deref().map(|file| manifest::load(file, args.filter.as_deref())).transpose()?;
+    let (plan, means) = prepare(args, loaded.as_ref().map(|it| &it.config)).map_err(Failure::usage)?;
     output.print_error(&preview::statement(&plan));
     if args.dry_run {
         if output.json {
@@ -51,7 +58,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .into_iter()
         .chain(&args.failing)
         .chain(&args.other_caller)
-        .any(|text| text.contains("@-"));
+        .any(|text| text.contains("@-"))
+        || args.config.as_deref() == Some(Path::new("-"));
     confirm("Send them?", args.yes, is_stdin_taken)?;
     // A wrong path must not cost any executions.
     write_junit(args.junit.as_deref(), "")?;
@@ -78,16 +86,17 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
-fn prepare(args: &Args) -> Result<(Plan, Means), String> {
-    let template = Template::new(&args.curl, args).map_err(|why| format!("--curl: {why}"))?;
+fn prepare(args: &Args, config: Option<&Config>) -> Result<(Plan, Means), String> {
+    let template = Template::new(&args.curl, args, config).map_err(|why| format!("--curl: {why}"))?;
     let distinct = args.distinct.as_deref().map(Distinct::parse).transpose();
     let counter = args.count.as_deref().map(|url| Counter::new(url, args, &template.transfer)).transpose();
+    let of_rule = template.rule.as_ref().and_then(|rule| HeaderName::try_from(&rule.replay_header).ok());
     let means = Means {
         distinct: distinct.map_err(|why| format!("--distinct: {why}"))?,
         counter: counter.map_err(|why| format!("--count: {why}"))?,
-        markers: Marker::names(args.replay_header.as_ref()),
+        markers: Marker::names(args.replay_header.as_ref().or(of_rule.as_ref())),
     };
-    Ok((Plan::new(&template, args)?, means))
+    Ok((Plan::new(&template, args, config)?, means))
 }
 
 fn write_junit(path: Option<&Path>, xml: &str) -> Result<(), Failure> {

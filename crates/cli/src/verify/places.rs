@@ -1,14 +1,23 @@
 //! Where the user's request has its key.
 
-use reqwest::header::{HeaderMap, HeaderName};
+use idempotency::config::{KeyPart, KeySource, Rule};
+use idempotency::request::key_sources::places;
+use idempotency::request::payload::Pointer;
+use reqwest::header::HeaderName;
 
 use super::args::Args;
-use super::fields::Field;
+use super::fields::{self, Field, Syntax};
+use super::request::Request;
 
 /// How the name of a key ends. Others, such as `idempotency_ttl`, are settings.
 const ENDINGS: [&str; 5] = ["key", "token", "id", "idempotency", "idempotence"];
 
+/// How the names end that APIs and senders of webhooks give their keys, in lower case and without punctuation.
+const OTHER_NAMES: &str = "requestid requestkey requesttoken clienttoken operationid eventid messageid webhookid deliveryid \
+    githubdelivery svixid txnid pspreference deduplicationid deduplicationkey dedupid dedupkey dedupekey";
+
 /// The places that get the fresh keys.
+#[derive(Default)]
 pub struct Places {
     pub headers: Vec<HeaderName>,
     pub in_query: Vec<Field>,
@@ -26,14 +35,91 @@ fn is_key(name: &str) -> bool {
     is_related(&name) && ENDINGS.iter().any(|ending| name.trim_end_matches(']').ends_with(ending))
 }
 
+fn may_be_key(name: &str) -> bool {
+    let letters = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "");
+    ["id", "ceid"].contains(&letters.as_str()) || OTHER_NAMES.split(' ').any(|end| letters.ends_with(end))
+}
+
+/// A place where the request may have a key that no name gives away. An `id` inside a JSON body is that of something else.
+fn doubtful_place(request: &Request, only_headers: bool) -> Option<String> {
+    if let Some(name) = request.headers.keys().find(|name| may_be_key(name.as_str())) {
+        return Some(format!("the header {name}"));
+    }
+    let is_inner_id = |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
+    let mut fields =
+        fields::of_form(request.query()).into_iter().chain(request.syntax().fields(&request.body));
+    let field = fields.find(|field| may_be_key(&field.name) && !is_inner_id(field));
+    let is_in_text =
+        matches!(request.syntax(), Syntax::Opaque) && is_related(&String::from_utf8_lossy(&request.body));
+    let in_text = is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned());
+    field.map(|field| format!("the field {:?}", field.name)).or(in_text).filter(|_| !only_headers)
+}
+
 impl Places {
+    /// The places that the rule reads. Of several that make a key together, only one is replaced.
+    pub fn of_rule(request: &Request, rule: &Rule) -> Result<Self, String> {
+        let own = [KeySource(vec![KeyPart::Header(rule.header.clone())])];
+        let sources = if rule.key_from.is_empty() { &own[..] } else { &rule.key_from };
+        let (mut all, mut taken) = (Self::default(), Vec::<&KeyPart>::new());
+        for KeySource(parts) in sources {
+            let found: Option<Vec<_>> = parts.iter().map(|part| Self::of_part(request, part)).collect();
+            let Some(mut found) = found.filter(|_| !parts.iter().all(|part| taken.contains(&part))) else {
+                continue;
+            };
+            taken.extend(parts);
+            let chosen =
+                found.swap_remove(found.iter().position(|(name, _)| may_be_key(name)).unwrap_or(0)).1;
+            all.headers.extend(chosen.headers);
+            all.in_query.extend(chosen.in_query);
+            all.in_body.extend(chosen.in_body);
+        }
+        for fields in [&mut all.in_query, &mut all.in_body] {
+            fields.sort_by_key(|field| field.value.start);
+            fields.dedup_by_key(|field| field.value.start);
+        }
+        if taken.is_empty() {
+            let header = sources.iter().find_map(|source| match source.0.as_slice() {
+                [KeyPart::Header(name)] => HeaderName::try_from(name).ok(),
+                _ => None,
+            });
+            all.added = Some(header.ok_or_else(|| {
+                format!(
+                    "the request has no key that can be replaced: rule {} reads {}",
+                    rule.name,
+                    places(rule)
+                )
+            })?);
+            all.headers.extend(all.added.clone());
+        }
+        Ok(all)
+    }
+
+    /// The name and the place of a part of a key, if the request has it.
+    fn of_part(request: &Request, part: &KeyPart) -> Option<(String, Self)> {
+        match part {
+            KeyPart::Header(name) => {
+                let header = request.headers.keys().find(|it| it.as_str().eq_ignore_ascii_case(name))?;
+                Some((name.clone(), Self { headers: vec![header.clone()], ..Self::default() }))
+            }
+            KeyPart::Query(name) => {
+                let field = fields::of_form(request.query()).into_iter().find(|it| it.name == *name)?;
+                Some((name.clone(), Self { in_query: vec![field], ..Self::default() }))
+            }
+            KeyPart::Body(pointer) => {
+                let is_it =
+                    |it: &Field| it.pointer == pointer.as_str() || Pointer::of_field(&it.name) == *pointer;
+                let field = request.syntax().fields(&request.body).into_iter().find(is_it)?;
+                Some((field.name.clone(), Self { in_body: vec![field], ..Self::default() }))
+            }
+            KeyPart::Property(_) | KeyPart::Protobuf(_) => None,
+        }
+    }
+
     /// Fails where a guess could send the user's key, or overwrite another value.
-    pub fn find(
-        headers: &HeaderMap,
-        mut in_query: Vec<Field>,
-        mut in_body: Vec<Field>,
-        args: &Args,
-    ) -> Result<Self, String> {
+    pub fn find(request: &Request, args: &Args) -> Result<Self, String> {
+        let headers = &request.headers;
+        let (mut in_query, mut in_body) =
+            (fields::of_form(request.query()), request.syntax().fields(&request.body));
         let is_named = |field: &Field| args.key_field.as_ref() == Some(&field.name);
         for fields in [&mut in_query, &mut in_body] {
             fields.retain(|field| is_named(field) || is_key(&field.name));
@@ -68,7 +154,20 @@ impl Places {
             names.push(HeaderName::from_static("idempotency-key"));
         }
         let added = names.iter().find(|name| !headers.contains_key(*name)).cloned();
-        Ok(Self { headers: names, in_query, in_body, added })
+        let found = Self { headers: names, in_query, in_body, added };
+        let replaces_nothing = found.is_only_headers() && found.headers.len() == 1 && found.added.is_some();
+        let is_stated = args.key_header.as_ref().is_some_and(|name| is_key(name.as_str()));
+        match doubtful_place(request, args.key_header.is_some()).filter(|_| replaces_nothing && !is_stated) {
+            Some(place) => Err(format!(
+                "{place} may be a key, and would be sent as it is; name the key's place with --config, --key-field or \
+                 --key-header, such as --key-header Idempotency-Key"
+            )),
+            None => Ok(found),
+        }
+    }
+
+    pub const fn is_only_headers(&self) -> bool {
+        self.in_query.is_empty() && self.in_body.is_empty()
     }
 
     /// What the user must know before anything is sent.
@@ -83,8 +182,8 @@ impl Places {
             self.added.as_ref().map(|name| format!(" The header {name} is added.")).unwrap_or_default();
         if replaced.is_empty() {
             format!(
-                "No key was found in the request.{added} A key in any other place is sent as it is: name it with --key-header \
-                 or --key-field."
+                "No key was found in the request.{added} A key in any other place is sent as it is: name it with --config, \
+                 --key-header or --key-field."
             )
         } else {
             format!("Fresh keys replace {}.{added} All else is sent as it is.", replaced.join(" and "))

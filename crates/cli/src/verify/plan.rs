@@ -1,5 +1,6 @@
 //! Every request that a run may send. The checks send only these, so the stated bound and `--dry-run` hold.
 
+use idempotency::config::Config;
 use reqwest::header::HeaderMap;
 
 use super::args::Args;
@@ -7,7 +8,9 @@ use super::check::Check;
 use super::exchange::Step;
 use super::outcome::Outcome;
 use super::request::{Request, Template, header_map};
+use super::rule;
 use crate::curl::{self, Given};
+use crate::validate::execution::timeout_of;
 
 pub struct Plan {
     pub first: Step,
@@ -28,6 +31,8 @@ pub enum Task {
         changed: Step,
         control: Step,
     },
+    /// A changed request with the first one's key, which the rule takes for a retry.
+    Replayed(Step),
     MissingKey(Step),
     MalformedKey(Step),
     OtherCaller(Step),
@@ -35,6 +40,8 @@ pub enum Task {
     HangUp {
         abandoned: Step,
         retry: Step,
+        /// Whether the rule is detached, if there is one.
+        is_detached: Option<bool>,
     },
     Race(Step),
     ServerError(Step),
@@ -45,8 +52,9 @@ impl Task {
     pub fn steps(&self) -> Vec<&Step> {
         match self {
             Self::Mismatch { changed: one, control: other }
-            | Self::HangUp { abandoned: one, retry: other } => vec![one, other],
-            Self::MissingKey(step)
+            | Self::HangUp { abandoned: one, retry: other, .. } => vec![one, other],
+            Self::Replayed(step)
+            | Self::MissingKey(step)
             | Self::MalformedKey(step)
             | Self::OtherCaller(step)
             | Self::Race(step)
@@ -70,10 +78,11 @@ fn not_testable(why: &str) -> Task {
 }
 
 impl Plan {
-    pub fn new(template: &Template, args: &Args) -> Result<Self, String> {
+    pub fn new(template: &Template, args: &Args, config: Option<&Config>) -> Result<Self, String> {
         if args.skip.contains(&Check::Retry) || args.skip.contains(&Check::NewKey) {
             return Err("--skip: the other checks need retry and new-key".to_owned());
         }
+        let rule = template.rule.as_deref();
         let fresh = || template.with_fresh_key();
         let (first, abandoned) = (fresh()?, fresh()?);
         let mismatch = |label, changed, control| Task::Mismatch {
@@ -81,6 +90,9 @@ impl Plan {
             control: once("changed request with a new key", control),
         };
         let other_body = match first.with_other_body().zip(fresh()?.with_other_body()) {
+            Some((changed, _)) if rule.is_some_and(rule::ignores_probe) => {
+                Task::Replayed(once("request with a field added to its body", changed))
+            }
             Some((changed, control)) => mismatch("request with a field added to its body", changed, control),
             None if first.is_call() => {
                 not_testable("only an uncompressed protobuf message can be changed without harm")
@@ -104,8 +116,9 @@ impl Plan {
         let hang_up = Task::HangUp {
             abandoned: once("request whose client hangs up", abandoned.clone()),
             retry: Step { times: 3, ..once("retry after the hang-up", abandoned) },
+            is_detached: rule.map(|rule| timeout_of(rule).is_some()),
         };
-        let failing = args.failing.as_deref().map(|command| Template::new(command, args)).transpose();
+        let failing = args.failing.as_deref().map(|command| Template::new(command, args, config)).transpose();
         let failing = failing.map_err(|why| format!("--failing: {why}"))?;
         let mut later = vec![
             (Check::OtherBody, other_body),
@@ -127,8 +140,11 @@ impl Plan {
             ),
             (Check::ServerError, server_error(failing.as_ref())?),
         ];
-        for (_, task) in later.iter_mut().filter(|(check, _)| args.skip.contains(check)) {
-            *task = skipped("left out by --skip");
+        for (check, task) in &mut later {
+            let by_hand = args.skip.contains(check).then_some("left out by --skip");
+            if let Some(why) = by_hand.or_else(|| rule::lets_run(rule?, *check)) {
+                *task = skipped(why);
+            }
         }
         let new_key = once("request with a new key", fresh()?);
         Ok(Self {

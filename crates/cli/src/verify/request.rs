@@ -1,10 +1,11 @@
 //! The user's request, and the variations of it that the checks send.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::body::Bytes;
-use percent_encoding::percent_decode_str;
+use idempotency::config::{Config, Rule};
+use idempotency::request::key_sources::places;
 use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Method, Url};
 
@@ -14,6 +15,7 @@ use super::client::{client, plain_url};
 use super::fields::{self, Field, PROBE, Syntax};
 use super::key::Format;
 use super::places::Places;
+use super::rule;
 use crate::curl::{self, Curl, Protocol, Transfer};
 
 /// Headers that belong to one connection or one body; the client sets its own.
@@ -73,12 +75,14 @@ pub struct Template {
     request: Request,
     pub transfer: Transfer,
     pub key_format: Format,
+    /// The rule of `--config` that covers it.
+    pub rule: Option<Rc<Rule>>,
     places: Places,
 }
 
 impl Template {
     /// `command` is a curl command line, or `@FILE`.
-    pub fn new(command: &str, args: &Args) -> Result<Self, String> {
+    pub fn new(command: &str, args: &Args, config: Option<&Config>) -> Result<Self, String> {
         let (request, transfer) = parse(command, args.timeout)?;
         if request.is_call() && args.key_field.is_some() {
             return Err(
@@ -86,14 +90,32 @@ impl Template {
                     .to_owned(),
             );
         }
-        let (in_query, in_body) = (fields::of_form(request.query()), request.syntax().fields(&request.body));
-        let places = Places::find(&request.headers, in_query, in_body, args)?;
+        let rule = config.map(|config| rule::covering(config, args.rule.as_deref(), &request)).transpose()?;
+        let places = match rule.as_ref().filter(|_| args.key_header.is_none() && args.key_field.is_none()) {
+            Some(rule) => Places::of_rule(&request, rule)?,
+            None => Places::find(&request, args)?,
+        };
         let in_header = places.headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
         let own = (places.in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
             .or_else(|| places.in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
             .or(in_header.map(str::to_owned));
-        let key_format = Format::of(&own.unwrap_or_default());
-        Ok(Self { request, transfer, key_format, places })
+        let key_format = match &rule {
+            Some(rule) => Format::within(&own.unwrap_or_default(), &rule.key, places.is_only_headers()),
+            None => Format::of(&own.unwrap_or_default()),
+        };
+        let template = Self { request, transfer, key_format, rule, places };
+        template.check_replaced()?;
+        Ok(template)
+    }
+
+    /// Asks the filter's own code whether a fresh key replaces the user's.
+    fn check_replaced(&self) -> Result<(), String> {
+        match &self.rule {
+            Some(rule) if rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?]) => {
+                Err(format!("rule {} would not get a fresh key: it reads {}", rule.name, places(rule)))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Where the fresh keys go, and which key would be sent as it is.
@@ -134,7 +156,7 @@ impl Template {
         for name in &self.places.headers {
             request.headers.remove(name);
         }
-        (self.places.in_query.is_empty() && self.places.in_body.is_empty()).then_some(request)
+        self.places.is_only_headers().then_some(request)
     }
 
     /// `request` for the proxy at `address`. It keeps its host, which routes and fingerprints depend on.
@@ -158,20 +180,12 @@ impl Template {
 
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
     let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
-    let Curl { request: mut given, mut transfer, not_understood } = Curl::parse(&line)?;
-    if let Some(part) = not_understood.first() {
-        return Err(format!("not understood, and it may change the request: {part}"));
+    let Curl { request: given, mut transfer, unread_transfer } = Curl::parse(&line)?;
+    if let Some(option) = unread_transfer {
+        return Err(curl::not_understood(&option));
     }
     let url = Url::parse(&format!("{}://{}{}", given.scheme, given.authority, given.path));
-    let mut url = url.map_err(|error| format!("the URL is wrong: {error}"))?;
-    if !url.username().is_empty() || url.password().is_some() {
-        let user = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let user = BASE64_STANDARD.encode(percent_decode_str(&user).collect::<Vec<_>>());
-        given.default_header("authorization", &format!("Basic {user}"));
-        // They fail only for a URL without a host.
-        let _ = (url.set_username(""), url.set_password(None));
-    }
-    let url = plain_url(url.as_str())?;
+    let url = plain_url(url.map_err(|error| format!("the URL is wrong: {error}"))?.as_str())?;
     let method = Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;
     if method.is_safe() {
         return Err(format!(

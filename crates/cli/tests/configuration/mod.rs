@@ -3,6 +3,7 @@
 mod absent;
 mod against;
 mod cases;
+mod curl;
 mod direct;
 mod documents;
 mod explain;

@@ -3,7 +3,10 @@
 use serde_json::json;
 use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
 
+use super::rules::recipe;
 use super::service::{Service, curl};
+use crate::configuration::Scratch;
+use crate::run::running::{Running, url};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
@@ -83,4 +86,19 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         .has("server-error", "fail", "retry_on: 5xx")
         .ended(1, 5);
     service.verify(&failing, &["COUNT"]).has("retry", "fail", "ran 3 times").ended(1, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unchanged_recipe_passes_with_its_configuration() {
+    let (service, scratch) = (Service::start().await, Scratch::new());
+    service.slow("/webhooks");
+    let file = recipe(&scratch, "stripe");
+    let running = Running::start(&url(&service.origin), &["--config", &file]).await;
+    let event = format!("curl http://{}/webhooks/stripe --json '{{\"id\":\"evt_1\"}}'", running.addr);
+    service
+        .verify(&event, &["--config", &file, "COUNT", "--skip=hang-up"])
+        .has("other-body", "pass", "as the rule's fingerprint says")
+        .has("other-query", "skipped", "scope has the query")
+        .has("malformed-key", "pass", "400")
+        .ended(0, 3);
 }

@@ -1,6 +1,7 @@
 //! A server of another make that takes idempotency keys. Words in the path select its faults.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use testkit::{Behaviour, Origin, Reply, Seen};
@@ -15,18 +16,20 @@ type Records = Mutex<HashMap<Vec<u8>, (Seen, Arc<OnceCell<Reply>>)>>;
 pub async fn start(service: &Service) -> Origin {
     let (front, records, origin) =
         (Origin::start().await, Arc::new(Records::default()), service.origin.clone());
+    let is_freed = Arc::new(AtomicBool::new(false));
     front.on(
         "/",
         Behaviour::func(move |seen, _| {
             // A task of its own outlives a client that hangs up.
-            let task = tokio::spawn(respond(seen, Arc::clone(&records), origin.clone()));
+            let task =
+                tokio::spawn(respond(seen, Arc::clone(&records), origin.clone(), Arc::clone(&is_freed)));
             async { task.await.unwrap() }
         }),
     );
     front
 }
 
-async fn respond(seen: Seen, records: Arc<Records>, service: Origin) -> Reply {
+async fn respond(seen: Seen, records: Arc<Records>, service: Origin, is_freed: Arc<AtomicBool>) -> Reply {
     let has = |word: &str| seen.path.contains(word);
     let execute = async || {
         service.record(&mut seen.clone());
@@ -70,6 +73,12 @@ async fn respond(seen: Seen, records: Arc<Records>, service: Origin) -> Reply {
     match (is_known, keys) {
         (false, 2) if has("dropping") => return std::future::pending().await,
         (true, 3) if has("unknown") => return Reply::status(424),
+        (true, 3) if has("freeing") && !is_freed.swap(true, Ordering::Relaxed) => return Reply::status(502),
+        (true, 3) if has("freeing") && !has("kept") => return execute().await,
+        (true, 3) if has("broken") => {
+            execute().await;
+            return Reply::status(502);
+        }
         (true, 3) if has("conflicting") => {
             execute().await;
             return Reply::status(409);

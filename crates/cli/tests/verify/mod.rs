@@ -5,6 +5,7 @@ mod grpc;
 mod mock;
 mod requests;
 mod restraint;
+mod rules;
 mod service;
 mod transport;
 mod verdicts;

@@ -17,8 +17,9 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         ("--digest", "--digest"),
         ("-b jar", "-b with a file"),
         ("-H \"authorization: $TOKEN\"", "shell"),
-        ("--data-raw $'a'", "shell"),
-        ("| jq", "second URL"),
+        ("--tlsv1.2", "--tlsv1.2"),
+        ("-d \"{\"\"amount\"\":1}\"", "Windows's cmd"),
+        ("| jq", "| is for the shell"),
         ("-X GET", "needs no key"),
         ("--resolve x", "HOST:PORT:ADDRESS"),
     ] {

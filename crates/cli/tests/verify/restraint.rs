@@ -79,6 +79,15 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
+    let service = Service::start().await;
+    hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
+    hang_up(&service, "/slow-freeing-kept", &["COUNT"], "pass", "ran once").await.ended(0, 3);
+    hang_up(&service, "/slow-broken", &[], "not-testable", "got 502").await.ended(0, 6);
+    hang_up(&service, "/slow-broken", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let service = Service::start().await;
     let ran = |rest: &str, more: &[&str], code, says: &str, executions| {
@@ -94,8 +103,25 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
     assert_eq!((&last().body[..], last().key().is_some()), (&b"idempotency_ttl=60"[..], true));
     ran("-d idempotency_key=REAL", &["--dry-run"], 0, "replace the field \"idempotency_key\"", 0);
 
-    ran("-d a=1 -H 'Request-Id: REAL'", &["--dry-run"], 0, "No key was found", 0);
-    ran("-d a=1 -H 'Request-Id: REAL'", &["--dry-run", "--key-header=request"], 0, "No key was found", 0);
+    for doubtful in [
+        "-d a=1 -H 'PayPal-Request-Id: REAL'",
+        "-d a=1 -H 'X-GitHub-Delivery: REAL'",
+        "-d a=1 --url-query requestId=REAL",
+        "-d ClientToken=REAL",
+        r#"--json '{"id":"REAL"}'"#,
+        "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
+    ] {
+        ran(doubtful, &[], 2, "may be a key", 0);
+        ran(doubtful, &["--dry-run", "--key-header=Idempotency-Key"], 0, "No key was found", 0);
+    }
+    ran(
+        "-d a=1 -H 'Request-Id: REAL'",
+        &["--key-header=request"],
+        2,
+        "the header request-id may be a key",
+        0,
+    );
+    ran(r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#, &["--dry-run"], 0, "No key was found", 0);
     ran("-d a=1 -H 'Idempotency-Ref: REAL'", &[], 2, "may be a key", 0);
     ran("-d idempotency_key=a -d token=REAL", &["--key-field=tok"], 2, "--key-field", 0);
     ran(r#"--json '{"id":"k1","payee":{"id":"acct_9"}}'"#, &["--key-field=id"], 2, "several fields", 0);

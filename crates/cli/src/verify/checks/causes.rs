@@ -15,13 +15,13 @@ pub const ALTERED: &str =
 pub const KEY_IGNORED: &str =
     "the server recognises requests by something else than this key (--key-header), or a cache answers";
 pub const BODY_IGNORED: &str = "the fingerprint leaves out the body (fingerprint.body: false), or covers only some fields \
-    (fingerprint.body.include; then use --skip other-body)";
+    (fingerprint.body.include). If that is intended, give --config";
 pub const QUERY_IGNORED: &str =
     "the fingerprint leaves out the query, or something in front of the server removes it";
 pub const CHANGE_RUNS: &str =
     "the server takes a changed request for a new one, or each pod has its own store";
-pub const KEY_OPTIONAL: &str = "the key is optional (missing_key: \"pass\"), so a client that forgets it is not protected. If that is intended, use \
-    --skip missing-key";
+pub const KEY_OPTIONAL: &str = "the key is optional (missing_key: \"pass\"), so a client that forgets it is not protected. If that is intended, give \
+    --config or --skip missing-key";
 pub const BAD_KEY_IGNORED: &str =
     "the server ignores a key that it can't use, and doesn't refuse the request";
 pub const SHARED_SCOPE: &str = "all callers share their keys (scope: \"shared\"), or the scope doesn't depend on the header of \
@@ -35,3 +35,4 @@ pub const RELEASED: &str = "the server frees the key when the client disconnects
 pub const NO_RESULT: &str = "the server doesn't finish the record of a request whose client has gone";
 pub const NOT_ATOMIC: &str =
     "each pod has its own store, or the server doesn't claim the key atomically before it runs the request";
+pub const OTHER_RULE: &str = "the proxy has another rule for this request than --config";

@@ -17,7 +17,12 @@ use crate::verify::outcome::Outcome;
 /// Below this, the duration of an execution is lost in the jitter of the network.
 const SHORTEST_WORK: Duration = Duration::from_millis(10);
 
-pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Step, retry: &Step) -> Outcome {
+pub async fn hang_up(
+    session: &mut Session,
+    baseline: &Baseline,
+    (abandoned, retry): (&Step, &Step),
+    is_detached: Option<bool>,
+) -> Outcome {
     if !baseline.takes_new_keys {
         return Outcome::not_testable("needs a new key that gets a result");
     }
@@ -37,7 +42,7 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
     if let Some(runs @ 2..) = before {
         return ran_repeatedly(runs, &first);
     }
-    let (retry, after) = session.retry(retry, retry.times, (before == Some(0)).into()).await;
+    let (retry, after) = session.retry(retry, retry.times, (before == Some(0)).into(), invites_retry).await;
     let counted = before.zip(after).map(|(before, after)| before.saturating_add(after));
     let proof = [&first, &retry];
     if let Some(runs @ 2..) = counted {
@@ -61,10 +66,15 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
     if retry.is(|response| {
         response.status == StatusCode::FAILED_DEPENDENCY || response.refusal() == Some("failed")
     }) {
-        return Outcome::weak_pass(format!("the retry is refused with {}, so nothing runs twice", retry.answer())).noting(
-            "That is safe, but the client gets no result: the outcome is unknown to the proxy. With detached execution, \
-             the request finishes and the retry gets its response. This counts against --strict.",
-        );
+        let detail = format!("the retry is refused with {}, so nothing runs twice", retry.answer());
+        return match is_detached {
+            Some(true) => Outcome::fail(format!("{detail}, but a detached rule promises the result"), causes::OTHER_RULE, &proof),
+            Some(false) => Outcome::pass(detail),
+            None => Outcome::weak_pass(detail).noting(
+                "That is safe, but the client gets no result: the outcome is unknown to the proxy. With detached execution, \
+                 the request finishes and the retry gets its response. This counts against --strict.",
+            ),
+        };
     }
     if retry.is(Response::is_refusal) {
         return Outcome::fail(
@@ -74,6 +84,12 @@ pub async fn hang_up(session: &mut Session, baseline: &Baseline, abandoned: &Ste
         );
     }
     Outcome::inconclusive(&retry)
+}
+
+/// A client also tries again after a 5xx, and some servers have freed the key by then.
+fn invites_retry(response: &Response) -> bool {
+    let is_final = response.refusal() == Some("failed") || response.is_refusal();
+    response.is_in_flight() || (response.meaning().is_server_error() && !is_final)
 }
 
 fn ran_repeatedly(runs: u64, exchange: &Exchange) -> Outcome {

@@ -99,11 +99,14 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
             let cause = if check == Check::OtherBody { causes::BODY_IGNORED } else { causes::QUERY_IGNORED };
             refusals::mismatch(session, baseline, changed, control, cause).await
         }
+        Task::Replayed(step) => replay::unread_change(session, baseline, step).await,
         Task::MissingKey(step) => refusals::missing_key(session, baseline, step).await,
         Task::MalformedKey(step) => refusals::malformed_key(session, baseline, step).await,
         Task::OtherCaller(step) => sharing::other_caller(session, baseline, step).await,
         Task::SecondProxy(steps) => sharing::second_proxy(session, baseline, steps).await,
-        Task::HangUp { abandoned, retry } => faults::hang_up(session, baseline, abandoned, retry).await,
+        Task::HangUp { abandoned, retry, is_detached } => {
+            faults::hang_up(session, baseline, (abandoned, retry), *is_detached).await
+        }
         Task::Race(step) => faults::race(session, baseline, step).await,
         Task::ServerError(step) => faults::server_error(session, step).await,
         Task::Nothing(outcome) => outcome.clone(),

@@ -95,7 +95,7 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
         }
         return refused_for_key(baseline, &first);
     };
-    let (retry, counted) = session.retry(step, 1, 0).await;
+    let (retry, counted) = session.retry(step, 1, 0, Response::is_in_flight).await;
     let proof = [&first, &retry];
     let ran = |sign: &str| {
         Outcome::double(

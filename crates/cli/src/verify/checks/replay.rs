@@ -3,7 +3,7 @@
 use super::causes;
 use super::session::{Baseline, Session};
 use crate::verify::evidence::{Distinct, Marker, Source};
-use crate::verify::exchange::{Exchange, Response};
+use crate::verify::exchange::{Exchange, Response, Step};
 use crate::verify::outcome::Outcome;
 use crate::verify::plan::Plan;
 
@@ -64,7 +64,7 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
     if let Some(distinct) = session.evidence.distinct.take_if(|distinct| distinct.of(&result).is_none()) {
         session.notes.push(format!("--distinct was given up: the response has no {}.", distinct.name()));
     }
-    let (retry, counted) = session.retry(&plan.retry, plan.retry.times, 0).await;
+    let (retry, counted) = session.retry(&plan.retry, plan.retry.times, 0, Response::is_in_flight).await;
     let proof = [&first, &retry];
     let Some(replay) = retry.result() else { return without_result(&first, &retry, counted).into() };
     session.evidence.marker = Marker::find(markers, &result, replay);
@@ -114,6 +114,27 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         takes_new_keys: other.result().is_some(),
     };
     Opening { retry: outcome, new_key: Some(new_key), baseline: Some(baseline) }
+}
+
+/// For a change that the rule leaves out of its fingerprint.
+pub async fn unread_change(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
+    let (exchange, counted) = session.send_known(step).await;
+    let (proof, label) = ([&baseline.first, &exchange], step.label);
+    let ran = |sign: &str| {
+        Outcome::double(format!("the {label} ran under the same key: {sign}"), causes::CHANGE_RUNS, &proof)
+    };
+    match exchange.result().map(|result| session.evidence.source(&baseline.result, result, counted)) {
+        Some(Source::SameExecution) => {
+            Outcome::pass(format!("the {label} got the first one's response, as the rule's fingerprint says"))
+        }
+        Some(Source::OtherExecution(sign)) => ran(&sign),
+        Some(Source::Unknown) => Outcome::without_evidence(&exchange),
+        None if counted > Some(0) => ran("--count rose"),
+        None if exchange.is(|response| response.refusal() == Some("mismatch")) => {
+            Outcome::fail(format!("the {label} is refused, and not replayed"), causes::OTHER_RULE, &proof)
+        }
+        None => Outcome::inconclusive(&exchange),
+    }
 }
 
 /// For a retry that got another body, while nothing reliable shows that it did not run.

@@ -39,19 +39,24 @@ impl Session {
         exchange::send(step.clone(), timing).await
     }
 
-    /// Sends a retry, and again for as long as the server refuses it because the first request is in flight.
+    /// Sends a retry, and again for as long as its response `asks_again`.
     ///
-    /// A bare 409 may also come from a service that ran, so it ends the wait when it has come `most_bare` times, or when the
+    /// Any but the filter's `in-flight` may come from a service that ran, so it ends the wait when it has come `most_bare` times, or when the
     /// count rises by more than `due`, the executions of this key that have yet to be counted.
-    pub async fn retry(&mut self, step: &Step, mut most_bare: usize, due: u64) -> (Exchange, Option<u64>) {
+    pub async fn retry(
+        &mut self,
+        step: &Step,
+        mut most_bare: usize,
+        due: u64,
+        asks_again: fn(&Response) -> bool,
+    ) -> (Exchange, Option<u64>) {
         let (deadline, mut pause) = (Instant::now() + self.timeout, Duration::from_millis(100));
         let mut total = 0;
         loop {
             let exchange = self.send(step, Timing::Plain).await;
-            let is_bare = exchange.is(|response| response.refusal().is_none());
+            let is_bare = exchange.is(|response| response.refusal() != Some("in-flight"));
             most_bare = most_bare.saturating_sub(is_bare.into());
-            let is_last =
-                !exchange.is(Response::is_in_flight) || most_bare == 0 || Instant::now() + pause > deadline;
+            let is_last = !exchange.is(asks_again) || most_bare == 0 || Instant::now() + pause > deadline;
             if is_bare || is_last {
                 let expected = exchange.result().map_or(0, |_| due.saturating_sub(total));
                 let counted = self.count(&exchange, expected).await.map(|rise| rise.saturating_add(total));

@@ -1,0 +1,214 @@
+//! Splits a command line into words as Bash does, and refuses what it would take a shell to know.
+
+use std::iter::Peekable;
+use std::str::Chars;
+
+const OF_CMD: &str =
+    "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
+
+struct Splitter<'l> {
+    letters: Peekable<Chars<'l>>,
+    words: Vec<String>,
+    /// `None` between two words.
+    word: Option<Vec<u8>>,
+    /// The word has a `{` without quotes.
+    has_brace: bool,
+}
+
+pub fn split(line: &str) -> Result<Vec<String>, String> {
+    let mut splitter =
+        Splitter { letters: line.chars().peekable(), words: Vec::new(), word: None, has_brace: false };
+    splitter.read().map_err(|why| {
+        // Only the name of an option is sure to be no credential.
+        let is_option = |word: &&String| word.len() == 2 || word.starts_with("--") && !word.contains('=');
+        match splitter.words.last().filter(|word| word.starts_with('-')).filter(is_option) {
+            Some(option) => format!("after {option}: {why}"),
+            None => why,
+        }
+    })?;
+    Ok(splitter.words)
+}
+
+impl Splitter<'_> {
+    fn read(&mut self) -> Result<(), String> {
+        while let Some(letter) = self.letters.next() {
+            match letter {
+                ' ' | '\t' | '\r' | '\n' => self.end_word()?,
+                '#' if self.word.is_none() => while self.letters.next_if(|it| *it != '\n').is_some() {},
+                '\\' if self.skips_line_break() => {}
+                '\\' => {
+                    let escaped = self.letters.next().ok_or("it ends with a backslash")?;
+                    self.push(escaped);
+                }
+                '\'' => self.single_quoted()?,
+                '"' => self.double_quoted()?,
+                '$' if self.letters.next_if_eq(&'\'').is_some() => self.with_escapes()?,
+                // Bash translates `$"…"`, which changes nothing without a catalogue.
+                '$' if self.letters.next_if_eq(&'"').is_some() => self.double_quoted()?,
+                '^' if self.letters.peek().is_some_and(|next| "\"\r\n".contains(*next)) => {
+                    return Err(format!("^ {OF_CMD}"));
+                }
+                // To a shell, `a=1&b=2` is a command and an assignment, which nobody means.
+                '&' | ';' if self.word.is_some() && self.is_before_field() => self.push(letter),
+                '|' | '&' | ';' | '<' | '>' | '(' | ')' => {
+                    return Err(format!(
+                        "{letter} is for the shell: give the curl command alone, or put the value in single quotes"
+                    ));
+                }
+                ',' | '.' if self.has_brace && (letter == ',' || self.is_before(".")) => {
+                    return Err(
+                        "a shell makes several words of {…}: put the value in single quotes".to_owned()
+                    );
+                }
+                _ => {
+                    self.has_brace |= letter == '{';
+                    self.push_unless_expanded(letter)?;
+                }
+            }
+        }
+        self.end_word()
+    }
+
+    fn push(&mut self, letter: char) {
+        self.word.get_or_insert_default().extend(letter.encode_utf8(&mut [0; 4]).bytes());
+    }
+
+    fn end_word(&mut self) -> Result<(), String> {
+        self.has_brace = false;
+        let Some(bytes) = self.word.take() else { return Ok(()) };
+        let word = String::from_utf8(bytes).ok().filter(|word| !word.contains('\0'));
+        self.words
+            .push(word.ok_or("$'…' has bytes that are no text: give such a body with --data-binary @FILE")?);
+        Ok(())
+    }
+
+    fn skips_line_break(&mut self) -> bool {
+        self.letters.next_if_eq(&'\r').is_some() | self.letters.next_if_eq(&'\n').is_some()
+    }
+
+    fn is_before(&self, text: &str) -> bool {
+        self.letters.clone().take(text.len()).eq(text.chars())
+    }
+
+    fn is_before_field(&self) -> bool {
+        let is_of_name = |letter: &char| letter.is_alphanumeric() || "_-.[]%".contains(*letter);
+        self.letters.clone().find(|letter| !is_of_name(letter)) == Some('=')
+    }
+
+    fn in_quotes(&mut self) -> Result<char, String> {
+        self.word.get_or_insert_default();
+        self.letters.next().ok_or_else(|| "a quote is not closed".to_owned())
+    }
+
+    fn single_quoted(&mut self) -> Result<(), String> {
+        loop {
+            match self.in_quotes()? {
+                '\'' => return Ok(()),
+                letter => self.push(letter),
+            }
+        }
+    }
+
+    fn double_quoted(&mut self) -> Result<(), String> {
+        loop {
+            match self.in_quotes()? {
+                '"' if self.letters.peek() == Some(&'"') => return Err(format!("\"\" {OF_CMD}")),
+                '"' => return Ok(()),
+                '^' if self.is_before("\\^") || self.is_before("%^") => return Err(format!("^ {OF_CMD}")),
+                '\\' if self.skips_line_break() => {}
+                '\\' => {
+                    let escaped = self.letters.next_if(|next| "$`\"\\".contains(*next));
+                    self.push(escaped.unwrap_or('\\'));
+                }
+                letter => self.push_unless_expanded(letter)?,
+            }
+        }
+    }
+
+    /// A name in lower case is not shown, since it may be the rest of a password.
+    fn push_unless_expanded(&mut self, letter: char) -> Result<(), String> {
+        let is_of_variable = |it: &char| it.is_ascii_uppercase() || it.is_ascii_digit() || *it == '_';
+        let name = || self.letters.clone().take_while(is_of_variable).collect::<String>();
+        let part = match (letter, self.letters.clone().next()) {
+            ('`', _) => "`".to_owned(),
+            ('$', Some(open @ ('(' | '{' | '['))) => format!("${open}…"),
+            ('$', Some(next)) if next.is_ascii_alphanumeric() || "_@*#?$!-".contains(next) => {
+                let name = name();
+                let is_whole = self.letters.clone().nth(name.len()).is_none_or(|it| !it.is_ascii_lowercase());
+                format!("${}", if is_whole && !name.is_empty() { &name } else { "…" })
+            }
+            ('%', Some(next)) if next.is_ascii_uppercase() && self.is_variable_of_cmd(&name()) => {
+                return Err(format!(
+                    "%{}% is a variable of Windows's cmd: write its value in its place",
+                    name()
+                ));
+            }
+            _ => {
+                self.push(letter);
+                return Ok(());
+            }
+        };
+        Err(format!(
+            "only a shell can expand {part}: write the value in its place, and text in single quotes"
+        ))
+    }
+
+    /// Tells `%NAME%` from two escapes of a URL, such as `%C3%A9`.
+    fn is_variable_of_cmd(&self, name: &str) -> bool {
+        let begins_escape =
+            |at| self.letters.clone().skip(at).take(2).filter(char::is_ascii_hexdigit).count() == 2;
+        self.letters.clone().nth(name.len()) == Some('%')
+            && !(begins_escape(0) && begins_escape(name.len() + 1))
+    }
+
+    /// `$'…'`, which browsers write for a value with a quote, a `!` or a control character.
+    fn with_escapes(&mut self) -> Result<(), String> {
+        loop {
+            match self.in_quotes()? {
+                '\'' => return Ok(()),
+                '\\' => self.escape()?,
+                letter => self.push(letter),
+            }
+        }
+    }
+
+    fn escape(&mut self) -> Result<(), String> {
+        let wrong = |kind| format!("\\{kind} in $'…' is not read: write the character itself");
+        if let Some(number) = self.number(8, 3) {
+            self.word.get_or_insert_default().push(u8::try_from(number).map_err(|_| wrong('7'))?);
+            return Ok(());
+        }
+        let letter = match self.in_quotes()? {
+            'x' => {
+                let byte = self.number(16, 2).and_then(|number| u8::try_from(number).ok());
+                self.word.get_or_insert_default().push(byte.ok_or_else(|| wrong('x'))?);
+                return Ok(());
+            }
+            kind @ ('u' | 'U') => {
+                let number = self.number(16, if kind == 'u' { 4 } else { 8 });
+                number.and_then(char::from_u32).ok_or_else(|| wrong(kind))?
+            }
+            'c' => return Err(wrong('c')),
+            'a' => '\x07',
+            'b' => '\x08',
+            'e' | 'E' => '\x1b',
+            'f' => '\x0c',
+            'n' => '\n',
+            'r' => '\r',
+            't' => '\t',
+            'v' => '\x0b',
+            same @ ('\\' | '\'' | '"' | '?') => same,
+            other => {
+                self.push('\\');
+                other
+            }
+        };
+        self.push(letter);
+        Ok(())
+    }
+
+    fn number(&mut self, radix: u32, most_digits: usize) -> Option<u32> {
+        let digits = std::iter::from_fn(|| self.letters.next_if(|it| it.is_digit(radix)));
+        u32::from_str_radix(&digits.take(most_digits).collect::<String>(), radix).ok()
+    }
+}

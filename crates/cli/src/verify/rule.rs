@@ -1,0 +1,99 @@
+//! The rule of `--config` that covers a request, and what it promises.
+
+use std::rc::Rc;
+
+use idempotency::config::{BodyPart, Config, MissingKey, Mode, OnFailure, Rule, Scope, ScopePart};
+use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
+use idempotency::request::key_sources::read_key;
+use idempotency::request::payload::Selection;
+use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use reqwest::header::HOST;
+
+use super::check::Check;
+use super::fields::PROBE;
+use super::request::Request;
+use crate::validate::execution::timeout_of;
+
+/// Only Envoy knows them.
+struct NoAttributes;
+
+impl Attributes for NoAttributes {
+    fn attribute(&self, _: &[&str]) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+fn with_head<T>(request: &Request, read: impl FnOnce(&RequestHead<'_>) -> T) -> T {
+    let url = &request.url;
+    let authority = request.headers.get(HOST).map_or(url.authority().as_bytes(), |host| host.as_bytes());
+    let pseudo = [
+        (":method", request.method.as_str().as_bytes()),
+        (":scheme", url.scheme().as_bytes()),
+        (":authority", authority),
+        (":path", url[url::Position::BeforePath..].as_bytes()),
+    ];
+    let lines = request.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let headers = HeaderBlock::from_pairs(pseudo.into_iter().chain(lines));
+    read(&RequestHead { headers: &headers, attributes: &NoAttributes })
+}
+
+/// `named` is the rule that the request's route names.
+pub fn covering(config: &Config, named: Option<&str>, request: &Request) -> Result<Rc<Rule>, String> {
+    let route = named.map_or(RouteOverride::None, |name| RouteOverride::Rule(name.into()));
+    let coverage = with_head(request, |head| {
+        decide_coverage(&config.rules, head.method(), &head.authority(), head.path_and_query(), &route)
+    });
+    match coverage {
+        Coverage::Covered(rule) if rule.mode == Mode::Enforce => Ok(Rc::clone(rule)),
+        Coverage::Misconfigured => Err("--config has no rule that --rule names".to_owned()),
+        Coverage::Covered(_) | Coverage::Bypass(_) => {
+            Err("no enforced rule of --config covers it, so each retry would run: `idempotency explain` tells why"
+                .to_owned())
+        }
+    }
+}
+
+/// Whether the filter reads the same key from both requests.
+pub fn has_same_key(rule: &Rule, requests: [&Request; 2]) -> bool {
+    let [one, other] = requests.map(|it| with_head(it, |head| read_key(rule, head, &it.body)));
+    !rule.key_from.is_empty() && one.is_ok() && one == other
+}
+
+/// Whether a body with [`PROBE`] is the same request to the rule.
+pub fn ignores_probe(rule: &Rule) -> bool {
+    let names_probe = |pointer: &str| matches!(pointer.strip_prefix('/'), Some("*" | PROBE));
+    match &rule.fingerprint.body {
+        BodyPart::Ignored => true,
+        BodyPart::Value(Selection::Only(pointers)) => !pointers.iter().any(|it| names_probe(it.as_str())),
+        BodyPart::Value(Selection::All | Selection::AllBut(_)) | BodyPart::Bytes => false,
+    }
+}
+
+/// Why the rule lets the request of a check run, if it does.
+pub fn lets_run(rule: &Rule, check: Check) -> Option<&'static str> {
+    let parts = match &rule.scope {
+        Scope::Shared => &[][..],
+        Scope::Parts(parts) => parts,
+    };
+    let has_query = |part: &ScopePart| matches!(part, ScopePart::Property(path) if *path == ["request", "path"] || *path == ["request", "query"]);
+    let is_released = rule.on_unknown == OnFailure::Release && timeout_of(rule).is_none();
+    [
+        (
+            Check::OtherQuery,
+            parts.iter().any(has_query),
+            "the rule's scope has the query, so another query runs apart",
+        ),
+        (
+            Check::MissingKey,
+            rule.missing_key == MissingKey::Pass,
+            "the rule lets a request without a key pass",
+        ),
+        (
+            Check::HangUp,
+            is_released,
+            "the rule lets a request run again if its client has left (on_unknown: release)",
+        ),
+    ]
+    .into_iter()
+    .find_map(|(own, applies, why)| (own == check && applies).then_some(why))
+}

@@ -1,0 +1,79 @@
+//! With `--config`, the checks expect what the request's rule promises.
+
+use serde_json::json;
+use testkit::{Behaviour, Reply};
+
+use super::service::{Service, curl};
+use crate::configuration::Scratch;
+use crate::records::command::run;
+
+pub fn recipe(scratch: &Scratch, name: &str) -> String {
+    scratch.put(&format!("{name}.yaml"), &run(&["init", "-", "--recipe", name]).expect(0, "").out)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
+    let (service, scratch) = (Service::start().await, Scratch::new());
+    let item = json!({"eventCode": "KEPT", "pspReference": "REAL", "success": "true"});
+    let adyen = json!({"notificationItems": [{"NotificationRequestItem": item}]});
+    for (name, rest) in [
+        ("stripe", r#"--json '{"data":[{"id":"KEPT"},{}],"id":"evt_REAL"}'"#),
+        ("slack", r#"--json '{"token":"KEPT","event_id":"REAL"}'"#),
+        ("adyen", &format!("--json '{adyen}'")),
+        ("paypal-ipn", "-d 'txn_id=REAL&payment_status=KEPT&verify_sign=s'"),
+        ("cloudevents", "-H 'ce-source: KEPT' -H 'ce-id: REAL' -d 1"),
+    ] {
+        let request = format!("curl http://{}/webhooks/{name} {rest}", service.origin.addr());
+        service
+            .verify(&request, &["--config", &recipe(&scratch, name)])
+            .fails("retry", "ran again")
+            .ended(1, 2);
+        let seen = service.origin.requests().pop().unwrap();
+        let sent = format!(
+            "{:?}{}",
+            ["ce-source", "ce-id"].map(|it| seen.header(it)),
+            String::from_utf8_lossy(&seen.body)
+        );
+        assert!(sent.contains("KEPT") && !sent.contains("REAL") && seen.key().is_none(), "{name}: {sent}");
+    }
+
+    let (stripe, before) = (recipe(&scratch, "stripe"), service.origin.requests().len());
+    for (path, more, says) in [
+        ("/other", "--yes", "no enforced rule"),
+        ("/webhooks/stripe", "--yes", "no key that can be replaced"),
+        ("/other", "--rule=stripe", "no key that can be replaced"),
+        ("/other", "--rule=none", "no rule that --rule names"),
+    ] {
+        run(&["verify", "--config", &stripe, more, "--curl", &curl(service.origin.addr(), path)])
+            .expect(2, says);
+    }
+    let event = format!("curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'", service.origin.addr());
+    run(&["verify", "--yes", "--config", &stripe, "--key-header=x-other", "--curl", &event])
+        .expect(2, "would not get a fresh key");
+    assert_eq!(service.origin.requests().len(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails() {
+    let (service, scratch) = (Service::start().await, Scratch::new());
+    let rule = json!({
+        "name": "a", "scope": "shared", "header": "x-op", "replay_header": "x-again", "missing_key": "pass",
+        "key": {"format": "uuid", "syntax": "strict"}, "fingerprint": {"body": false},
+    });
+    let file = scratch.put("a.json", &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string());
+    let mismatch = Reply::status(422).header("x-idempotency-refusal", "mismatch");
+    let replies = vec![Reply::ok("a"), Reply::ok("a").header("x-again", "true"), Reply::ok("b"), mismatch];
+    service.origin.on("/", Behaviour::Sequence(replies));
+    service
+        .verify(
+            &curl(service.origin.addr(), "/"),
+            &["--config", &file, "--skip=other-query,malformed-key,hang-up,race"],
+        )
+        .has("retry", "pass", "")
+        .has("missing-key", "skipped", "lets a request without a key pass")
+        .fails("other-body", "another rule")
+        .ended(1, 4);
+    let seen = service.origin.requests().pop().unwrap();
+    let key = seen.header("x-op").unwrap();
+    assert_eq!((key.len(), key.trim_matches('"').len()), (38, 36));
+}
