@@ -24,6 +24,8 @@ pub struct Places {
     pub in_body: Vec<Field>,
     /// The one of `headers` that the request lacks.
     added: Option<HeaderName>,
+    /// A place with an ordinary name, which some APIs use as their key.
+    doubt: Option<String>,
 }
 
 fn is_related(name: &str) -> bool {
@@ -40,15 +42,20 @@ fn may_be_key(name: &str) -> bool {
     ["id", "ceid"].contains(&letters.as_str()) || OTHER_NAMES.split(' ').any(|end| letters.ends_with(end))
 }
 
-/// A place where the request may have a key that no name gives away. An `id` inside a JSON body is that of something else.
-fn doubtful_place(request: &Request, only_headers: bool) -> Option<String> {
-    if let Some(name) = request.headers.keys().find(|name| may_be_key(name.as_str())) {
+/// Most requests with one of these names have no key in it, so it gets a warning and no refusal.
+fn is_ordinary(name: &str) -> bool {
+    ["id", "x-request-id"].contains(&name.to_ascii_lowercase().as_str())
+}
+
+/// A place with a `doubtful` name, where the request may have a key. An `id` inside a JSON body is that of something else.
+fn doubtful_place(request: &Request, only_headers: bool, doubtful: fn(&str) -> bool) -> Option<String> {
+    if let Some(name) = request.headers.keys().find(|name| doubtful(name.as_str())) {
         return Some(format!("the header {name}"));
     }
     let is_inner_id = |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
     let mut fields =
         fields::of_form(request.query()).into_iter().chain(request.syntax().fields(&request.body));
-    let field = fields.find(|field| may_be_key(&field.name) && !is_inner_id(field));
+    let field = fields.find(|field| doubtful(&field.name) && !is_inner_id(field));
     let is_in_text =
         matches!(request.syntax(), Syntax::Opaque) && is_related(&String::from_utf8_lossy(&request.body));
     let in_text = is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned());
@@ -154,10 +161,14 @@ impl Places {
             names.push(HeaderName::from_static("idempotency-key"));
         }
         let added = names.iter().find(|name| !headers.contains_key(*name)).cloned();
-        let found = Self { headers: names, in_query, in_body, added };
+        let doubt = doubtful_place(request, args.key_header.is_some(), is_ordinary);
+        let found = Self { headers: names, in_query, in_body, added, doubt };
         let replaces_nothing = found.is_only_headers() && found.headers.len() == 1 && found.added.is_some();
         let is_stated = args.key_header.as_ref().is_some_and(|name| is_key(name.as_str()));
-        match doubtful_place(request, args.key_header.is_some()).filter(|_| replaces_nothing && !is_stated) {
+        let likely = |name: &str| may_be_key(name) && !is_ordinary(name);
+        match doubtful_place(request, args.key_header.is_some(), likely)
+            .filter(|_| replaces_nothing && !is_stated)
+        {
             Some(place) => Err(format!(
                 "{place} may be a key, and would be sent as it is; name the key's place with --config, --key-field or \
                  --key-header, such as --key-header Idempotency-Key"
@@ -181,9 +192,10 @@ impl Places {
         let added =
             self.added.as_ref().map(|name| format!(" The header {name} is added.")).unwrap_or_default();
         if replaced.is_empty() {
+            let such = self.doubt.as_ref().map(|place| format!(", such as {place},")).unwrap_or_default();
             format!(
-                "No key was found in the request.{added} A key in any other place is sent as it is: name it with --config, \
-                 --key-header or --key-field."
+                "No key was found in the request.{added} A key in any other place{such} is sent as it is: name it with \
+                 --config, --key-header or --key-field."
             )
         } else {
             format!("Fresh keys replace {}.{added} All else is sent as it is.", replaced.join(" and "))

@@ -108,7 +108,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         "-d a=1 -H 'X-GitHub-Delivery: REAL'",
         "-d a=1 --url-query requestId=REAL",
         "-d ClientToken=REAL",
-        r#"--json '{"id":"REAL"}'"#,
+        r#"--json '{"event_id":"REAL"}'"#,
         "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
     ] {
         ran(doubtful, &[], 2, "may be a key", 0);
@@ -121,6 +121,8 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         "the header request-id may be a key",
         0,
     );
+    ran(r#"--json '{"id":7}'"#, &[], 1, "such as the field \"id\", is sent as it is", 2);
+    ran("-d a=1 -H 'X-Request-Id: trace'", &[], 1, "such as the header x-request-id,", 2);
     ran(r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#, &["--dry-run"], 0, "No key was found", 0);
     ran("-d a=1 -H 'Idempotency-Ref: REAL'", &[], 2, "may be a key", 0);
     ran("-d idempotency_key=a -d token=REAL", &["--key-field=tok"], 2, "--key-field", 0);
