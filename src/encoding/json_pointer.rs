@@ -4,6 +4,7 @@ use super::json_text::push_text;
 
 /// How many pointers a selection may have, and how many values may be sought.
 pub const MOST_POINTERS: usize = 32;
+const FIELD: &str = "the field ";
 const BEGIN: &str = "it must begin with \"/\"";
 
 /// The body values to fingerprint.
@@ -63,7 +64,13 @@ impl Pointer {
     /// Points to the first value of the form field `name`.
     #[must_use]
     pub fn of_field(name: &str) -> Self {
-        Self { text: format!("the field {name}"), segments: vec![Segment::new(name), Segment::new("0")] }
+        Self { text: format!("{FIELD}{name}"), segments: vec![Segment::new(name), Segment::new("0")] }
+    }
+
+    /// The name that [`Self::of_field`] was given.
+    #[must_use]
+    pub fn form_field(&self) -> Option<&str> {
+        self.text.strip_prefix(FIELD)
     }
 
     /// Returns the text for messages.

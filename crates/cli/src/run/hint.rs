@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 struct Sample {
     headers: Vec<String>,
     query: Vec<String>,
+    form: Vec<String>,
     /// JSON; null for none.
     body: Value,
     /// The same for the message of a gRPC call.
@@ -18,7 +19,8 @@ struct Sample {
 
 /// `None` for a rule of gRPC calls, and if a client can't choose the key.
 pub fn curl(rule: &Rule, address: SocketAddr) -> Option<String> {
-    let Sample { mut headers, query, body, .. } = Sample::all(rule).find(|_| rule.grpc_calls.is_none())?;
+    let Sample { mut headers, query, form, body, .. } =
+        Sample::all(rule).find(|_| rule.grpc_calls.is_none())?;
     let methods = &rule.matcher.methods;
     let method = methods.iter().find(|method| *method == "POST").or(methods.first())?;
     let mark = if query.is_empty() { "" } else { "?" };
@@ -27,13 +29,15 @@ pub fn curl(rule: &Rule, address: SocketAddr) -> Option<String> {
     headers.extend(body.as_ref().map(|_| "Content-Type: application/json".to_owned()));
     let mut words = vec!["curl", "-i", "-X", method, &url];
     words.extend(headers.iter().flat_map(|header| ["-H", header]));
-    words.extend(body.iter().flat_map(|body| ["-d", body]));
+    words.extend(body.iter().chain(&form).flat_map(|body| ["-d", body]));
     shlex::try_join(words).ok()
 }
 
 /// For a rule of gRPC calls. Words in capitals stand for what only the service's descriptor knows.
 pub fn grpcurl(rule: &Rule, address: SocketAddr) -> Option<String> {
-    let fits = |it: &Sample| rule.grpc_calls.is_some() && it.query.is_empty() && it.body.is_null();
+    let fits = |it: &Sample| {
+        rule.grpc_calls.is_some() && it.query.is_empty() && it.form.is_empty() && it.body.is_null()
+    };
     let Sample { headers, message, .. } = Sample::all(rule).find(fits)?;
     let message = if message.is_null() { json!({}) } else { message }.to_string();
     let method = match path(rule).split_once('/') {
@@ -67,7 +71,10 @@ impl Sample {
                     sample.headers.push(format!("{name}: {quote}{key}{quote}"));
                 }
                 KeyPart::Query(name) => sample.query.push(format!("{name}={key}")),
-                KeyPart::Body(pointer) => *member(&mut sample.body, pointer.as_str())? = json!(key),
+                KeyPart::Body(pointer) => match pointer.form_field() {
+                    Some(name) => sample.form.push(format!("{name}={key}")),
+                    None => *member(&mut sample.body, pointer.as_str())? = json!(key),
+                },
                 KeyPart::Protobuf(number) => {
                     *member(&mut sample.message, &format!("/NAME_OF_FIELD_{number}"))? = json!(key);
                 }

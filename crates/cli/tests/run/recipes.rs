@@ -116,6 +116,20 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
     assert!(!running.output().contains("warning"), "the comments allow them all");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn run_protects_the_form_that_it_suggests() {
+    let (scratch, origin) = (Scratch::new(), Origin::start().await);
+    let file = scratch.put("paypal.yaml", &run(&["init", "-", "--recipe", "paypal-ipn"]).expect(0, "").out);
+    let running = Running::start(&url(&origin), &["--config", &file]).await;
+    running.wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'").await;
+    let message = Request::post("/webhooks/paypal-ipn")
+        .header("content-type", "application/x-www-form-urlencoded")
+        .body("txn_id=order-1&payment_status=order-1&verify_sign=order-1");
+    let first = running.ask(&message).await;
+    assert!(running.ask(&message).await.replays(&first), "{first:?}");
+    assert_eq!(origin.requests().len(), 1);
+}
+
 #[test]
 fn explain_takes_the_scope_of_each_recipe_from_the_request() {
     const ID: &str = "0198c5a2-7b1e-7c3d-9f00-5a1b2c3d4e5f";
