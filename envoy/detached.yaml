@@ -131,7 +131,7 @@ static_resources:
               domains: ["*"]
               routes:
               - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off:
+                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments
@@ -177,6 +177,7 @@ static_resources:
                 - remove: x-idempotency-execution-details
                 - remove: x-idempotency-execution-attempts
                 - remove: x-idempotency-execution-redirected
+                - remove: x-idempotency-execution-server
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
@@ -186,6 +187,9 @@ static_resources:
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
           # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
           # the idempotency filter itself.
           - name: envoy.filters.http.router

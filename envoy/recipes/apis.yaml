@@ -60,6 +60,16 @@ static_resources:
           # Put authentication and authorization here, before idempotency: a replay must not outlive a revoked grant.
           # They also set or check the header that the scope below uses. This file has none, so callers can claim
           # any identity.
+          - name: choose-route
+            # A route below names a rule. If an earlier filter has changed the route, this makes Envoy choose the new one before the
+            # Wasm module looks. It also removes the module's own headers, which the module can't do without changing the route.
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                request_mutations:
+                - remove: x-idempotency-attempt
+                - remove: idempotency-protection
+                - remove: x-idempotency-needs-body
           - name: idempotency
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm
@@ -284,6 +294,7 @@ static_resources:
                 - remove: x-idempotency-execution-details
                 - remove: x-idempotency-execution-attempts
                 - remove: x-idempotency-execution-redirected
+                - remove: x-idempotency-execution-server
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
@@ -293,6 +304,9 @@ static_resources:
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
           # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
           # the idempotency filter itself.
           - name: envoy.filters.http.router

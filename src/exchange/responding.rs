@@ -67,7 +67,8 @@ impl Forwarded {
             room: Some(cx.env.captured.begin(lease.claim.key.caller())),
         };
         let is_from_upstream = source == ResponseSource::Upstream;
-        let head = ResponseHead { status: facts.status, headers, end, is_from_upstream };
+        let head =
+            ResponseHead { status: facts.status, headers, end, is_from_upstream, is_from_listener: false };
         let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
         let responding = Responding::new(lease, started, capture);
         if end { responding.finish(cx) } else { State::Responding(Box::new(responding)) }

@@ -318,7 +318,13 @@ impl Shadow {
                 return self.end(Outcome::Failed(reason), Kept::Nothing, cx);
             }
         }
-        let head = ResponseHead { status: facts.status, headers, end, is_from_upstream: true };
+        let head = ResponseHead {
+            status: facts.status,
+            headers,
+            end,
+            is_from_upstream: true,
+            is_from_listener: false,
+        };
         let capture = Capture::start(head, &self.rule, &self.client_key, Purpose::Measure);
         self.response = Some(capture);
         if end {

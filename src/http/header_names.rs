@@ -18,6 +18,8 @@ pub const DETAILS_HEADER: &str = "x-idempotency-execution-details";
 pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 /// `%REQ(x-envoy-original-url)%` of the execution listener: present after an internal redirect.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
+/// `%RESP(server)%` of the execution listener, before it replaces that header with its own. Listeners of 0.3.0 and earlier don't send it.
+pub const SERVER_HEADER: &str = "x-idempotency-execution-server";
 /// Envoy's router adds it to every response of an upstream, and to none of its own.
 pub const SERVICE_TIME_HEADER: &str = "x-envoy-upstream-service-time";
 /// Selects the host of an `ORIGINAL_DST` cluster.
@@ -127,7 +129,11 @@ pub const TABLE: &[Row] = &[
     ),
     row(&[ATTEMPT_HEADER], &[NotExecuted, Removed], "this filter"),
     row(&[PROTECTION_HEADER, NEEDS_BODY], &[NotKept, NotExecuted, Removed], "this filter"),
-    row(&[DETAILS_HEADER, ATTEMPTS_HEADER, REDIRECTED_HEADER], &[NotExecuted], "`envoy/detached.yaml`"),
+    row(
+        &[DETAILS_HEADER, ATTEMPTS_HEADER, REDIRECTED_HEADER, SERVER_HEADER],
+        &[NotExecuted],
+        "`envoy/detached.yaml`",
+    ),
 ];
 
 /// [`Trait::HopByHop`]

@@ -65,9 +65,9 @@ impl Response {
         kept.map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
     }
 
-    /// Envoy loses trailers that follow no body, and HTTP forbids making headers of them (RFC 9110 section 6.5.1).
+    /// No release keeps a response that has trailers and no body, so none is replayed. Its first client gets it.
     fn for_http(&self, reply: LocalReply) -> Option<LocalReply> {
-        if reply.body().is_empty() {
+        if reply.body().is_empty() && reply.code_details == REPLAYED {
             return None;
         }
         assemble(reply, self.headers.iter().collect(), &self.trailers.iter().collect::<Vec<_>>())

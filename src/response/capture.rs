@@ -36,6 +36,8 @@ pub(crate) struct Capture {
     grpc_status: Option<u32>,
     /// Set if the response is complete only with that event.
     last_event: Option<LastEvent>,
+    /// It is such a response, even if the event can't be searched for.
+    needs_last_event: bool,
     announced: Option<u64>,
     /// The head says that trailers follow the body.
     expects_trailers: bool,
@@ -55,6 +57,8 @@ pub(crate) struct ResponseHead<'a> {
     pub end: bool,
     /// Envoy reports it as an upstream's response, and not as a reply of its own.
     pub is_from_upstream: bool,
+    /// It has passed the execution listener.
+    pub is_from_listener: bool,
 }
 
 impl Capture {
@@ -64,7 +68,7 @@ impl Capture {
         client_key: &IdempotencyKey,
         purpose: Purpose<'_>,
     ) -> Self {
-        let ResponseHead { status, headers, end, is_from_upstream } = head;
+        let ResponseHead { status, headers, end, is_from_upstream, is_from_listener } = head;
         let first = |name| headers.and_then(|headers| headers.first(name));
         // A response without a body may still announce the length that another one would have (304, RFC 9110
         // section 8.6).
@@ -76,7 +80,8 @@ impl Capture {
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
         let grpc_head = headers
             .filter(|_| is_grpc && status == 200)
-            .map(|headers| GrpcHead::new(headers, rule, is_services, refusal.is_some()));
+            .map(|headers| GrpcHead::new(headers, rule, is_services, refusal.is_some()))
+            .map(|head| if is_from_listener { head.through_listener() } else { head });
         let verdict = match headers.filter(|_| is_services) {
             // Any status may follow, so the response is captured.
             _ if grpc_head.is_some() => Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true),
@@ -110,6 +115,7 @@ impl Capture {
             grpc_head,
             grpc_status: None,
             last_event: last_event.filter(|_| !is_unsearchable).map(LastEvent::new),
+            needs_last_event: last_event.is_some(),
             announced,
             expects_trailers: headers.is_some_and(announces_trailers),
             received: 0,
@@ -256,13 +262,18 @@ impl Capture {
             return Some(Outcome::Failed(Reason::Intermediary));
         }
         let is_stated = self.verdict.terms.stated.is_some();
+        if let Some(last_event) = &mut self.last_event {
+            last_event.end();
+        }
+        // The head of such a stream says only that the work has begun.
+        let is_unfinished = self.needs_last_event && !self.has_last_event();
         match self.verdict.meaning {
             StatusMeaning::Failure if !is_stated => Some(Outcome::Failed(reason)),
             // The head decides the outcome.
             StatusMeaning::Release | StatusMeaning::Failure => None,
             StatusMeaning::Replay => match self.outcome() {
                 // The service has responded, so its head decides the outcome, and only the body is lost.
-                Outcome::Completed if is_stated || reason == Reason::ClientGone => {
+                Outcome::Completed if is_stated || (reason == Reason::ClientGone && !is_unfinished) => {
                     self.kept.drop_body();
                     None
                 }

@@ -2,12 +2,12 @@
 
 use percent_encoding::percent_decode;
 
-use super::intermediary::{TELLTALE_BYTES, is_envoy, is_never_processed};
+use super::intermediary::{TELLTALE_BYTES, is_envoy, is_never_processed, is_passed_on_by_envoy};
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::encoding::digits::parse_decimal;
 use crate::http::grpc::{Code, STATUS};
-use crate::http::header_names::REFUSAL_HEADER;
+use crate::http::header_names::{REFUSAL_HEADER, SERVER_HEADER};
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::record::Reason;
@@ -22,6 +22,8 @@ pub(super) struct GrpcHead {
     directives: Option<HeaderBlock>,
     /// It is another hop's refusal of this request's key.
     is_refusal_of_key: bool,
+    /// The header that names the server of the upstream.
+    server_header: &'static str,
 }
 
 /// How a gRPC response ended.
@@ -72,7 +74,13 @@ impl GrpcHead {
         Self {
             directives: is_heard.then(|| HeaderBlock::from_pairs(directives(headers, rule))),
             is_refusal_of_key,
+            server_header: "server",
         }
+    }
+
+    /// The execution listener gives every response its own `server`.
+    pub fn through_listener(self) -> Self {
+        Self { server_header: SERVER_HEADER, ..self }
     }
 
     pub fn judge(&self, ending: Ending<'_>, rule: &Rule) -> Verdict {
@@ -120,7 +128,8 @@ impl GrpcHead {
         let needs_proof = [Code::Unavailable, Code::ResourceExhausted].map(Code::number).contains(&code);
         // Envoy's own errors are always trailers-only, and a head before the status comes from a handler.
         let (Ending::TrailersOnly(lines), true) = (ending, needs_proof) else { return false };
-        let is_unsent = is_envoy(lines.first("server"))
+        let is_unsent = is_envoy(lines.first(self.server_header))
+            && !is_passed_on_by_envoy(lines)
             && only(lines, MESSAGE).is_some()
             && is_never_processed(&message_of(lines));
         // A service may pass on the refusal of a call of its own, whose pushback says nothing about this one.

@@ -117,6 +117,23 @@ pub(super) fn is_envoy(server: Option<&[u8]>) -> bool {
     server.is_some_and(|value| value.ends_with(b"envoy"))
 }
 
+/// Whether a router has marked these lines as an upstream's, under any `header_prefix`.
+#[must_use]
+pub fn has_service_time(headers: &HeaderBlock) -> bool {
+    headers.iter().any(|(name, _)| is_service_time(name))
+}
+
+fn is_service_time(name: &[u8]) -> bool {
+    name.ends_with(b"-upstream-service-time")
+}
+
+/// Whether the Envoy that has added `server` had the response from an upstream of its own.
+///
+/// Its router adds the service time before that header. Later routers overwrite the time where it stands, or append it to a reply that has none.
+pub(super) fn is_passed_on_by_envoy(headers: &HeaderBlock) -> bool {
+    headers.iter().take_while(|(name, _)| *name != b"server").any(|(name, _)| is_service_time(name))
+}
+
 /// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
 pub const UNREADABLE: &[u8] = b"unreadable";
 

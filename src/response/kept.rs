@@ -110,7 +110,7 @@ impl Kept {
             return;
         }
         let size: u64 = lines.iter().map(|(name, value)| name.len() as u64 + value.len() as u64).sum();
-        // Envoy loses trailers that follow no body, and only gRPC has a form without them.
+        // Releases up to 0.3.0 can't send trailers that follow no body, and only gRPC has a form without them.
         if (body_bytes == 0 && !is_grpc)
             || body_bytes.saturating_add(size) > rule.max_response_body_bytes
             || !fit_a_reply(lines.iter().copied())

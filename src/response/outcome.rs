@@ -4,8 +4,8 @@ pub use super::code_details::VIA_UPSTREAM;
 use super::grpc_status::{Ending, GrpcHead};
 use super::intermediary::is_intermediary_failure;
 pub use super::intermediary::{
-    TELLTALE_BYTES, UNREADABLE, is_unreadable_text, may_be_intermediary, may_become_intermediary,
-    may_report_loss,
+    TELLTALE_BYTES, UNREADABLE, has_service_time, is_unreadable_text, may_be_intermediary,
+    may_become_intermediary, may_report_loss,
 };
 pub use super::source::{
     ClosingFacts, ExecutionFacts, ResponseFacts, ResponseSource, closed_reason, execution_source,

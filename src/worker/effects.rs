@@ -1,5 +1,7 @@
 //! Applies the effects of an exchange to the host and the store.
 
+use std::borrow::Cow;
+
 use super::ExchangeId;
 use super::executions::HeldRequest;
 use super::host::{HeaderMap, Host, HostError, StreamId};
@@ -11,6 +13,9 @@ use crate::exchange::{Effect, Io, PendingReplay, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge};
 use crate::response::reply::LocalReply;
 use crate::store::{Store as _, Write};
+
+/// The request headers that are removed only once the request has a claim. `None` if they are removed at once.
+pub type Withheld = Option<Vec<Cow<'static, str>>>;
 
 /// Carries out the effects of one exchange's event.
 pub struct Effects<'a, H: Host> {
@@ -25,6 +30,7 @@ pub struct Effects<'a, H: Host> {
     pub sent: u32,
     /// What the reply's own callbacks have to add to it.
     pub staged: Option<Box<StagedReply>>,
+    pub withheld: Withheld,
     pending: Option<Box<PendingReplay>>,
 }
 
@@ -36,7 +42,7 @@ impl<'a, H: Host> Effects<'a, H> {
         now: Timestamp,
         replied: bool,
     ) -> Self {
-        Self { shared, id, stream, now, replied, sent: 0, staged: None, pending: None }
+        Self { shared, id, stream, now, replied, sent: 0, staged: None, withheld: None, pending: None }
     }
 
     fn reply(&mut self, mut reply: LocalReply) {
@@ -96,9 +102,10 @@ impl<H: Host> Io for Effects<'_, H> {
                 }
             }
             Effect::PendingReplay(pending) => self.pending = Some(pending),
-            Effect::RemoveRequestHeader(name) => {
-                self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Request, &name));
-            }
+            Effect::RemoveRequestHeader(name) => match &mut self.withheld {
+                Some(withheld) => withheld.push(name),
+                None => self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Request, &name)),
+            },
             Effect::RemoveResponseHeader(name) => {
                 self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Response, &name));
             }
@@ -119,7 +126,12 @@ impl<H: Host> Io for Effects<'_, H> {
             }
             Effect::Count(counter) => self.shared.host.count(counter, 1),
             Effect::CountByRule(index) => self.shared.host.count_by_rule(index),
-            Effect::ClaimHeld => self.shared.host.shift(Gauge::InFlight, 1),
+            Effect::ClaimHeld => {
+                self.shared.host.shift(Gauge::InFlight, 1);
+                for name in self.withheld.take().into_iter().flatten() {
+                    self.apply(Effect::RemoveRequestHeader(name));
+                }
+            }
             Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
             Effect::Warn(warning) => self.shared.warn(warning.as_str(), warning.as_str(), self.now),
             Effect::WarnOfRule(warning, of) => {

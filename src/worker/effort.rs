@@ -15,17 +15,30 @@ pub struct Effort {
     actions: usize,
     bytes: usize,
     steps: usize,
+    /// The bytes of all callbacks so far. It wraps around.
+    all_bytes: usize,
 }
 
 impl Effort {
+    /// Begins the next callback.
+    pub const fn renew(&mut self) {
+        (self.actions, self.bytes, self.steps) = (0, 0, 0);
+    }
+
+    pub const fn all_bytes(&self) -> usize {
+        self.all_bytes
+    }
+
     /// Counts a resume, or a reply or request with a body of this size.
     pub const fn add_action(&mut self, bytes: usize) {
         self.actions = self.actions.saturating_add(1 + bytes / BYTES_PER_ACTION);
+        self.all_bytes = self.all_bytes.wrapping_add(bytes);
     }
 
     /// Counts the hashing, compressing or inflating of a body of this size.
     pub const fn add_bytes(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
+        self.all_bytes = self.all_bytes.wrapping_add(bytes);
     }
 
     pub const fn add_step(&mut self) {

@@ -2,7 +2,7 @@
 
 use super::ExchangeId;
 use super::body_reader::{Ask, Report, ask_reader};
-use super::effects::Effects;
+use super::effects::{Effects, Withheld};
 use super::host::{Action, Direction, Host, StreamId, number};
 use super::lingering::{Lingering, RECEIVED};
 use super::services::{Services, WorkerRefs};
@@ -38,6 +38,7 @@ pub struct Entry {
     pub request_shown: usize,
     /// The size of a request for whose end the filter's reply waits.
     pub upload: Option<u64>,
+    pub withheld: Withheld,
     lingering: Option<Lingering>,
     staged: Option<Box<StagedReply>>,
 }
@@ -56,6 +57,7 @@ impl Entry {
             reported: None,
             request_shown: 0,
             upload: None,
+            withheld: None,
             lingering: None,
             staged: None,
         }
@@ -70,8 +72,9 @@ impl Entry {
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
         let Self { id, stream, replied, .. } = *self;
         let mut effects = Effects::new(refs.shared, id, stream, now, replied);
+        effects.withheld = self.withheld.take();
         exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
-        self.replied = effects.replied;
+        (self.replied, self.withheld) = (effects.replied, effects.withheld);
         if effects.staged.is_some() {
             self.staged = effects.staged;
         }
@@ -182,8 +185,8 @@ impl Entry {
         Some(self.resume_later(action, refs))
     }
 
-    fn resume_later<H: Host>(&self, action: Action, refs: &mut WorkerRefs<'_, H>) -> Action {
-        if action != Action::Continue {
+    fn resume_later<H: Host>(&mut self, action: Action, refs: &mut WorkerRefs<'_, H>) -> Action {
+        if action != Action::Continue && self.staged.as_mut().is_some_and(|staged| staged.begin_pause()) {
             refs.shared.paused_replies.push_back(self.id);
             refs.shared.host.wake();
         }
@@ -254,11 +257,15 @@ impl Entry {
     }
 
     /// Decides whether to hold the `size` buffered response bytes.
-    pub fn response_body_action(&mut self, size: usize) -> Action {
+    pub fn response_body_action(&mut self, size: usize, end: bool) -> Action {
         if size > MOST_HELD_BYTES {
             self.exchange.let_response_go();
         }
-        let action = self.response_action();
+        let action = match self.response_action() {
+            // After a pause that buffers and a resume, Envoy 1.36 keeps the next frame in its buffer for ever.
+            Action::Pause if !end && !self.exchange.holds_last_frame() => Action::PauseStreaming,
+            action @ (Action::Continue | Action::Pause | Action::PauseAll | Action::PauseStreaming) => action,
+        };
         self.response_seen = if action == Action::Pause { size } else { 0 };
         action
     }

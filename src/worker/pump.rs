@@ -1,6 +1,5 @@
 //! Delivers the answers that have arrived, and sends the work that is queued.
 
-use super::effort::Effort;
 use super::host::Host;
 use super::redis_link::{Finding, RISK_GAUGES};
 use super::services::{Services, WorkerRefs};
@@ -13,7 +12,7 @@ use crate::store::redis::{Answer, Eviction};
 impl<H: Host> Worker<H> {
     /// Delivers ticks and replies and sends queued work, until idle or out of effort. Must not run in a stream callback.
     pub(super) fn pump(&mut self, now: Timestamp) {
-        self.shared.effort = Effort::default();
+        self.shared.effort.renew();
         self.continue_pump(now);
     }
 

@@ -44,31 +44,33 @@ impl<H: Host> Worker<H> {
         };
         let method = line(":method");
         if is_safe(&method) {
-            return self.bypass(stream, Bypass::SafeMethod, false, headers.as_ref());
+            return self.bypass(stream, Bypass::SafeMethod, false, headers.as_ref(), false);
         }
         let route =
             if self.env.config.route_metadata { route_override(host, stream) } else { RouteOverride::None };
+        self.do_routes_name_rules |= matches!(route, RouteOverride::Rule(_));
+        // An earlier filter may have changed a header that selects routes. Any further change would then take the request to another route,
+        // perhaps a covered one, so it stays as it is unless it gets a claim.
+        let keeps_route = H::REROUTES_ON_CHANGE && (route == RouteOverride::Off || self.do_routes_name_rules);
         let (path, rules) = (line(":path"), &self.env.config.rules);
         let has_key = || {
             let keys = &self.env.config.key_headers;
             headers.as_ref().is_some_and(|lines| keys.iter().any(|key| lines.first(key).is_some()))
         };
         let Some(rules) = self.index.candidates(rules, &method, &path, &route) else {
-            return self.bypass(stream, Bypass::NotCovered, has_key(), headers.as_ref());
+            return self.bypass(stream, Bypass::NotCovered, has_key(), headers.as_ref(), keeps_route);
         };
         let (authority, scheme) = (line(":authority"), line(":scheme"));
         let authority = Authority::parse(&authority, &scheme);
         let rule = match decide_coverage(rules, &method, &authority, &path, &route) {
             Coverage::Covered(rule) => Rc::clone(rule),
             Coverage::Bypass(Bypass::NotCovered) if has_key() => {
-                return self.bypass(
-                    stream,
-                    why_not_covered(rules, &authority, &path),
-                    true,
-                    headers.as_ref(),
-                );
+                let why = why_not_covered(rules, &authority, &path);
+                return self.bypass(stream, why, true, headers.as_ref(), keeps_route);
             }
-            Coverage::Bypass(bypass) => return self.bypass(stream, bypass, has_key(), headers.as_ref()),
+            Coverage::Bypass(bypass) => {
+                return self.bypass(stream, bypass, has_key(), headers.as_ref(), keeps_route);
+            }
             Coverage::Misconfigured => {
                 let route = self.shared.host.attribute(stream, &["xds", "route_name"]).ok().flatten();
                 let route =
@@ -106,7 +108,7 @@ impl<H: Host> Worker<H> {
         let takes_any_size = rule.takes_any_size();
         let event = Event::RequestHead { rule, head: &head, end, owner };
         let step = exchange.handle(event, now, &mut self.env);
-        match self.begin(stream, exchange, step, now) {
+        match self.begin(stream, exchange, step, keeps_route, now) {
             // The exchange then sees no part of the body before its claim, so it has none to hold back.
             (Action::Pause, id) if takes_any_size => {
                 if let Some(entry) = id.and_then(|id| self.exchanges.get_mut(&id)) {
@@ -142,7 +144,7 @@ impl<H: Host> Worker<H> {
     ) -> (Action, Option<ExchangeId>) {
         let now = self.shared.host.now();
         let step = exchange.handle(event, now, &mut self.env);
-        self.begin(stream, exchange, step, now)
+        self.begin(stream, exchange, step, false, now)
     }
 
     /// Applies the first step, and registers the exchange if it is active.
@@ -151,11 +153,13 @@ impl<H: Host> Worker<H> {
         stream: StreamId,
         exchange: Exchange,
         step: Step,
+        keeps_route: bool,
         now: Timestamp,
     ) -> (Action, Option<ExchangeId>) {
         self.last_id = self.last_id.wrapping_add(1);
         let id = ExchangeId(self.last_id);
         let mut entry = Entry::new(id, exchange, stream);
+        entry.withheld = keeps_route.then(Vec::new);
         let refs = &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared };
         entry.settle(step, now, refs);
         entry.ask_for_body(stream, now, refs);
@@ -176,6 +180,7 @@ impl<H: Host> Worker<H> {
         bypass: Bypass,
         has_key: bool,
         headers: Option<&HeaderBlock>,
+        keeps_route: bool,
     ) -> (Action, Option<ExchangeId>) {
         if let Some(counter) = Counter::bypassed(bypass) {
             self.shared.host.count(counter, 1);
@@ -186,7 +191,8 @@ impl<H: Host> Worker<H> {
             done = self.shared.log(stream, &LogEntry::without_key(LogOutcome::Bypassed(bypass), None));
         }
         // If the headers are unreadable, assume that all are present.
-        for name in REMOVED.iter().filter(|name| headers.is_none_or(|lines| lines.first(name).is_some())) {
+        let is_present = |name| headers.is_none_or(|lines| lines.first(name).is_some());
+        for name in REMOVED.into_iter().filter(|name| !keeps_route && is_present(name)) {
             done = done.and(self.shared.host.remove_header(stream, HeaderMap::Request, name));
         }
         self.shared.note(done);

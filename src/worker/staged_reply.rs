@@ -1,11 +1,18 @@
 //! Completes a local reply in its own response callbacks, because proxy-wasm sends none with trailers, and none with a body to a gRPC call.
 //!
-//! 1. The local reply is the response without its trailers. A gRPC call gets its fallback instead, with [`NEEDS_BODY`], for which a Lua
-//!    filter adds an empty body. Behind Envoy's `grpc_web` filter the reply keeps its own body.
-//! 2. The headers callback puts in the real head, and pauses all. That turns the limit of Envoy's buffer into a watermark. A body beyond
-//!    the limit would otherwise end the stream inside the host call that sets it, which re-enters the VM and crashes Envoy.
-//! 3. After a resume, the body callback sets the messages, adds the trailers, and pauses.
-//! 4. A second resume sends both. If that callback continued, Envoy would never show the trailers to a filter that buffers the body.
+//! A plain response goes as a local reply without its trailers. The last body callback adds them and pauses, and a resume sends both. If that
+//! callback continued, Envoy would never show the trailers to a filter that buffers the body. The head is not paused: Envoy ends a reply that
+//! is resumed while a filter behind, such as a rate limiter, still has a part of its body.
+//!
+//! A gRPC response needs more steps:
+//!
+//! 1. The local reply is its fallback, with [`NEEDS_BODY`], for which a Lua filter adds an empty body. Behind Envoy's `grpc_web` filter the
+//!    reply keeps its own body.
+//! 2. The headers callback puts in the real head, and pauses all. After a resume, the body callback therefore has Envoy's own buffer, which
+//!    outlasts it.
+//! 3. That callback adds the trailers, and pauses in the way that turns the limit of the buffer into a watermark.
+//! 4. Only then are the messages set, and a second resume sends it all. Beyond a limit, Envoy would end the stream inside the host call that
+//!    sets them, which re-enters the VM and crashes Envoy.
 
 use super::host::{Action, Direction, HeaderMap, Host, HostError, StreamId};
 use crate::exchange::{Effect, PendingReplay, Warning};
@@ -18,6 +25,9 @@ use crate::response::reply::{LocalReply, is_made_grpc};
 /// What Envoy derives from the body of a local reply.
 const OF_THE_BODY: [&[u8]; 3] = [b"content-length", b"content-type", b"grpc-message"];
 
+/// Stands in for an empty body, because only a body callback can add trailers.
+const PLACEHOLDER: &[u8] = b"-";
+
 /// The part of a reply that is still to be sent.
 #[derive(Debug)]
 pub struct StagedReply {
@@ -25,6 +35,20 @@ pub struct StagedReply {
     reply: LocalReply,
     pending: PendingReplay,
     stage: Stage,
+    body: Body,
+    /// A resume is due.
+    is_paused: bool,
+}
+
+/// What the body of the local reply is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Body {
+    /// The response's, of which `missing` bytes have yet to pass. Envoy may cut it short if its head `was_resumed`.
+    Own { missing: u64, was_resumed: bool },
+    /// The place of gRPC messages, with its size once the body callback has shown it.
+    ForMessages(Option<usize>),
+    /// Nothing that the client may see.
+    Discarded,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,16 +66,27 @@ enum Stage {
 impl StagedReply {
     /// Splits `reply` into the local reply to send now, and the rest.
     pub fn begin(mut reply: LocalReply, pending: PendingReplay) -> (LocalReply, Self) {
-        let first = match &reply.fallback {
-            Some(fallback) => marked(fallback, reply.code_details),
-            None => LocalReply { content: std::mem::take(&mut reply.content), ..reply.clone() },
+        let (first, body) = match &reply.fallback {
+            Some(fallback) => (marked(fallback, reply.code_details), Body::ForMessages(None)),
+            None if reply.body().is_empty() => {
+                (LocalReply { content: PLACEHOLDER.to_vec(), body_at: 0, ..reply.clone() }, Body::Discarded)
+            }
+            None => (
+                LocalReply { content: std::mem::take(&mut reply.content), ..reply.clone() },
+                Body::Own { missing: 0, was_resumed: false },
+            ),
         };
-        (first, Self { reply, pending, stage: Stage::AwaitsHead })
+        (first, Self { reply, pending, stage: Stage::AwaitsHead, body, is_paused: false })
     }
 
-    /// The bytes that Envoy will copy after the next resume.
+    /// The bytes that Envoy will copy at the next resume.
     pub fn bytes(&self) -> usize {
-        self.reply.body().len()
+        if matches!(self.body, Body::ForMessages(Some(_))) { self.reply.body().len() } else { 0 }
+    }
+
+    /// Notes a pause, and returns whether it needs a resume: one ends all that have begun before it.
+    pub const fn begin_pause(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_paused, true)
     }
 
     /// Handles the head that Envoy made of the local reply. Returns the action, and the effects that record what the client gets.
@@ -59,6 +94,9 @@ impl StagedReply {
         let made = host.headers(stream, HeaderMap::Response).unwrap_or_default();
         let replaced = self.head(&made, end).map_or(Ok(()), |head| host.replace_response_head(stream, &head));
         self.advance(host, replaced, if end { Stage::Complete } else { Stage::AwaitsEnd });
+        if let Body::Own { missing, .. } = &mut self.body {
+            *missing = made.number("content-length").unwrap_or(0);
+        }
         let effects = if end && self.reply.fallback.is_some() {
             let mut effects = std::mem::take(&mut self.pending.if_refused);
             effects.extend([Effect::Count(Counter::ReplayNeedsLua), Effect::Warn(Warning::LuaMissing)]);
@@ -66,7 +104,8 @@ impl StagedReply {
         } else {
             std::mem::take(&mut self.pending.if_sent)
         };
-        (if self.stage == Stage::Complete { Action::Continue } else { Action::PauseAll }, effects)
+        let pauses = self.has_failed() || (!end && self.body == Body::ForMessages(None));
+        (if pauses { Action::PauseAll } else { Action::Continue }, effects)
     }
 
     /// Keeps what routes and other filters have added to the head, unless the filter sends that name. `None` leaves the head as it is.
@@ -91,26 +130,46 @@ impl StagedReply {
 
     /// Handles `size` bytes of the local reply's body.
     pub fn on_body(&mut self, host: &mut impl Host, stream: StreamId, size: usize, end: bool) -> Action {
-        if self.stage == Stage::AwaitsEnd && self.reply.fallback.is_some() {
-            let set = host.replace_response_body(stream, size, self.reply.body());
-            self.reply.content = Vec::new();
-            self.pending.release_room();
-            self.advance(host, set, Stage::AwaitsEnd);
+        if self.stage == Stage::AwaitsEnd {
+            self.take_frame(host, stream, size, end);
         }
         if end {
             self.add_trailers(host, stream);
         }
-        if end || self.has_failed() { Action::Pause } else { Action::Continue }
+        let pauses = end || self.has_failed() || matches!(self.body, Body::ForMessages(_));
+        if pauses { Action::PauseStreaming } else { Action::Continue }
+    }
+
+    fn take_frame(&mut self, host: &mut impl Host, stream: StreamId, size: usize, end: bool) {
+        match &mut self.body {
+            Body::Own { missing, was_resumed } => {
+                *missing = missing.saturating_sub(size as u64);
+                if end && *was_resumed && *missing > 0 {
+                    self.stage = Stage::Broken;
+                }
+            }
+            Body::ForMessages(place @ None) => *place = Some(size),
+            // The buffer of a second frame may be another filter's, and gone after the callback.
+            Body::ForMessages(Some(_)) => self.stage = Stage::Broken,
+            Body::Discarded => {
+                let emptied = host.replace_response_body(stream, size, &[]);
+                self.advance(host, emptied, Stage::AwaitsEnd);
+            }
+        }
     }
 
     /// Handles trailers that a filter behind this one has added to the local reply.
     pub fn on_trailers(&mut self, host: &mut impl Host, stream: StreamId) -> Action {
-        // Messages that found no body callback.
-        if self.bytes() > 0 && !self.has_failed() {
+        let is_cut_short = match self.body {
+            Body::Own { missing, was_resumed } => was_resumed && missing > 0,
+            Body::ForMessages(place) => place.is_none(),
+            Body::Discarded => false,
+        };
+        if is_cut_short && !self.has_failed() {
             self.stage = Stage::Broken;
         }
         self.add_trailers(host, stream);
-        if self.has_failed() { Action::Pause } else { Action::Continue }
+        if self.is_paused || self.has_failed() { Action::Pause } else { Action::Continue }
     }
 
     const fn has_failed(&self) -> bool {
@@ -131,8 +190,23 @@ impl StagedReply {
         }
     }
 
+    fn set_messages(&mut self, host: &mut impl Host, stream: StreamId, size: usize) {
+        if !self.has_failed() {
+            let set = host.replace_response_body(stream, size, self.reply.body());
+            self.advance(host, set, self.stage);
+        }
+        (self.reply.content, self.body) = (Vec::new(), Body::Discarded);
+        self.pending.release_room();
+    }
+
     /// Ends a pause, outside the stream's callbacks.
     pub fn resume(&mut self, host: &mut impl Host, stream: StreamId) -> Result<(), HostError> {
+        self.is_paused = false;
+        match &mut self.body {
+            Body::Own { was_resumed, .. } => *was_resumed |= self.stage == Stage::AwaitsEnd,
+            &mut Body::ForMessages(Some(size)) => self.set_messages(host, stream, size),
+            Body::ForMessages(None) | Body::Discarded => {}
+        }
         match self.stage {
             Stage::AwaitsHead | Stage::AwaitsEnd | Stage::Complete => {
                 host.resume(stream, Direction::Response)

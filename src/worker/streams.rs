@@ -141,7 +141,7 @@ impl<H: Host> Worker<H> {
             }
             let needs = entry.exchange.needs().response;
             if needs == Body::Unseen {
-                return entry.response_body_action(size);
+                return entry.response_body_action(size, end);
             }
             let host = &refs.shared.host;
             let fresh = size.saturating_sub(entry.response_seen);
@@ -153,7 +153,7 @@ impl<H: Host> Worker<H> {
             let skipped = fresh.saturating_sub(chunk.len());
             let now = host.now();
             entry.feed(Event::ResponseBody { chunk: &chunk, skipped, end }, now, refs);
-            entry.response_body_action(size)
+            entry.response_body_action(size, end)
         })
     }
 

@@ -214,3 +214,30 @@ fn a_request_that_its_rule_lets_pass_loses_forged_marks_and_shows_an_ignored_key
         assert_eq!(proxy.count(Counter::BypassedKeyIgnored), ignored);
     }
 }
+
+/// Envoy chooses the route again after a Wasm module has changed a header, and the module can't see which.
+#[test]
+fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
+    const ROUTE: &str = "xds/route_metadata/filter_metadata/idempotency";
+    const MARK: &str = "x-idempotency-attempt";
+    let mut proxy = with_rule(json!({"missing_key": "pass", "match": {"path": {"exact": "/pay"}}}));
+    let forged = Request::post("k", "b").with(MARK, "7");
+    let on_route = |name: &str, value: &[u8]| {
+        forged.clone().attribute(ROUTE, "{}").attribute(&format!("{ROUTE}/{name}"), value)
+    };
+    let uncovered = forged.clone().with(":path", "/other");
+    for (number, (request, is_unchanged)) in [
+        (on_route("off", &[1]), true),
+        (uncovered.clone(), false),
+        (on_route("rule", b"payments").without("idempotency-key"), true),
+        (uncovered, true),
+        (on_route("rule", b"payments"), false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let id = proxy.send(&request);
+        assert_eq!(proxy.forwarded[&id].line(MARK).is_some(), is_unchanged, "{number}");
+    }
+    assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("409 in-flight", 5));
+}

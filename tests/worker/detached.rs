@@ -224,6 +224,9 @@ fn what_is_known_of_the_execution_decides_as_inline() {
 /// Such a response comes neither from a correctly configured execution listener nor straight from a service.
 #[test]
 fn an_answer_without_details_proves_only_a_missing_connection() {
+    let relayed = [(":status", "503"), (SERVICE_TIME, "3")];
+    let (told, next, mut proxy) = ends(Kind::Listener, &relayed, "no healthy upstream");
+    assert_eq!((told.as_str(), next.as_str(), proxy.runs()), ("503 no healthy upstream", "424 failed", 1));
     for kind in KINDS {
         let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
         let reset =

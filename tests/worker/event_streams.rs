@@ -70,7 +70,9 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
         (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
         (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),
         (&until_done(), "identity", "data: [DONE]\n", "end", "replayed"),
-        (&until_done(), "identity", "data: [DO", "disconnect", "response-not-kept"),
+        (&until_done(), "identity", "data: [DO", "disconnect", "failed.client_gone"),
+        (&until_done(), "identity", "data: [DONE]\n", "disconnect", "response-not-kept"),
+        (&until_done(), "gzip", DONE, "disconnect", "failed.client_gone"),
         (&until_done(), "identity", "data: [DO", "reset", "failed.truncated"),
         (&until_done(), "gzip", DONE, "end", "response-not-kept"),
         (&short, "identity", DONE, "open", "response-not-kept"),
@@ -96,6 +98,18 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
 }
 
 #[test]
+fn a_stream_whose_client_leaves_before_the_last_event_follows_on_unknown() {
+    for (on_unknown, expected) in [("retain", "failed.client_gone"), ("release", "runs")] {
+        let mut rule = until_done();
+        rule["on_unknown"] = json!(on_unknown);
+        for mut stream in streams(&rule, "identity") {
+            stream.proxy.disconnect(stream.first);
+            stream.assert_retry(expected, on_unknown);
+        }
+    }
+}
+
+#[test]
 fn another_response_needs_no_last_event() {
     for mut exchange in Scenario::each(&until_done(), &Request::post("k", "b")) {
         exchange.proxy.respond_with(exchange.first, 200, &[("content-type", "application/json")], "{}");
@@ -107,7 +121,7 @@ fn another_response_needs_no_last_event() {
 fn shadow_mode_holds_nothing_and_counts_the_replay() {
     let mut rule = until_done();
     rule["mode"] = json!("shadow");
-    for (last, counter) in [(DONE, Counter::ShadowReplayed), (TEXT, Counter::ShadowNotKeptReplies)] {
+    for (last, counter) in [(DONE, Counter::ShadowReplayed), (TEXT, Counter::ShadowFailedReplies)] {
         for mut stream in streams(&rule, "identity") {
             stream.proxy.response_body(stream.first, last, false);
             assert_eq!(seen(&stream), format!("{TEXT}{last}"));

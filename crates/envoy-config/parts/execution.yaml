@@ -48,6 +48,7 @@ filter_chains:
             - remove: x-idempotency-execution-details
             - remove: x-idempotency-execution-attempts
             - remove: x-idempotency-execution-redirected
+            - remove: x-idempotency-execution-server
             - append:
                 append_action: OVERWRITE_IF_EXISTS_OR_ADD
                 header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
@@ -57,6 +58,9 @@ filter_chains:
             - append:
                 append_action: OVERWRITE_IF_EXISTS_OR_ADD
                 header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
       # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
       # the idempotency filter itself.
       - name: envoy.filters.http.router

@@ -4,6 +4,17 @@
 #   make build && envoy -c envoy/recipes/apis.yaml      (from the project's root: the module's path is relative)
 #
 # `idempotency init --recipe NAME` writes one of these rules with its comments. docs/howto/apis.md explains them.
+--- # filter_in_front
+name: choose-route
+# A route below names a rule. If an earlier filter has changed the route, this makes Envoy choose the new one before the
+# Wasm module looks. It also removes the module's own headers, which the module can't do without changing the route.
+typed_config:
+  "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+  mutations:
+    request_mutations:
+    - remove: x-idempotency-attempt
+    - remove: idempotency-protection
+    - remove: x-idempotency-needs-body
 --- # virtual_hosts
 - name: payments
   domains: ["*"]

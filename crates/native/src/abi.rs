@@ -69,6 +69,8 @@ pub const RESPONSE_BODY: Body = (3, 2, http_received_buffered_response_body);
 /// `envoy_dynamic_module_type_on_http_filter_…_status` for headers, bodies and trailers. Envoy buffers a stopped body.
 pub const CONTINUE: u32 = 0;
 pub const STOP: u32 = 1;
+/// For bodies only.
+pub const STOP_AND_WATERMARK: u32 = 2;
 /// For headers only.
 pub const STOP_ALL_AND_WATERMARK: u32 = 4;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use idempotency::worker::host::{Action, Direction};
 use idempotency::worker::{ExchangeId, Worker};
 
-use crate::abi::{Buffer, CONTINUE, Config, Filter, STOP, STOP_ALL_AND_WATERMARK};
+use crate::abi::{Buffer, CONTINUE, Config, Filter, STOP, STOP_ALL_AND_WATERMARK, STOP_AND_WATERMARK};
 use crate::host::{Envoy, Stream};
 use crate::logging;
 use crate::panics::{self, guard};
@@ -164,6 +164,7 @@ const fn status(action: Action) -> u32 {
         Action::Continue => CONTINUE,
         Action::Pause => STOP,
         Action::PauseAll => STOP_ALL_AND_WATERMARK,
+        Action::PauseStreaming => STOP_AND_WATERMARK,
     }
 }
 

@@ -8,6 +8,7 @@ use crate::record::Reason;
 use crate::response::capture::{Capture, Captured, Purpose, ResponseHead};
 use crate::response::outcome::{
     ExecutionFacts, Outcome, ResponseSource, VIA_UPSTREAM, execution_source, grpc_callout_source,
+    has_service_time,
 };
 use crate::response::verdict::is_sent_elsewhere;
 
@@ -31,12 +32,14 @@ pub(super) fn judge(
     if Report::is_redirected(&lease.rule, headers) {
         lease.ran_before = Some(Reason::Redirected);
     }
-    let source =
-        if report.is_none() && cx.refusal_context.is_grpc() && status == 200 && response.is_only_a_head() {
-            grpc_callout_source(headers)
-        } else {
-            execution_source(&facts, lease.rule.trust_route_retries)
-        };
+    let source = if report.is_none() && has_service_time(headers) {
+        // The callout's router didn't make it, so Envoy's words in it may be those of the service.
+        ResponseSource::Failed(Reason::Replaced)
+    } else if report.is_none() && cx.refusal_context.is_grpc() && status == 200 && response.is_only_a_head() {
+        grpc_callout_source(headers)
+    } else {
+        execution_source(&facts, lease.rule.trust_route_retries)
+    };
     let warning = match (report, source) {
         (Some(report), ResponseSource::NotSent) if report.is_refusal_of_a_hop() => {
             Some(Warning::ExecutionLoops)
@@ -68,6 +71,7 @@ pub(super) fn judge(
         headers: Some(headers),
         end: response.is_only_a_head(),
         is_from_upstream: facts.code_details == Some(VIA_UPSTREAM),
+        is_from_listener: !lease.rule.is_direct,
     };
     let purpose = Purpose::Keep {
         request_origin,

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use crate::failures::guarantees::{attempts, leases};
 
 use testkit::*;
@@ -206,4 +208,45 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         assert_eq!(origin.executions_of(done.value("idempotency-key").unwrap()), 1);
     }
     assert!(envoy.workers_that_served().await >= 2);
+}
+
+/// Envoy tells the new VM of the reader's report, under the id that the queue's owner had in the old one. There it is a payment's.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
+    let filter = |name: &str| {
+        let plugin =
+            json!({"store": {"shared_data": {}}, "rules": [rule_for(name, json!({"lock_ttl": "4s"}))]});
+        FilterSpec {
+            vm_id: Some("filters".to_owned()),
+            wasm: Wasm::TestHooks,
+            // Both filters return with the first request after the trap, so that its stream gets the id that matters.
+            patch: json!({"reload_config": {"backoff": {"base_interval": "0.002s"}}}),
+            ..FilterSpec::new(name, plugin)
+        }
+    };
+    let [pay, upload] = ["pay", "upload"].map(filter);
+    let filters = [pay.reader(true), pay.behind_reader(), upload.behind_reader()].map(|it| it.to_json());
+    let builder = Envoy::builder().workers(1).without_filter().filters_before(filters.to_vec());
+    let (envoy, origin) = builder.with_origin().await;
+    // Envoy handles the streams of one connection in their order.
+    let client = H2::connect(envoy.addr()).await.unwrap();
+    let mut upload = client.open(&new_payment("/upload").1, true).await.unwrap();
+    let _trapping =
+        client.open(&Request::post("/pay").key("trap").header(TRAP.0, TRAP.1), false).await.unwrap();
+    eventually("the trap", async || traps(&envoy) == 1).await;
+
+    let barrier = Barrier::new();
+    origin.on("/pay", Behaviour::first_waits(&barrier));
+    let (key, request) = new_payment("/pay");
+    let _running = begin(&envoy, Protocol::Http2, &request).await;
+    barrier.wait_arrived(1, PATIENCE).await;
+    upload.send_data(b"amount=1", true).await.unwrap();
+    client.send(&Request::get("/other")).await.unwrap();
+    barrier.open();
+    let retry = poll_until(PATIENCE, "the payment's end", async || {
+        Some(ask(&envoy, Protocol::Http2, &request).await).filter(|answer| answer.status != 409)
+    })
+    .await;
+    assert_eq!((origin.executions_of(&key), retry.is_replay()), (1, true), "{retry:?}");
+    assert!(!envoy.log_contains("panicked at"));
 }

@@ -3,4 +3,5 @@
 mod calls;
 mod clients;
 mod detached;
+mod relayed;
 mod sizes;

@@ -197,3 +197,20 @@ fn a_plain_replay_with_trailers_obeys_a_status_mapper() {
     let retry = proxy.post("k", "pay");
     assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("replayed 202 made", 1));
 }
+
+#[test]
+fn a_replay_whose_body_a_filter_behind_delays_is_whole_or_broken_off() {
+    let rule = json!({"max_request_body_bytes": "unlimited", "fingerprint": {"body": false}});
+    let mut proxy = crate::with_rule(rule);
+    proxy.host().chain.delays_body = true;
+    let first = proxy.post("k", "pay");
+    proxy.respond_with_trailers(first, 201, &[], "made", &[("x-sum", "1")]);
+    let retry = proxy.post("k", "pay");
+    assert_eq!(proxy.outcome(retry), "replayed 201 made");
+    assert_eq!(proxy.received[&retry].trailer("x-sum"), Some("1"));
+    // This one has to pause at its head, for an upload that never ends.
+    let lingering = proxy.begin(&Request::post("k", "").with("content-length", "100000"));
+    proxy.pass(2 * SECOND);
+    assert!(!proxy.is_open(lingering) && !proxy.received[&lingering].is_whole);
+    assert_eq!(proxy.executions, [first]);
+}

@@ -316,3 +316,47 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
         assert_eq!(site.proxy.gauge(Gauge::DetachedBytes), 0);
     }
 }
+
+#[test]
+fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_the_listener_made_it() {
+    const SERVER: &str = "x-idempotency-execution-server";
+    let (time, server) = ((SERVICE_TIME, "3"), ("server", "envoy"));
+    let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
+    let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
+    for (kind, lines, expected) in [
+        // The listener adds `server`, or replaces that of the service.
+        (Kind::Listener, &[time, details, attempts, server][..], failed),
+        (Kind::Listener, &[server, time, details, attempts], failed),
+        (Kind::Listener, &[server, time, details, attempts, (SERVER, "Kestrel")], failed),
+        // It lacks the filter that reports.
+        (Kind::Listener, &[time, server], failed),
+        (Kind::Listener, &[server, time, details, attempts, (SERVER, "envoy")], free),
+        (Kind::Listener, &[time, server, details, attempts, (SERVER, "envoy")], failed),
+        (Kind::Direct, &[server, time], free),
+        (Kind::Direct, &[time, server], failed),
+        // The bootstrap has a `header_prefix`.
+        (Kind::Direct, &[("x-acme-upstream-service-time", "3")], failed),
+    ] {
+        for mut site in sites().into_iter().filter(|site| site.kind == kind) {
+            let first = site.call();
+            site.end_callout(Answer::new(&[&trailers_only("14", "no healthy upstream"), lines].concat(), ""));
+            assert_eq!(site.then_retry(first), expected, "{kind:?} {lines:?}");
+        }
+    }
+}
+
+#[test]
+fn the_first_client_gets_a_response_that_has_trailers_and_no_body() {
+    for (trailer, retried) in [("server-timing", "replayed 201"), ("x-sum", "409 response-not-kept")] {
+        for mut site in sites() {
+            let request = Request::post("k", "amount=1");
+            let first = site.send(&request);
+            site.respond(&[(":status", "201")], "", &[(trailer, "1")]);
+            let retry = site.send(&request);
+            assert_eq!([first, retry].map(|id| site.proxy.outcome(id)), ["201", retried]);
+            let response = site.received(first);
+            assert_eq!((response.trailer(trailer), response.line("content-type")), (Some("1"), None));
+            assert_eq!(site.proxy.runs(), 1);
+        }
+    }
+}

@@ -31,7 +31,8 @@ fn calls(mut rule: Value) -> [Scenario; 2] {
 
 fn respond(call: &mut Scenario, form: Form, trailers: &Lines<'_>) {
     if form == TrailersOnly {
-        return call.proxy.response_head(call.first, 200, &[&HEAD, trailers].concat(), true);
+        // The router appends its mark.
+        return call.proxy.response_head(call.first, 200, &[trailers, &HEAD].concat(), true);
     }
     call.proxy.response_head(call.first, 200, &HEAD, false);
     if form == WithMessage {
@@ -122,6 +123,7 @@ fn unavailable_and_exhausted_release_only_with_a_proof() {
         (TrailersOnly, "8", &[("grpc-message", &overflow), ENVOY], "runs"),
         // A handler passes on the error of a call of its own.
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream")], "failed.status"),
+        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY], "failed.status"),
         (TrailersOnly, "8", &[("grpc-message", &overflow), ("server", "nginx")], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "0")], "runs"),
         (TrailersOnly, "8", &[(PUSHBACK, "250")], "runs"),

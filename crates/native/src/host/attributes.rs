@@ -38,6 +38,11 @@ impl Envoy {
             ["xds", "cluster_name"] => value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) }),
             // The worker requests the whole value only to see whether it exists.
             ["xds", "route_metadata", "filter_metadata", _] => {
+                // Metadata is that of the route that Envoy chose last. If a filter has discarded that one, asking for the cluster
+                // makes Envoy choose again.
+                let mut cluster = Buffer::NONE;
+                // SAFETY: the stream is open, and `cluster` is writable.
+                unsafe { abi::http_get_cluster_name(filter, &mut cluster) };
                 // SAFETY: the stream is open.
                 let keys = unsafe { abi::http_get_metadata_keys_count(filter, source, namespace) };
                 (keys > 0).then(Vec::new)

@@ -273,6 +273,8 @@ impl Host for Envoy {
         self.attribute(id, &["filter_state", &self.handover_state]).ok()?
     }
 
+    const REROUTES_ON_CHANGE: bool = false;
+
     fn set_header(
         &mut self,
         id: StreamId,

@@ -151,10 +151,12 @@ impl Stream {
         let (status, length) = (reply.status.to_string(), reply.body().len().to_string());
         lines.insert(0, Line::of((b":status", status.as_bytes())));
         // HTTP/1.1 has trailers only in a chunked response.
-        let has_trailers = has_body && !reply.trailers.is_empty();
+        let has_trailers = !reply.trailers.is_empty();
         lines.extend((has_body && !has_trailers).then(|| Line::of((b"content-length", length.as_bytes()))));
         // SAFETY: the stream is open, and the headers outlive the call.
-        unsafe { abi::http_send_response_headers(filter, lines.as_ptr(), lines.len(), !has_body) };
+        unsafe {
+            abi::http_send_response_headers(filter, lines.as_ptr(), lines.len(), !has_body && !has_trailers)
+        };
         if has_body && !self.is_destroyed.get() {
             // SAFETY: the filter is still alive, and the body outlives the call.
             unsafe { abi::http_send_response_data(filter, body, !has_trailers) };

@@ -83,8 +83,14 @@ pub(super) struct Half {
     pub is_paused_whole: bool,
     /// A body frame, perhaps an empty one, has arrived during that pause.
     pub has_unseen_body: bool,
-    /// Envoy's buffer grows beyond its limit, as it does for the body that waited behind such a pause.
+    /// The latest body callback followed such a pause, and so had Envoy's own buffer.
+    pub is_in_own_buffer: bool,
+    /// Envoy's buffer grows beyond its limit, because of [`Action::PauseStreaming`](idempotency::worker::host::Action::PauseStreaming).
     pub has_watermark: bool,
+    /// The bytes in front of those that the latest body callback had.
+    pub hidden_bytes: usize,
+    /// The latest body callback had Envoy buffer its frame.
+    pub is_buffering: bool,
     /// The worker resumed this half, which continues after the callback.
     pub is_resumed: bool,
 }
@@ -412,7 +418,7 @@ impl Host for FakeHost {
         let half = if of == Direction::Request { &stream.request } else { &stream.response };
         assert!(self.callback == Some(id) || half.is_held, "a body that is not held, outside its callback");
         assert!(of == Direction::Response || !(half.is_held && self.chain.hides_held_body), "a hidden body");
-        let bytes = half.body.get(start..start + size);
+        let bytes = half.body[half.hidden_bytes..].get(start..start + size);
         let bytes =
             bytes.unwrap_or_else(|| panic!("{size} bytes from {start} of a body of {}", half.body.len()));
         self.permit(Call::Body).map(|()| bytes.to_vec())
@@ -487,10 +493,20 @@ impl Host for FakeHost {
     fn replace_response_body(&mut self, id: StreamId, size: usize, body: &[u8]) -> Result<(), HostError> {
         self.note(false);
         self.permit(Call::ReplaceBody)?;
-        assert_eq!(self.callback, Some(id), "a body is set outside its callback");
+        let is_in_callback = self.callback == Some(id);
         let half = &mut self.act_on(id).response;
-        assert!(half.has_watermark || body.len() <= SMALLEST_BUFFER, "Envoy re-enters the VM, and crashes");
-        half.body.splice(..size, body.iter().copied());
+        if is_in_callback {
+            assert!(
+                body.len() <= size,
+                "beyond the limit of its buffer, Envoy re-enters the VM, and crashes"
+            );
+        } else {
+            assert!(
+                half.has_watermark && half.is_in_own_buffer,
+                "a body is set in a buffer that may be gone"
+            );
+        }
+        half.body.splice(half.hidden_bytes..half.hidden_bytes + size, body.iter().copied());
         Ok(())
     }
 

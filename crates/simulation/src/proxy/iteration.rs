@@ -26,6 +26,10 @@ impl Proxy {
         let would_lose = side == Direction::Request && half.is_held_in_part() && !end;
         half.has_ended = end;
         let holds_body = half.is_held && !half.body.is_empty();
+        if let (Direction::Response, Piece::Body(bytes)) = (side, &piece) {
+            assert!(half.is_held || !half.is_buffering || bytes.is_empty(), "Envoy 1.36 loses this frame");
+            half.hidden_bytes = if half.has_watermark { half.body.len() } else { 0 };
+        }
         match &piece {
             Piece::Head(lines) => half.head = Some(lines.clone()),
             Piece::Body(bytes) => half.body.extend_from_slice(bytes),
@@ -35,7 +39,8 @@ impl Proxy {
         if half.is_paused_whole || (is_hidden && half.is_held) {
             return;
         }
-        let (size, is_head) = (half.body.len(), matches!(piece, Piece::Head(_)));
+        let (size, is_head) = (half.body.len() - half.hidden_bytes, matches!(piece, Piece::Head(_)));
+        let is_body = matches!(piece, Piece::Body(_));
         let fits = side == Direction::Request || half.has_watermark || size <= SMALLEST_BUFFER;
         // Envoy appends to its buffer before calling the filter.
         assert!(!holds_body || fits, "{TOO_LARGE_TO_HOLD}");
@@ -62,12 +67,18 @@ impl Proxy {
             }
         };
         worker.host().callback = None;
+        if is_body {
+            let half = worker.host().stream_mut(id).half(side);
+            (half.is_buffering, half.has_watermark) =
+                (action == Action::Pause, action == Action::PauseStreaming);
+        }
         if action == Action::Continue {
             assert!(!would_lose, "{LOSES_DATA}");
             self.let_go(id, side);
         } else {
-            assert!(fits, "{TOO_LARGE_TO_HOLD}");
-            assert!(is_head || action == Action::Pause, "only a header callback can pause all");
+            assert!(fits || action == Action::PauseStreaming, "{TOO_LARGE_TO_HOLD}");
+            assert!(is_head || action != Action::PauseAll, "only a header callback can pause all");
+            assert!(is_body || action != Action::PauseStreaming, "only a body callback can pause so");
             let half = worker.host().stream_mut(id).half(side);
             (half.is_held, half.is_paused_whole) = (true, action == Action::PauseAll);
         }
@@ -84,7 +95,7 @@ impl Proxy {
         let end = std::mem::take(&mut half.has_ended);
         self.let_go(id, side);
         if has_body {
-            self.host().stream_mut(id).half(side).has_watermark = true;
+            self.host().stream_mut(id).half(side).is_in_own_buffer = true;
             self.deliver(id, side, Piece::Body(&body), end && trailers.is_none());
         }
         if let Some(lines) = trailers {
@@ -96,6 +107,7 @@ impl Proxy {
     fn let_go(&mut self, id: StreamId, side: Direction) {
         let half = self.worker.host().stream_mut(id).half(side);
         (half.is_held, half.is_resumed, half.has_watermark) = (false, false, false);
+        (half.is_in_own_buffer, half.hidden_bytes) = (false, 0);
         let (head, body, is_whole) = (half.head.take(), std::mem::take(&mut half.body), half.has_ended);
         let trailers = half.trailers.take();
         let arrived = if side == Direction::Request { &mut self.forwarded } else { &mut self.received };

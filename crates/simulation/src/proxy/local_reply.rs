@@ -35,7 +35,8 @@ impl Proxy {
         }
         self.begin_response(id, made, status, &lines, body.is_empty());
         if !body.is_empty() {
-            self.deliver(id, Direction::Response, Piece::Body(body), true);
+            let is_lost = chain.delays_body && self.host().stream_mut(id).response.is_paused_whole;
+            self.deliver(id, Direction::Response, Piece::Body(if is_lost { &[] } else { body }), true);
         }
     }
 

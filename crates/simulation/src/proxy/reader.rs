@@ -22,6 +22,8 @@ pub struct Chain {
     pub has_lua: bool,
     /// A filter behind adds trailers to a reply that Lua has given a body.
     pub adds_trailers: bool,
+    /// A filter behind delays the body of a local reply. If the head is paused, Envoy ends the reply without it at the resume.
+    pub delays_body: bool,
     /// A filter in front has replaced a `content-type` of gRPC, so only Envoy takes requests for gRPC calls.
     pub hides_grpc: bool,
     /// What `local_reply_config` makes of a local reply's status.

@@ -255,6 +255,12 @@ impl ListenerSpec {
     }
 }
 
+/// One of Envoy's HTTP filters. `kind` is the end of its type, such as `buffer.v3.Buffer`.
+pub fn http_filter(kind: &str, mut settings: Value) -> Value {
+    settings["@type"] = json!(format!("type.googleapis.com/envoy.extensions.filters.http.{kind}"));
+    json!({"name": kind, "typed_config": settings})
+}
+
 /// An HTTP filter in Lua.
 pub fn lua(script: &str) -> Value {
     json!({

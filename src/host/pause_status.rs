@@ -1,4 +1,4 @@
-//! Lets both header callbacks return [`Action::PauseAll`], which the proxy-wasm crate's `Action` lacks.
+//! Lets callbacks return [`Action::PauseAll`] and [`Action::PauseStreaming`], which the proxy-wasm crate's `Action` lacks.
 //!
 //! `build.rs` makes Envoy call the wrappers below in place of the crate's exports.
 
@@ -8,24 +8,32 @@ use proxy_wasm::types;
 
 use crate::worker::host::Action;
 
+/// Envoy's `FilterHeadersStatus`.
 const STOP_ALL_ITERATION_AND_WATERMARK: u32 = 4;
+/// Envoy's `FilterDataStatus`.
+const STOP_ITERATION_AND_WATERMARK: u32 = 2;
 
 thread_local! {
-    /// The running header callback has decided on [`Action::PauseAll`].
-    static PAUSES_ALL: Cell<bool> = const { Cell::new(false) };
+    /// The status on which the running callback has decided, if the crate lacks it.
+    static STATUS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Converts the result of a header callback.
 pub fn of_head(action: Action) -> types::Action {
-    PAUSES_ALL.set(action == Action::PauseAll);
+    STATUS.set((action == Action::PauseAll).then_some(STOP_ALL_ITERATION_AND_WATERMARK));
     of_body(action)
 }
 
-/// Converts the result of a body or trailers callback.
+pub fn of_response_body(action: Action) -> types::Action {
+    STATUS.set((action == Action::PauseStreaming).then_some(STOP_ITERATION_AND_WATERMARK));
+    of_body(action)
+}
+
+/// Converts the result of any other callback.
 pub const fn of_body(action: Action) -> types::Action {
     match action {
         Action::Continue => types::Action::Continue,
-        Action::Pause | Action::PauseAll => types::Action::Pause,
+        Action::Pause | Action::PauseAll | Action::PauseStreaming => types::Action::Pause,
     }
 }
 
@@ -33,6 +41,7 @@ pub const fn of_body(action: Action) -> types::Action {
 unsafe extern "C" {
     safe fn __real_proxy_on_request_headers(context: u32, lines: usize, end: bool) -> types::Action;
     safe fn __real_proxy_on_response_headers(context: u32, lines: usize, end: bool) -> types::Action;
+    safe fn __real_proxy_on_response_body(context: u32, size: usize, end: bool) -> types::Action;
 }
 
 #[unsafe(no_mangle)]
@@ -45,6 +54,11 @@ extern "C" fn __wrap_proxy_on_response_headers(context: u32, lines: usize, end: 
     status(__real_proxy_on_response_headers(context, lines, end))
 }
 
+#[unsafe(no_mangle)]
+extern "C" fn __wrap_proxy_on_response_body(context: u32, size: usize, end: bool) -> u32 {
+    status(__real_proxy_on_response_body(context, size, end))
+}
+
 fn status(action: types::Action) -> u32 {
-    if PAUSES_ALL.take() { STOP_ALL_ITERATION_AND_WATERMARK } else { action as u32 }
+    STATUS.take().unwrap_or(action as u32)
 }

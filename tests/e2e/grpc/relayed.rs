@@ -1,0 +1,49 @@
+//! Envoy's words for a call that it never sent free a key only if a proxy says them, and not a handler.
+
+use serde_json::json;
+
+use crate::execution::detached::{Kind, detached_plugin, with_direct_rule};
+use testkit::envoy::config::cluster;
+use testkit::grpc::{call, new_call, refusal};
+use testkit::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
+    let origin = Origin::start().await;
+    let relayed = Reply::trailers_only(14, "no healthy upstream");
+    origin.respond("/", relayed.clone()).respond("/named", relayed.header("server", "Kestrel"));
+    let route =
+        |prefix: &str, cluster: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}});
+    let sidecar = Envoy::builder()
+        .without_filter()
+        .origin_addr(origin.addr())
+        .origin_http2(true)
+        .routes(vec![route("/sidecar/down", "down"), route("/", "origin")])
+        .extra_cluster(json!({"name": "down", "load_assignment": {"cluster_name": "down"}}))
+        .start()
+        .await;
+    let mut plugin = with_direct_rule(detached_plugin(json!({"grpc": "protect"})));
+    let mut inline =
+        plugin_with(json!({"name": "inline", "grpc": "protect", "match": {"hosts": ["inline.example.com"]}}));
+    plugin["rules"].as_array_mut().unwrap().insert(0, inline["rules"][0].take());
+    let routes = [route("/sidecar", "sidecar"), route("/", "origin")];
+    let builder = Envoy::builder().grpc().plugin(plugin).origin_addr(origin.addr()).routes(routes.to_vec());
+    let envoy = with_execution(builder.extra_cluster(cluster("sidecar", sidecar.addr(), true)), &routes)
+        .start()
+        .await;
+    for kind in [Some(Kind::Listener), Some(Kind::Direct), None] {
+        for (path, retried, runs) in [
+            ("/pay", refusal(9, "failed"), 1),
+            ("/named", refusal(9, "failed"), 1),
+            ("/sidecar/pay", refusal(9, "failed"), 1),
+            ("/sidecar/down", (Some(14), None), 0),
+        ] {
+            let (key, request) = new_call(path);
+            let request = kind
+                .map_or_else(|| request.clone().authority("inline.example.com"), |it| it.of(request.clone()));
+            let (first, retry) = (call(&envoy, &request).await, call(&envoy, &request).await);
+            assert_eq!(first.trailer("grpc-message"), Some("no healthy upstream"), "{kind:?} {path}");
+            assert_eq!((origin.executions_of(&key), retry.grpc_kind()), (runs, retried), "{kind:?} {path}");
+        }
+    }
+}
