@@ -8,17 +8,20 @@ use crate::manifest::{Chain, Filter, Manifest, Node};
 pub const REMEDY: &str =
     "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";
 
-/// The configuration types of filters whose code can change the route.
-const PROGRAMS: [&str; 6] = [
+/// The configuration types of filters that can change the route without a setting that says so.
+const REROUTING: [&str; 9] = [
     ".Lua",
     ".Wasm",
     ".ExternalProcessor",
     ".DynamicModuleFilter",
     ".GrpcJsonTranscoder",
     ".golang.v3alpha.Config",
+    ".IPTagging",
+    ".JsonToMetadata",
+    ".grpc_http1_reverse_bridge.v3.FilterConfig",
 ];
 
-/// Warns if the metadata of a route could apply to a request that takes another.
+/// Reports that the metadata of a route could apply to a request that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some((chain, place)) = filter.chain.filter(|_| config.route_metadata) else { return };
     let Some(chain) = manifest.chains.get(chain) else { return };
@@ -31,7 +34,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
     for (kind, line) in unnoticed(manifest, filter, chain, place) {
-        report.warn(
+        report.error(
             "route-stale",
             (&chain.path, line),
             format!(
@@ -45,8 +48,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// The kind and the line of each earlier filter that can change the route without the module noticing.
 ///
-/// Envoy chooses the route anew only when a filter asks for it, and a Wasm module can't ask. A matcher and
-/// `HeaderMutation` do, to find their settings for the route.
+/// Envoy chooses the route anew only when a filter asks for it, and only the native module can ask. A matcher and
+/// `HeaderMutation` do too, to find their settings for the route.
 pub fn unnoticed(manifest: &Manifest, filter: &Filter, chain: &Chain, place: usize) -> Vec<(String, usize)> {
     if filter.is_native || filter.matcher.is_some() {
         return Vec::new();
@@ -67,5 +70,5 @@ pub fn unnoticed(manifest: &Manifest, filter: &Filter, chain: &Chain, place: usi
 fn may_reroute(node: &Node) -> bool {
     node.flag("clear_route_cache")
         || node.get("config_discovery").is_some()
-        || PROGRAMS.iter().any(|program| node.has_type(program))
+        || REROUTING.iter().any(|kind| node.has_type(kind))
 }

@@ -147,18 +147,24 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
 }
 
 #[test]
-fn route_metadata_behind_a_filter_that_changes_the_route_is_a_warning() {
+fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
     let inline: Value = value_of(&super::read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
     let router = http_filter("Router", &json!({}));
     let filters = inline.pointer(&pointer).unwrap().as_array().unwrap();
     let own = filters.iter().find(|filter| filter["name"].as_str().unwrap().contains("idempotency")).unwrap();
     let bare = own["typed_config"].get("extension_config").unwrap_or(own);
-    let [lua, mutation] = ["Lua", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
+    let [lua, tagging, mutation] =
+        ["Lua", "IPTagging", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
+    let with_metadata: Value = value_of(&super::read("envoy/recipes/apis.yaml"));
+    let mut shipped = with_metadata.pointer(&pointer).unwrap().as_array().unwrap().clone();
+    shipped.insert(0, lua.clone());
     for (metadata, filters, expected) in [
-        (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["warning route-stale"][..]),
-        (json!({"idempotency": {"rule": "payments"}}), json!([lua, bare, router]), &["warning route-stale"]),
+        (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["error route-stale"][..]),
+        (json!({"idempotency": {"rule": "payments"}}), json!([lua, bare, router]), &["error route-stale"]),
         (json!({"idempotency": {"off": true}}), json!([lua, mutation, bare, router]), &[]),
+        (json!({"idempotency": {"off": true}}), json!([tagging, bare, router]), &["error route-stale"]),
+        (json!({"idempotency": {"off": true}}), json!(shipped), &[]),
         (json!({"idempotency": {"off": true}}), json!([bare, router]), &[]),
         (json!({"other": {"off": true}}), json!([lua, bare, router]), &[]),
     ] {
