@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use idempotency::http::headers::HeaderBlock;
-use idempotency::worker::Worker;
 use idempotency::worker::host::{AnswerSize, CalloutId};
+use idempotency::worker::{MAX_BYTES, Worker};
 
 use crate::host::{Answer, Envoy, Response};
 use crate::panics::{UNCOUNTED, guard};
@@ -39,9 +39,11 @@ pub fn run_without_stream(worker: &mut Worker<Envoy>) {
 pub fn run_tasks(worker: &mut Worker<Envoy>) {
     let PendingTasks { is_woken, is_tick_due, .. } = &mut worker.host().tasks;
     let (is_woken, is_tick_due) = (std::mem::take(is_woken), std::mem::take(is_tick_due));
+    let bytes_before = worker.worked_bytes();
     for _ in 0..MAX_PER_CALLBACK {
-        // One answer can release many waiting requests.
-        if worker.host().actions.len() >= MAX_PER_CALLBACK {
+        // One answer can release many waiting requests, and inflate many records.
+        let bytes = worker.worked_bytes().wrapping_sub(bytes_before);
+        if worker.host().actions.len() >= MAX_PER_CALLBACK || bytes >= MAX_BYTES {
             break;
         }
         let Some((id, answer)) = worker.host().tasks.answers.pop_front() else { break };

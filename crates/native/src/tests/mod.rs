@@ -10,7 +10,7 @@ pub mod mock_envoy;
 
 use std::time::Duration;
 
-use self::mock_envoy::{Call, Envoy, has_panicked, plant};
+use self::mock_envoy::{Call, Envoy, Part, has_panicked, plant};
 use crate::abi;
 use crate::hooks::envoy_dynamic_module_on_http_filter_scheduled;
 
@@ -94,6 +94,29 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
         assert!(keys.iter().rev().all(|key| envoy.ask(key, &["1"]) == "201 paid"), "{table}");
         assert_eq!(envoy.runs.get(), REQUESTS, "{table}");
     }
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "it checks a bound, with more bytes than Miri can copy in time")]
+fn the_answers_of_one_callback_share_its_bound_on_bytes() {
+    let envoy =
+        Envoy::start("bounded_bytes", r#", "execution": "detached", "max_response_body_bytes": 1024"#);
+    envoy.response.replace(vec![Part::Head, Part::Body(vec![vec![b'a'; 1 << 20].leak()]), Part::Complete]);
+    let streams: Vec<_> = (0..20).map(|number| envoy.post(number.to_string().leak(), "")).collect();
+    assert!(streams.iter().all(|http| !http.send(&["1"])));
+    let open = || streams.iter().filter(|http| !http.is_over.get());
+    while let Some(last) = open().next_back() {
+        let (waiting, (filter, module)) = (open().count(), last.sides());
+        match envoy.calls.1.recv_timeout(Duration::from_secs(20)).unwrap() {
+            Call::Stream(event) => unsafe {
+                envoy_dynamic_module_on_http_filter_scheduled(filter, module, event)
+            },
+            Call::Config(event) => envoy.execute(event),
+        }
+        assert!(waiting - open().count() <= 4, "{} MiB in one callback", waiting - open().count());
+    }
+    assert!(streams.iter().all(|http| http.reply.borrow().starts_with("201 a")));
+    assert_eq!(envoy.runs.get(), 20);
 }
 
 #[test]
