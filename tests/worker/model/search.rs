@@ -210,7 +210,7 @@ impl Search {
         memory.know_store();
         let mut proxy = Proxy::open(&memory, &self.config(), true);
         let (mut tickets, mut operations, mut ticks) = (Vec::new(), Vec::new(), 0);
-        let (mut forwarded, mut response) = (None, None);
+        let (mut forwarded, mut response, mut outbox) = (None, None, 0);
         for (at, told) in &log {
             memory.pass(Duration::from_millis((at + ticks * PAUSE).saturating_sub(memory.now().as_millis())));
             match told {
@@ -234,6 +234,7 @@ impl Search {
                 Told::ClientGone => proxy.disconnect(STREAM),
                 Told::Replaced => {
                     proxy.end();
+                    outbox += proxy.gauge(Gauge::Outbox);
                     proxy = proxy.another();
                 }
             }
@@ -249,8 +250,8 @@ impl Search {
             forwarded = forwarded.or(request.map(|request| request.line("idempotency-protection").is_none()));
             response = proxy.received.get(&STREAM).filter(|response| response.is_whole).cloned();
         }
-        let is_at_rest =
-            proxy.worker.exchanges() == 0 && proxy.gauge(Gauge::Outbox) == 0 && !has_spill(&mut proxy);
+        outbox += proxy.gauge(Gauge::Outbox);
+        let is_at_rest = proxy.worker.exchanges() == 0 && outbox == 0 && !has_spill(&mut proxy);
         Known { log, operations, forwarded, response, is_at_rest }
     }
 

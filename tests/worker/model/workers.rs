@@ -104,6 +104,8 @@ impl World {
         let next = self.seats[&self.newest(thread)].proxy.another();
         self.lose(thread);
         self.seat(thread, next);
+        let envoy = self.envoy_of(thread);
+        self.left_in_outbox[envoy] = None;
     }
 
     pub fn crash(&mut self, envoy: usize) {
@@ -115,6 +117,7 @@ impl World {
             self.seat(thread, Proxy::open(&memory, &self.settings.config(), true));
         }
         self.envoys[envoy] = memory;
+        self.left_in_outbox[envoy] = Some(0);
     }
 
     fn lose(&mut self, thread: usize) {
@@ -178,6 +181,8 @@ impl World {
         self.call(worker, None, Proxy::end)?;
         self.disturb(self.envoy_of(thread));
         self.is_at_rest(worker)?;
+        let (envoy, left) = (self.envoy_of(thread), self.proxy(worker).gauge(Gauge::Outbox));
+        self.left_in_outbox[envoy] = self.left_in_outbox[envoy].map(|earlier| earlier + left);
         self.seats.remove(&worker);
         self.orphan();
         Ok(())
@@ -200,11 +205,28 @@ impl World {
     /// Checks that a worker is idle and its gauges are balanced.
     pub fn is_at_rest(&mut self, worker: usize) -> Verdict {
         let proxy = self.proxy(worker);
-        let gauges = [Gauge::InFlight, Gauge::Outbox, Gauge::DetachedBytes].map(|gauge| proxy.gauge(gauge));
-        if proxy.worker.exchanges() == 0 && gauges == [0; 3] {
+        let gauges = [Gauge::InFlight, Gauge::DetachedBytes].map(|gauge| proxy.gauge(gauge));
+        if proxy.worker.exchanges() == 0 && gauges == [0; 2] {
             return Ok(());
         }
         let why = format!("worker {worker}: {} exchanges, gauges {gauges:?}", proxy.worker.exchanges());
         broken(Broken::LeftWaiting, why)
+    }
+
+    /// Checks the gauge `outbox`. A worker takes off what another has spilled, so only an Envoy's sum is balanced.
+    pub fn is_drained(&mut self, envoy: usize) -> Verdict {
+        let threads = self.threads_of(envoy);
+        let seats = self.seats.values_mut().filter(|seat| threads.contains(&seat.thread));
+        let shares: Vec<i64> = seats.map(|seat| seat.proxy.gauge(Gauge::Outbox)).collect();
+        let left = self.left_in_outbox[envoy];
+        if shares.iter().all(|share| *share <= 0)
+            && left.is_none_or(|left| left == -shares.iter().sum::<i64>())
+        {
+            return Ok(());
+        }
+        broken(
+            Broken::LeftWaiting,
+            format!("Envoy {envoy}: outbox {shares:?}, and {left:?} of ended workers"),
+        )
     }
 }

@@ -157,6 +157,8 @@ pub struct World {
     pub fails_next: BTreeMap<usize, bool>,
     /// For each Envoy, the time since which the store has replied promptly.
     pub calm_since: Vec<u64>,
+    /// For each Envoy, what its ended workers have left in the gauge `outbox`. A trap makes that unknown.
+    pub left_in_outbox: Vec<Option<i64>>,
     /// The action that interrupts the next callback.
     meets: Option<(usize, Action)>,
     is_probing: bool,
@@ -170,6 +172,7 @@ impl World {
             settings: settings.clone(),
             oracle: Oracle::new(settings.rules.clone()),
             calm_since: vec![0; settings.envoys],
+            left_in_outbox: vec![Some(0); settings.envoys],
             ..Self::default()
         };
         let config = settings.config();
@@ -511,7 +514,8 @@ impl World {
             return broken(Broken::LeftWaiting, format!("the client of {id} still waits"));
         }
         let workers: Vec<usize> = self.seats.keys().copied().collect();
-        workers.into_iter().try_for_each(|worker| self.is_at_rest(worker))
+        workers.into_iter().try_for_each(|worker| self.is_at_rest(worker))?;
+        (0..self.settings.envoys).try_for_each(|envoy| self.is_drained(envoy))
     }
 
     fn settle_once(&mut self) -> Verdict {
