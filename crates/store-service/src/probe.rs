@@ -80,20 +80,16 @@ async fn ask(state: &State, words: &[&str]) -> Result<Vec<u8>, Cause> {
 }
 
 fn log(condition: Condition) {
+    const ADVICE: [(Cause, &str); 3] = [
+        (Cause::ReadOnly, ": this address leads to a replica"),
+        (Cause::NoReplicas, ": it has fewer replicas than --min-replicas or min-replicas-to-write demands"),
+        (Cause::NotAllowed, ": this user lacks a right that docs/redis.md lists, or access to --key-prefix"),
+    ];
     match condition {
         Condition::Works => log::info!("Redis answers"),
         Condition::Silent => log::warn!("Redis runs no script: is it up, and may this user call EVAL?"),
         Condition::Refuses(cause) => {
-            let advice = match cause {
-                Cause::ReadOnly => ": this address leads to a replica",
-                Cause::NoReplicas => {
-                    ": it has fewer replicas than --min-replicas or min-replicas-to-write demands"
-                }
-                Cause::NotAllowed => {
-                    ": this user lacks a right that docs/redis.md lists, or access to --key-prefix"
-                }
-                _ => "",
-            };
+            let advice = ADVICE.iter().find(|(known, _)| *known == cause).map_or("", |(_, advice)| advice);
             log::warn!("Redis accepts no write ({}){advice}", cause.as_str());
         }
     }

@@ -128,16 +128,15 @@ impl<'a> Clients<'a> {
             }
         };
         let retries = async {
-            let (began, mut pause) = (Instant::now(), Duration::from_millis(200));
-            for turn in number.. {
+            let (began, mut pause, mut turn) = (Instant::now(), Duration::from_millis(200), number);
+            loop {
                 let end = self.attempt(&key, &request, turn % 2, turn == number).await;
                 if end != End::Open || began.elapsed() > LEASE + PATIENCE * 2 {
                     return end;
                 }
                 sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                (pause, turn) = ((pause * 2).min(LONGEST_PAUSE), turn + 1);
             }
-            unreachable!("the turns never end")
         };
         let (end, ()) = tokio::join!(retries, twin);
         for keys in self.unconfirmed.borrow_mut().iter_mut() {
