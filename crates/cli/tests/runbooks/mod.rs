@@ -436,6 +436,10 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         }
         () = pauses => {}
     }
+    // An alert ends with its window, which the reload below can outlast.
+    let (slow_store, others) = REDIS.split_at(1);
+    let (conflicts, others) = others.split_at(1);
+    all_fire(&prometheus, slow_store).await;
     let barrier = origin.hold("/held");
     let held = pay("/held", &unique_key());
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, vec![held.clone()]));
@@ -444,6 +448,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         assert_eq!(ask(held.clone()).await, 409);
     }
     run_first_command("conflict-storm", &envoy, &redis, 0, "payments");
+    all_fire(&prometheus, conflicts).await;
     let sealed = pay("/pay", &unique_key());
     assert_eq!(ask(sealed.clone()).await, 200);
     barrier.open();
@@ -452,7 +457,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     envoy.reload_listener(protected("2")).await.unwrap();
     let refused = testkit::ask(&envoy, Protocol::Http1, &sealed).await;
     assert_eq!(refused.kind(), refusal(409, "response-not-kept"));
-    all_fire(&prometheus, &REDIS).await;
+    all_fire(&prometheus, others).await;
     for (_, runbook, code, says) in REDIS.into_iter().filter(|fault| fault.1 != "conflict-storm") {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
