@@ -41,7 +41,7 @@ for program in "$@"; do
         others+=("$program: ${sources[$program]}")
     else
         read -ra names <<<"${packages[$program]:-$program}"
-        wanted+=("${names[@]}")
+        [[ " ${wanted[*]} " == *" ${names[*]} "* ]] || wanted+=("${names[@]}")
     fi
     missing+=("$program")
 done
