@@ -7,6 +7,7 @@ use std::time::Duration;
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::eviction::{self, Report, WITHOUT_AOF};
 use idempotency::store::redis::resp::{Value, decode};
+use idempotency::store::redis::version::TOO_OLD;
 use idempotency::store::redis::{Eviction, EvictionWatch};
 use idempotency_redis_client::Outcome;
 use tokio::time::{Instant, sleep};
@@ -19,13 +20,19 @@ const PAUSE: Duration = Duration::from_secs(600);
 pub async fn watch(state: Arc<State>) {
     let (mut servers, start) = (EvictionWatch::new(PAUSE), Instant::now());
     let now = || Timestamp::default().after(start.elapsed());
+    let mut is_known_as_old = false;
     loop {
         if state.has_reached_redis.load(Ordering::Relaxed) {
             servers.begin(now());
         }
         while let Some(range) = servers.asking() {
             let was_without_aof = servers.is_without_aof();
-            match servers.on_answer(ask(&state, range).await, now()) {
+            let report = ask(&state, range).await;
+            if report.as_ref().is_some_and(|report| report.ignores_min_replicas) && !is_known_as_old {
+                is_known_as_old = true;
+                log::warn!("Redis: {TOO_OLD}");
+            }
+            match servers.on_answer(report, now()) {
                 Some(found @ Eviction::Keeps) => log::info!("Redis: {found}"),
                 Some(found) => log::warn!("Redis: {found}"),
                 None => {}

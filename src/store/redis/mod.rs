@@ -45,7 +45,7 @@ pub mod script;
 pub mod service;
 pub mod slot;
 mod transfer;
-mod version;
+pub mod version;
 mod window;
 
 pub use self::command::{Answer, Command, PendingCommand, Settled};

@@ -1,5 +1,8 @@
 //! Which versions of Redis let a script write despite `min-replicas-to-write`.
 
+pub const TOO_OLD: &str = "its scripts ignore min-replicas-to-write, so a former primary can accept claims and lose them: use 6.0.17, \
+    6.2.7 or newer";
+
 /// Whether scripts on a server with this `redis_version` ignore `min-replicas-to-write`.
 ///
 /// Such a server accepts claims as a former primary, and loses them when it becomes a replica. The check came with

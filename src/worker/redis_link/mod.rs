@@ -21,6 +21,7 @@ use crate::config::{RecordFormat, RedisConfig};
 use crate::metrics::Gauge;
 use crate::store::redis::resp::decode;
 use crate::store::redis::script::Scripts;
+use crate::store::redis::version::TOO_OLD;
 use crate::store::redis::{
     Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, Scheduler, Settled,
 };
@@ -40,8 +41,6 @@ const NO_CLIENT: &str = "store.redis.url: only the native module has a Redis cli
     store.redis.cluster";
 const NO_CLUSTER: &str =
     "store.redis.cluster: the native module has a Redis client of its own; give store.redis.url";
-const TOO_OLD: &str = "its scripts ignore min-replicas-to-write, so a former primary can accept claims and lose them: use 6.0.17, \
-    6.2.7 or newer";
 
 #[derive(Debug)]
 pub struct Link {

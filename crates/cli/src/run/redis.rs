@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
+use idempotency::store::redis::version::{TOO_OLD, ignores_min_replicas};
 use idempotency_records::session::{Node, PASSWORD, Store, URL};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 
@@ -163,7 +164,10 @@ fn risks_of(node: &mut Node) -> impl Iterator<Item = String> + use<> {
     let eviction =
         Some(Eviction::of(bytes.as_bytes(), policy.as_bytes())).filter(|found| *found != Eviction::Keeps);
     let is_without_aof = info(node, "persistence", "aof_enabled").is_some_and(|enabled| enabled == "0");
-    eviction.map(|found| found.to_string()).into_iter().chain(is_without_aof.then(|| WITHOUT_AOF.to_owned()))
+    let is_too_old =
+        info(node, "server", "redis_version").is_some_and(|version| ignores_min_replicas(&version));
+    let others = [is_without_aof.then_some(WITHOUT_AOF), is_too_old.then_some(TOO_OLD)];
+    eviction.map(|found| found.to_string()).into_iter().chain(others.into_iter().flatten().map(str::to_owned))
 }
 
 /// A field of INFO; `None` also if the user lacks the permission.
