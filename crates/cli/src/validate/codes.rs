@@ -67,6 +67,7 @@ pub const CODES: &[&str] = &[
     "reader-selection",
     "reader-unused",
     "redis-cluster",
+    "redis-failover",
     "redis-link-framing",
     "redis-link-listener",
     "redis-link-old",

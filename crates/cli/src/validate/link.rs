@@ -274,9 +274,30 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
         );
         return;
     };
-    if manifest.cluster(name).is_none() {
+    let Some(cluster) = manifest.cluster(name) else {
         let meant = did_you_mean(name, manifest.clusters.iter().map(Placed::name));
         let message = format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
-        report.missing(manifest, "redis-upstream", at, message, SEE);
+        return report.missing(manifest, "redis-upstream", at, message, SEE);
+    };
+    // The nodes of a Redis Cluster redirect to a new primary.
+    if cluster.node.at(&["cluster_type", "name"]).and_then(Node::text) != Some("envoy.clusters.redis") {
+        check_failover(path, proxy, report);
+    }
+}
+
+/// The filter ends a connection with a short command, which the proxy must hold back beyond `op_timeout`, and scripts not at all.
+fn check_failover(path: &str, proxy: &Node, report: &mut Report) {
+    const SIZE: [&str; 2] = ["settings", "max_buffer_size_before_flush"];
+    const TIME: [&str; 2] = ["settings", "buffer_flush_timeout"];
+    let seconds = |place: [&str; 2]| proxy.at(&place).and_then(Node::seconds);
+    let fits = proxy.at(&SIZE).and_then(Node::integer).is_some_and(|bytes| (32..=128).contains(&bytes));
+    if !fits || seconds(TIME) <= seconds(["settings", "op_timeout"]) {
+        report.warn(
+            "redis-failover",
+            (path, proxy.line_at(if fits { &TIME } else { &SIZE })),
+            "after a failover behind one address, redis_proxy stays with the former primary: results are not stored, and their \
+             requests run again",
+            "set max_buffer_size_before_flush: 128 and buffer_flush_timeout: 60s in its settings",
+        );
     }
 }

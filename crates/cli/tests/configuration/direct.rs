@@ -178,6 +178,39 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
 }
 
 #[test]
+fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_found() {
+    let inline: Value = value_of(&super::read("envoy/embedded.yaml"));
+    let pointer = format!("{MANAGER}/http_filters");
+    let own = inline.pointer(&pointer).unwrap()[0].clone();
+    let [lua, mutation, router] =
+        ["Lua", "HeaderMutation", "Router"].map(|kind| http_filter(kind, &json!({})));
+    let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
+    let without = |filter: &Value| {
+        let setting =
+            json!({"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true});
+        json!({"typed_per_filter_config": {filter["name"].as_str().unwrap(): setting}})
+    };
+    for (settings, filters, is_found) in [
+        (off.clone(), json!([own, lua, router]), true),
+        (off.clone(), json!([lua, mutation, own, router]), false),
+        (patched(off.clone(), "", &without(&mutation)), json!([lua, mutation, own, router]), true),
+        (patched(off.clone(), "", &without(&lua)), json!([own, lua, router]), false),
+        (without(&own), json!([lua, mutation, own, router]), true),
+        (without(&own), json!([own, router]), false),
+        (json!({}), json!([own, lua, router]), false),
+    ] {
+        for headers in [json!([]), json!([{"name": "x-internal", "present_match": true}])] {
+            let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
+            let file = patched(inline.clone(), &route, &settings);
+            let mut file = patched(file, &route, &json!({"match": {"headers": headers}}));
+            *file.pointer_mut(&pointer).unwrap() = filters.clone();
+            let warns = findings(&[&file]).contains(&"warning route-stale".to_owned());
+            assert_eq!(warns, is_found && headers != json!([]), "{settings} {filters} {headers}");
+        }
+    }
+}
+
+#[test]
 fn a_header_prefix_is_found_in_a_config_dump_and_in_a_patch() {
     let file = whole("wasm");
     let dump = |prefix: &str| json!({"configs": [{"bootstrap": patched(file.clone(), "", &json!({"header_prefix": prefix}))}]});

@@ -149,6 +149,8 @@ const MISTAKES: &[Mistake] = &[
     ("redis", "tcp.v3.TcpConnectionPoolProto", "http.v3.HttpConnectionPoolProto", "error", "redis-link-tcp"),
     ("redis", "redis_proxy.v3.RedisProxy", "tcp_proxy.v3.TcpProxy", "error", "redis-link-listener"),
     ("redis", "op_timeout: 0.1s", "op_timeout: 0.2s", "error", "redis-op-timeout"),
+    ("redis", "before_flush: 128", "before_flush: 0", "warning", "redis-failover"),
+    ("redis", "flush_timeout: 60s", "flush_timeout: 0.003s", "warning", "redis-failover"),
     (
         "redis",
         "catch_all_route: { cluster: redis }",

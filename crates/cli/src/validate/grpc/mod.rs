@@ -8,6 +8,7 @@ pub mod refused;
 
 use idempotency::config::Config;
 
+pub use self::lua::is_in as is_own_lua;
 pub use self::mesh::check_envoy_gateway;
 use super::{Report, protects_grpc};
 use crate::manifest::{Chain, Filter, Host, Manifest};
