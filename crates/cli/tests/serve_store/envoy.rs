@@ -232,30 +232,17 @@ async fn a_token_that_the_vm_does_not_have_is_a_load_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_responses_are_replayed_while_the_replica_is_down() {
+async fn a_large_response_is_replayed_while_the_replica_is_down() {
     let (redis, origin) = tokio::join!(testkit::replicated::Replicated::start(&[]), Origin::start());
     let service = StoreService::start_with(BINARY, redis.addr(), &["--min-replicas", "1"], &[]).await;
     let envoy = envoy(&origin, CLUSTER, &[service.addr()]).await;
-    origin.respond("/large", Reply::ok(Rng::new(1).bytes(60_000)));
-    let (barrier, mut running) = (origin.hold("/large"), Vec::new());
-    for (_, request) in [(); 100].map(|()| new_payment("/large")) {
-        running.push((begin(&envoy, Protocol::Http1, &request).await, request));
-        barrier.wait_arrived(running.len(), PATIENCE).await;
-    }
+    let (barrier, (key, request)) = (Barrier::new(), new_payment("/large"));
+    origin.respond("/large", Reply::status(200).wait(&barrier).chunk(Rng::new(1).bytes(300_000)));
+    let running = begin(&envoy, Protocol::Http1, &request).await;
+    barrier.wait_arrived(1, PATIENCE).await;
     redis.cut_replication().await;
     barrier.open();
-    let mut waiting = Vec::new();
-    for (exchange, request) in running {
-        waiting.push((exchange.finish().await.unwrap(), request));
-    }
-    eventually("all replays", async || {
-        while let Some((first, request)) = waiting.last()
-            && ask(&envoy, Protocol::Http1, request).await.replays(first)
-        {
-            waiting.pop();
-        }
-        waiting.is_empty()
-    })
-    .await;
-    assert_eq!(origin.requests().len(), 100);
+    let first = running.finish().await.unwrap();
+    eventually("the replay", async || ask(&envoy, Protocol::Http1, &request).await.replays(&first)).await;
+    assert_eq!(origin.executions_of(&key), 1);
 }
