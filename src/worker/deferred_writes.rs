@@ -171,9 +171,9 @@ impl DeferredWrites {
 
     /// The remote store answered a write that [`Self::flush`] sent.
     pub fn settle<H: Host>(&mut self, host: &mut H, entry: EntryId, answer: Answer, now: Timestamp) {
-        let is_refused = answer == Answer::ResponseRefused;
+        let is_excused = matches!(answer, Answer::ResponseRefused | Answer::NotSent);
         self.change(host, |outbox, count| outbox.settle(entry, write_answer(answer), now, count));
-        if is_refused {
+        if is_excused {
             self.outbox.excuse(entry);
         }
     }

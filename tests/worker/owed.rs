@@ -57,6 +57,25 @@ fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
 }
 
 #[test]
+fn a_response_is_kept_while_redis_comes_and_goes() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    let (id, body) = (proxy.executions[0], "paid".repeat(100));
+    // Between the outages there is time for a renewal, but not for the response.
+    (redis.is_down, redis.longest) = (true, 200);
+    proxy.respond(id, 201, body.as_str());
+    for _ in 0..40 {
+        for (is_down, seconds) in [(true, 5), (false, 2)] {
+            redis.is_down = is_down;
+            redis.pass(&mut proxy, SECOND * seconds);
+        }
+    }
+    redis.longest = usize::MAX;
+    redis.pass(&mut proxy, SECOND * 2);
+    assert_eq!((redis.retry(&mut proxy, "b"), proxy.executions.len()), (format!("replayed 201 {body}"), 1));
+}
+
+#[test]
 fn a_response_that_a_full_redis_refuses_is_kept_until_there_is_room() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");

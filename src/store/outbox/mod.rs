@@ -336,6 +336,8 @@ impl Outbox {
             Err(_) if renewal => {
                 count(Counter::StoreErrors);
                 entry.renew_at = now.after(entry.pause);
+                // A small write fails too, so the failures say nothing about the response's size.
+                (entry.failures, entry.rounds) = (0, 0);
             }
             Err(_) => {
                 count(Counter::StoreErrors);
@@ -350,7 +352,7 @@ impl Outbox {
     /// Keeps the response of a write that has failed for another reason than its size.
     pub fn excuse(&mut self, id: EntryId) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.failures = 0;
+            (entry.failures, entry.rounds) = (0, 0);
         }
     }
 

@@ -47,7 +47,7 @@ pub enum Answer {
     Write(Result<WriteReply, StoreError>),
     /// The store is unavailable, and the operation was not executed.
     NotSent,
-    /// The store has refused a response, and its size was not the reason. It may have been applied in part.
+    /// The store has refused a response, or its turn has not come, so its size was not the reason. It may have been applied in part.
     ResponseRefused,
 }
 
@@ -426,7 +426,7 @@ impl PendingCommand {
                 Settled::Answered(ticket, Answer::NotSent, self.quiet_at)
             }
             Command::Operation { ticket, .. }
-                if self.upload().is_some() && self.cause.is_some_and(|cause| !cause.may_be_size()) =>
+                if self.upload().is_some() && !self.cause.is_some_and(Cause::may_be_size) =>
             {
                 Settled::Answered(ticket, Answer::ResponseRefused, self.quiet_at)
             }
