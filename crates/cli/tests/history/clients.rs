@@ -29,6 +29,8 @@ pub struct Clients<'a> {
     unconfirmed: RefCell<[HashSet<String>; 2]>,
     /// The keys that were unconfirmed when their Envoy was killed.
     orphans: RefCell<HashSet<String>>,
+    /// The keys without a final answer, and when each began.
+    open: RefCell<HashMap<String, Instant>>,
     /// By proxy: when the latest key began that it has run at the first attempt.
     served: Cell<[Option<Instant>; 2]>,
 }
@@ -63,6 +65,7 @@ impl<'a> Clients<'a> {
             label: RefCell::new("the start".to_owned()),
             unconfirmed: RefCell::default(),
             orphans: RefCell::default(),
+            open: RefCell::default(),
             served: Cell::default(),
         }
     }
@@ -85,6 +88,13 @@ impl<'a> Clients<'a> {
         let began = Instant::now();
         eventually("new keys run", async || self.served.get().iter().all(|at| *at > Some(began))).await;
         began.elapsed()
+    }
+
+    /// Waits for the final answer of each key that is older than `time`. Those of a killed Envoy need a whole lease.
+    pub async fn wait_answered(&self, time: Instant) {
+        let is_owed =
+            |(key, began): (&String, &Instant)| *began < time && !self.orphans.borrow().contains(key);
+        eventually("the earlier keys are answered", async || !self.open.borrow().iter().any(is_owed)).await;
     }
 
     /// Sends new keys until `faults` is over, and waits for the final answer of each.
@@ -138,7 +148,9 @@ impl<'a> Clients<'a> {
                 (pause, turn) = ((pause * 2).min(LONGEST_PAUSE), turn + 1);
             }
         };
+        self.open.borrow_mut().insert(key.clone(), Instant::now());
         let (end, ()) = tokio::join!(retries, twin);
+        self.open.borrow_mut().remove(&key);
         for keys in self.unconfirmed.borrow_mut().iter_mut() {
             keys.remove(&key);
         }

@@ -45,8 +45,14 @@ async fn check(way: Way, short: &[[Fault; 2]]) {
             }
             clients.label(format!("{pair:?} in round {round}"));
             strike(*pair, &mut servers, &mut proxies, &clients).await;
+            let ended = Instant::now();
             let recovery = clients.wait_served().await;
-            println!("{way:?}, seed {seed}, round {round}: {pair:?}; new keys ran after {recovery:.1?}");
+            // Otherwise the pairs add up to one outage, behind which the large responses pile up.
+            clients.wait_answered(ended).await;
+            println!(
+                "{way:?}, seed {seed}, round {round}: {pair:?}; new keys ran after {recovery:.1?}, all were answered after {:.1?}",
+                ended.elapsed()
+            );
             assert!(recovery < RECOVERY, "{pair:?}: {recovery:?}");
         }
     };
