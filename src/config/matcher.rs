@@ -65,9 +65,9 @@ impl PathMatcher {
         };
         let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-".contains(byte);
         let length = pattern.bytes().take_while(is_literal).count();
-        let length = match pattern.as_bytes().get(length) {
+        let length = match pattern.bytes().skip(length).find(|byte| *byte != b'+') {
             _ if pattern.as_bytes().contains(&b'|') => 0,
-            // The last character may be missing.
+            // The last character may be missing, also in `a+*`.
             Some(b'?' | b'*' | b'{') => length.saturating_sub(1),
             Some(_) | None => length,
         };
@@ -195,6 +195,7 @@ mod tests {
             ("/pay*", "/pa", "/pa"),
             ("/a{0,2}b", "/", "/b"),
             ("/a+", "/a", "/aa"),
+            ("/a+*", "/", "/"),
             ("/a|/b", "", "/b"),
             ("(?x) /a", "", "/a"),
             (".*/a", "", "/b/a"),
