@@ -185,9 +185,9 @@ lint-rest:
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
-	"$$(scripts/install-from-pypi.sh ruff 0.17.8)/bin/ruff" check --no-cache crates deploy scripts tests
+	"$$(scripts/install-from-pypi.sh ruff 0.17.8)/bin/ruff" check --no-cache crates deploy dev scripts tests
 	PYTHONPATH=$$(scripts/install-from-pypi.sh mypy 2.5.0) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py scripts/tiers*.py
-	modules=$$(scripts/install-from-npm.sh eslint 9.39.1); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates tests
+	modules=$$(scripts/install-from-npm.sh eslint 9.39.1); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev tests
 
 .PHONY: cli-test
 cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, and the fixtures of the releases
@@ -281,9 +281,9 @@ BENCH_NEEDS = $(if $(filter console mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $
 bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,scale,console,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE SUBJECTS=a,b WITHOUT=peer
 	@$(if $(filter redis others,$(BENCH_SECTIONS)),scripts/build-releases.sh)
 	@cargo build --quiet --locked --profile optimized --package idempotency-bench
-	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" crates/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
+	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" dev/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds; floor filter_that_reads --cfg reads; floor filter_that_calls --cfg calls
-	@rustc --edition 2024 --crate-type cdylib -O crates/bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
+	@rustc --edition 2024 --crate-type cdylib -O dev/bench/floor/native.rs -o target/bench/filter_that_does_nothing.so
 	@ENVOY_PATH=$$(scripts/install-envoy.sh) CORE_COSTS="$(TARGET_DIR)/optimized/core_costs" "$(TARGET_DIR)/optimized/bench"
 
 .PHONY: callgrind

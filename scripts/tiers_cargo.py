@@ -69,7 +69,7 @@ def listed(program: Program) -> Iterator[str]:
 def uncompiled(tests: Collection[Test]) -> Iterator[str]:
     """The test functions in the source that no program has: in a file without its `mod`, or in a target with `test = false`."""
     known = {part for test in tests for part in test.path.split("::")}
-    for top in ("src", "crates", "tests"):
+    for top in ("src", "crates", "dev", "tests"):
         for folder, _, files in os.walk(ROOT / top):
             for path in (pathlib.Path(folder, file) for file in files if file.endswith(".rs")):
                 for function in TEST_FUNCTION.findall(path.read_text(encoding="utf-8")):

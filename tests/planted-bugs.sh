@@ -24,7 +24,7 @@ fresh_tree() {
     # What it depends on is the same, and is built already.
     sed -i -e 's/"envoy-\(idempotency\|configuration\)"/"envoy-\1-planted"/; s/^envoy-idempotency\( = \|\.\)/envoy-idempotency-planted\1/' \
         -e 's/^envoy-configuration = { /&package = "envoy-configuration-planted", /' \
-        "$tree/Cargo.lock" "$tree/Cargo.toml" "$tree"/crates/*/Cargo.toml "$tree/tests/e2e/Cargo.toml"
+        "$tree/Cargo.lock" "$tree/Cargo.toml" "$tree"/{crates,dev}/*/Cargo.toml "$tree/tests/e2e/Cargo.toml"
     # The copy runs few tests, so optimizing it would cost more than it saves.
     sed -i '/^\(envoy-idempotency-planted\|idempotency-simulation\) = { opt-level/d' "$tree/Cargo.toml"
     # Cargo compares times: what an earlier bug left behind must not look newer than the clean file.

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use testkit::files::{files, project, read};
 
-const FOLDERS: [&str; 8] =
-    ["crates/", "deploy/", "docs/", "envoy/", "observability/", "scripts/", "src/", "tests/"];
+const FOLDERS: [&str; 9] =
+    ["crates/", "deploy/", "dev/", "docs/", "envoy/", "observability/", "scripts/", "src/", "tests/"];
 
 /// Whether a word is meant as a path in the repository.
 pub fn is_path(word: &str) -> bool {

@@ -56,7 +56,7 @@ fn count(program: &str, operation: &str, times: u32) -> Fallible<u64> {
 
 /// Compares the counts with the saved baseline.
 fn check(rustc: &str, counts: &Value) -> Fallible<()> {
-    let file = repository().join("crates/bench/results/callgrind.json");
+    let file = repository().join("dev/bench/results/callgrind.json");
     let kept: Value = serde_json::from_str(&std::fs::read_to_string(&file)?)?;
     let kept = &kept["result"];
     if kept["rustc"] != rustc {

@@ -140,7 +140,7 @@ impl Peer {
     /// Reads the version that is installed from the file that pins it.
     pub fn version(&self) -> Fallible<String> {
         let (file, before) = self.pin;
-        let text = std::fs::read_to_string(repository().join("crates/bench/peers").join(file))?;
+        let text = std::fs::read_to_string(repository().join("dev/bench/peers").join(file))?;
         let (_, rest) = text.split_once(before).ok_or_else(|| format!("{file} has no {before}"))?;
         Ok(rest.chars().take_while(|letter| letter.is_ascii_digit() || *letter == '.').collect())
     }
@@ -157,7 +157,7 @@ pub fn webdis(redis: SocketAddr) -> Fallible<Webdis> {
 
 /// Installs a peer and returns the path of its program.
 fn install(name: &str) -> Fallible<PathBuf> {
-    let output = Command::new(repository().join("crates/bench/peers/install.sh")).arg(name).output()?;
+    let output = Command::new(repository().join("dev/bench/peers/install.sh")).arg(name).output()?;
     if output.status.success() {
         return Ok(PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()));
     }

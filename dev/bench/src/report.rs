@@ -12,7 +12,7 @@ use crate::{Bench, Fallible};
 
 /// Writes a section's result, and merges it with those of the others.
 pub fn write(bench: &Bench, name: &str, result: Value) -> Fallible<PathBuf> {
-    let folder = repository().join("crates/bench/results");
+    let folder = repository().join("dev/bench/results");
     fs::create_dir_all(&folder)?;
     let section = json!({
         "machine": machine(), "rounds": bench.effort.rounds, "seconds_each": bench.effort.time.as_secs(),

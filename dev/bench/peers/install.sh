@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what one peer of `make bench` needs, pinned, below target/ and crates/bench/peers/node/node_modules; prints where it is.
+# Installs what one peer of `make bench` needs, pinned, below target/ and dev/bench/peers/node/node_modules; prints where it is.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 target=${CARGO_TARGET_DIR:-$PWD/../../../target}/peers
