@@ -4,7 +4,7 @@ use super::check::check;
 use super::checked::Config;
 use super::reader::field::Object;
 use super::reader::json::Json;
-use super::reader::problem::{ConfigError, ConfigErrors, ConfigWarning, Problems};
+use super::reader::problem::{ConfigError, ConfigErrorKind, ConfigErrors, ConfigWarning, Problems};
 use super::reader::protobuf::parse_struct;
 use super::reader::table::Group;
 use super::settings::PluginSettings;
@@ -47,7 +47,8 @@ pub fn is_body_reader(bytes: &[u8]) -> bool {
 }
 
 fn single_error(path: &str, message: &str) -> ConfigErrors {
-    ConfigErrors(vec![ConfigError { path: path.to_owned(), message: message.to_owned() }])
+    let (path, message) = (path.to_owned(), message.to_owned());
+    ConfigErrors(vec![ConfigError { path, message, kind: ConfigErrorKind::Invalid }])
 }
 
 /// A protobuf Struct starts with a line feed, which JSON also allows, so JSON is tried first.

@@ -17,6 +17,7 @@ mod grpc;
 mod key_source;
 mod load;
 mod matcher;
+mod queries;
 mod refusals;
 mod scope;
 mod settings;
@@ -36,7 +37,7 @@ pub use grpc::GrpcCalls;
 pub use key_source::{KeyPart, KeySource};
 pub use load::{is_body_reader, load};
 pub use matcher::{HostPattern, Matcher, PathMatcher};
-pub use reader::problem::{ConfigError, ConfigErrors};
+pub use reader::problem::{ConfigError, ConfigErrorKind, ConfigErrors};
 pub use refusals::{RefusalFormat, Refusals, Statuses};
 pub use scope::{CertificateField, Scope, ScopePart};
 pub use settings::{
@@ -57,7 +58,7 @@ pub use self::{
     reader::quantity::{duration_pattern, parse_duration, size_pattern},
     reader::text::in_any_case,
     reader::value::{Kind, Members, Setting, shown},
-    settings::settings,
+    settings::{DEFAULT_KEY_PREFIX, settings},
 };
 #[doc(hidden)]
 pub use crate::http::protocol::SAFE_METHODS;

@@ -160,7 +160,7 @@ impl Value for ScopePart {
             ),
         }
         match (source.jwt_claim.is_absent(), source.metadata_key.is_absent()) {
-            (false, true) => problems.refuse(
+            (false, true) => problems.refuse_missing(
                 &format!("{path}.metadata_key"),
                 "missing, expected the name that payload_in_metadata of the jwt_authn filter gives",
             ),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use idempotency::config::{Config, StoreConfig};
+use idempotency::config::{Config, DEFAULT_KEY_PREFIX};
 use idempotency_console::{Access, Options, ReadStats, TRACE_ID, Token, WriteAudit};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -101,7 +101,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     });
     let key_prefix = match load.as_ref().map(|load| load()).transpose()? {
         Some((_, key_prefix)) => key_prefix,
-        None => args.key_prefix.clone().unwrap_or_else(|| "idem:".to_owned()),
+        None => args.key_prefix.clone().unwrap_or_else(|| DEFAULT_KEY_PREFIX.to_owned()),
     };
     let options = Options {
         store: args.session.store()?,
@@ -149,7 +149,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 /// Returns the configuration and its `key_prefix`.
 fn load(file: &Path, filter: Option<&str>) -> Result<(Config, String), Failure> {
     let config = manifest::load(file, filter)?.config;
-    let StoreConfig::Redis(redis) = &config.store else {
+    let Some(redis) = config.redis() else {
         return Err(Failure::usage(format!(
             "{}: its store is shared_data, which can't be read from outside Envoy",
             file.display()

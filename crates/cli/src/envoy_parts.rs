@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use envoy_configuration::{GRPC, Parts};
-use idempotency::config::{Config, RedisConfig, Rule, StoreConfig};
+use idempotency::config::{Config, RedisConfig};
 
 use crate::address::{Address, Protocol};
 use crate::exit::Failure;
@@ -69,7 +69,7 @@ pub fn set_redis(parts: &mut Parts, addresses: &[Address], login: Option<Login<'
 /// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.
 pub fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
     const OPTION: &str = "--store-service";
-    let has_service = matches!(&config.store, StoreConfig::Redis(redis) if redis.service.is_some());
+    let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
     match (given, has_service) {
         (None, false) => Ok(None),
         (None, true) => {
@@ -118,35 +118,16 @@ pub fn set_link(parts: &mut Parts, redis: &RedisConfig, is_cluster: bool) {
 
 /// Gives the VM the environment variables that the filter reads.
 pub fn set_environment(parts: &mut Parts, config: &Config) {
-    let variables = variables(config);
+    let variables = config.environment_variables();
     if !variables.is_empty() {
         let listed = format!("environment_variables: {{ host_env_keys: [{}] }}", variables.join(", "));
         parts.set("environment", listed);
     }
 }
 
-/// The environment variables that the filter reads.
-pub fn variables(config: &Config) -> Vec<&str> {
-    let mut needed: Vec<&str> = Vec::new();
-    if let Some(protect) = &config.protect {
-        needed.extend(protect.keys.iter().map(|key| key.env.as_str()));
-        needed.push(&protect.hash_key_env);
-    }
-    if let StoreConfig::Redis(redis) = &config.store {
-        needed.extend(redis.gateway.iter().filter_map(|gateway| gateway.token_env.as_deref()));
-        needed.extend(redis.service.iter().filter_map(|service| service.token_env.as_deref()));
-    }
-    needed
-}
-
-/// The longest body that Envoy holds for a rule. One of any size passes without being held.
-pub const fn held_bytes(rule: &Rule) -> u64 {
-    if rule.takes_any_size() { 0 } else { rule.max_request_body_bytes }
-}
-
 /// How many bytes of a request Envoy must be able to hold.
 pub fn buffer_limit(config: &Config) -> u64 {
-    let largest = config.rules.iter().map(|rule| held_bytes(rule)).max().unwrap_or(0);
+    let largest = config.rules.iter().map(|rule| rule.held_bytes()).max().unwrap_or(0);
     if largest >= USUAL_BUFFER_BYTES { largest.saturating_mul(2) } else { USUAL_BUFFER_BYTES }
 }
 

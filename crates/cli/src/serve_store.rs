@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
+use idempotency::config::DEFAULT_KEY_PREFIX;
 use idempotency_store_service::{Limits, Settings, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -32,7 +33,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS")]
     admin_listen: Option<SocketAddr>,
     /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix`.
-    #[arg(long, value_name = "PREFIX", default_value = "idem:")]
+    #[arg(long, value_name = "PREFIX", default_value = DEFAULT_KEY_PREFIX)]
     key_prefix: String,
     /// Answer a claim or a result only when this many replicas have it. It must cover every replica that can be promoted.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]

@@ -7,19 +7,15 @@ use std::time::Duration;
 use envoy_configuration::{
     EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, SNIPPET, SNIPPET_ADDITIONS,
 };
-use idempotency::config::{BodyFrom, Config, InFlight, StoreConfig, shown};
+use idempotency::config::{BodyFrom, Config, InFlight, Rule, StoreConfig, shown};
 
 use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
 use crate::exit::{Exit, Failure};
 use crate::manifest::{self, Loaded};
 use crate::output::Output;
+use crate::validate::execution::ROUTE_SECONDS;
 use crate::validate::native::RedisUrl;
-use crate::validate::{
-    active,
-    execution::{ROUTE_SECONDS, through_listener, timeout_of},
-    protects_grpc,
-};
 
 /// Print the Envoy configuration that a plugin configuration needs.
 ///
@@ -108,14 +104,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.socket.is_some() {
         eprintln!("warning: --socket has no effect: the link to Redis listens on no socket");
     }
-    let has_url = matches!(&config.store, StoreConfig::Redis(redis) if redis.server.is_some());
+    let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
     let is_native = args.host.map_or(has_url, |host| host == Build::Native);
     let file = args.file.display().to_string();
     if has_url && !is_native {
         let message = "store.redis.url is for the native module: give store.redis.cluster, or --host native";
         return Err(Failure::usage(format!("{file}: {message}")));
     }
-    if is_native && !has_url && matches!(config.store, StoreConfig::Redis(_)) {
+    if is_native && !has_url && config.redis().is_some() {
         return Err(RedisUrl::missing(&file));
     }
     let topology = if is_native { Topology::Embedded } else { topology(args, &config)? };
@@ -127,20 +123,20 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         files.push(REDIS_CLUSTER);
     }
     let service = envoy_parts::store_service(args.store_service.as_deref(), &config)?;
-    let has_gateway = matches!(&config.store, StoreConfig::Redis(redis) if redis.gateway.is_some());
+    let has_gateway = config.redis().is_some_and(|redis| redis.gateway.is_some());
     let is_http = has_gateway || service.is_some();
     if is_http {
         files.push(GATEWAY);
     }
     let longest_execution = longest_execution(&config);
-    let has_listener = through_listener(&config).next().is_some();
+    let has_listener = config.rules_through_listener().next().is_some();
     if has_listener {
         files.push(EXECUTION);
     }
     let needs_listeners = !files.is_empty();
     if is_native {
         files.push(NATIVE);
-    } else if protects_grpc(&config) {
+    } else if config.protects_grpc() {
         files.push(LUA);
     }
     files.extend([SNIPPET, SNIPPET_ADDITIONS]);
@@ -168,7 +164,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         parts.set("execution_name", cluster);
         parts.set("execution_idle", format!("{}s", idle_seconds(longest)));
     }
-    if let Some(longest) = longest_execution.filter(|_| active(&config).any(|rule| rule.is_direct)) {
+    if let Some(longest) = longest_execution.filter(|_| config.active_rules().any(|rule| rule.is_direct)) {
         parts.set("direct_idle", format!("{}s", longest.saturating_add(10).max(20)));
         parts.choose("idle", "idle_of_direct").choose("upstream_filters", "upstream_filters_of_direct");
         if !args.whole {
@@ -183,7 +179,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         skip_other_paths(&mut parts, &config);
     }
     set_surroundings(&mut parts, args, &config)?;
-    if protects_grpc(&config) {
+    if config.protects_grpc() {
         parts = envoy_parts::with_grpc(parts, &config);
         if !args.whole {
             eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
@@ -205,7 +201,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 /// All rules share one route, which must time out before the filter gives up on any of them.
 fn set_route_timeout(parts: &mut Parts, config: &Config) {
-    let Some(shortest) = through_listener(config).filter_map(timeout_of).min() else {
+    let Some(shortest) = config.rules_through_listener().filter_map(Rule::execute_timeout).min() else {
         let wait = longest_wait(config);
         if wait.as_secs_f64() > ROUTE_SECONDS {
             parts.set("timeout", format!("{}s", wait.as_secs_f64()));
@@ -215,7 +211,7 @@ fn set_route_timeout(parts: &mut Parts, config: &Config) {
     };
     parts.set("timeout", format!("{}s", envoy_parts::route_timeout(shortest).as_secs_f64()));
     parts.choose("route_timeout", "timeout_of_detached");
-    for rule in through_listener(config).filter(|rule| timeout_of(rule) > Some(shortest)) {
+    for rule in config.rules_through_listener().filter(|rule| rule.execute_timeout() > Some(shortest)) {
         eprintln!(
             "warning: the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
             shown(shortest),
@@ -233,7 +229,7 @@ fn outlast_waiting(parts: &mut Parts, config: &Config, longest_execution: Option
 }
 
 fn longest_wait(config: &Config) -> Duration {
-    let waiting = active(config).filter(|rule| rule.in_flight == InFlight::Wait);
+    let waiting = config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
     waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default()
 }
 
@@ -289,7 +285,7 @@ fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(
     );
     parts.set("port", args.port.to_string()).set("admin_port", args.admin_port.to_string());
     parts.set("buffer_limit", envoy_parts::buffer_limit(config).to_string());
-    if !active(config).all(|rule| rule.trust_route_retries) {
+    if !config.active_rules().all(|rule| rule.trust_route_retries) {
         // A rule that distrusts retries would record a failure after one, even if nothing executed.
         parts.set("retries", "");
     }
@@ -352,6 +348,6 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
 }
 
 fn longest_execution(config: &Config) -> Option<u64> {
-    let longest = active(config).filter_map(timeout_of).max()?;
+    let longest = config.longest_execute_timeout()?;
     u64::try_from(longest.as_millis().div_ceil(1000)).ok()
 }

@@ -39,7 +39,7 @@ pub(super) fn check_detached(
         problems.warn(at, "has no effect without execution \"detached\"");
     }
     if has_listener && cluster.is_absent() {
-        problems.refuse(
+        problems.refuse_missing(
             "execute_cluster",
             "missing, expected the Envoy cluster of the execution listener, since a rule's execution is \"detached\"",
         );

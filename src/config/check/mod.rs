@@ -139,8 +139,10 @@ fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
 fn compare_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut Problems) {
     if shared.scope.is_absent() {
         let expected = Scope::expected(&());
-        problems
-            .refuse(&format!("{path}.scope"), format!("missing here and in defaults, expected {expected}"));
+        problems.refuse_missing(
+            &format!("{path}.scope"),
+            format!("missing here and in defaults, expected {expected}"),
+        );
     }
     compare(shared, problems);
     check_any_size(path, shared, problems);

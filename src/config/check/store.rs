@@ -68,7 +68,7 @@ pub(super) fn compare_store(store: &StoreSettings, rules: &[RuleSettings], probl
     if redis.url.is_absent() && redis.urls.is_absent() && redis.cluster.is_absent() {
         let expected = String::expected(&Text::Cluster);
         let cluster = member_path(at.unwrap_or_default(), "cluster");
-        problems.refuse(&cluster, format!("missing, expected {expected}"));
+        problems.refuse_missing(&cluster, format!("missing, expected {expected}"));
     }
     let url = redis.url.given().map(|(_, at)| at);
     let urls = redis.urls.given().map(|(_, at)| at);

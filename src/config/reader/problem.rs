@@ -10,6 +10,17 @@ pub struct ConfigError {
     pub path: String,
     /// The value given and what is allowed.
     pub message: String,
+    pub kind: ConfigErrorKind,
+}
+
+/// What is wrong at the path of a [`ConfigError`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ConfigErrorKind {
+    /// A required setting is absent.
+    Missing,
+    /// What is written there is not allowed.
+    Invalid,
 }
 
 /// Every mistake in a configuration; never empty. Displayed as one line each.
@@ -41,8 +52,17 @@ pub(crate) struct Problems {
 
 impl Problems {
     pub(crate) fn refuse(&mut self, path: &str, message: impl Into<String>) {
+        self.push(ConfigErrorKind::Invalid, path, message.into());
+    }
+
+    /// Refuses the lack of a required setting.
+    pub(crate) fn refuse_missing(&mut self, path: &str, message: impl Into<String>) {
+        self.push(ConfigErrorKind::Missing, path, message.into());
+    }
+
+    fn push(&mut self, kind: ConfigErrorKind, path: &str, message: String) {
         let path = if path.is_empty() { "configuration" } else { path };
-        self.errors.push(ConfigError { path: path.to_owned(), message: message.into() });
+        self.errors.push(ConfigError { path: path.to_owned(), message, kind });
     }
 
     pub(crate) fn warn(&mut self, path: &str, message: impl fmt::Display) {

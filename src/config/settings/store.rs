@@ -12,6 +12,9 @@ use crate::config::reader::value::{
     Items, Kind, Members, Setting, Span, Value, description, list, one_of, read_word,
 };
 
+/// The default of `store.redis.key_prefix`, for commands that are given no configuration.
+pub const DEFAULT_KEY_PREFIX: &str = "idem:";
+
 words! {
     /// What happens to a new key when the table is full.
     pub enum WhenFull {

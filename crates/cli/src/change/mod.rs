@@ -9,7 +9,7 @@ mod surroundings;
 
 use std::time::Duration;
 
-use idempotency::config::{Config, Mode, Rule, shown};
+use idempotency::config::{Config, Rule, shown};
 
 pub use self::surroundings::{Surroundings, plugin_name};
 
@@ -82,7 +82,7 @@ impl Change {
 
 /// Every change from `old` to `new` that harms retries.
 pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
-    let enforced = old.config.rules.iter().filter(|rule| rule.mode == Mode::Enforce);
+    let enforced = old.config.enforced_rules();
     // Without an enforced rule there are no records to lose.
     let Some(longest) = enforced.max_by_key(|rule| record_life(rule).0) else { return Vec::new() };
     let life = life(longest);
@@ -94,7 +94,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
 
 /// How long the records of a configuration live.
 pub fn longest_life(config: &Config) -> Duration {
-    let enforced = config.rules.iter().filter(|rule| rule.mode == Mode::Enforce);
+    let enforced = config.enforced_rules();
     enforced.map(|rule| record_life(rule).0).max().unwrap_or_default()
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency::config::{Config, StoreConfig};
+use idempotency::config::Config;
 use redis::IntoConnectionInfo as _;
 
 use super::{Change, Kind, Version};
@@ -57,7 +57,7 @@ impl Surroundings {
             routes: routes(manifest, filter),
             ..Self::default()
         };
-        if let StoreConfig::Redis(redis) = &config.store {
+        if let Some(redis) = config.redis() {
             surroundings.endpoints = endpoints(manifest, &redis.cluster);
             surroundings.redis = if redis.service.is_some() {
                 behind_service(manifest)

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use idempotency::config::StoreConfig;
+use idempotency::config::{DEFAULT_KEY_PREFIX, StoreConfig};
 use idempotency::record::Reason;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::pasted;
@@ -181,7 +181,7 @@ impl Args {
     fn prefix(&self) -> Result<String, Failure> {
         let prefix = match (&self.key_prefix, &self.config) {
             (Some(prefix), _) => prefix.clone(),
-            (None, None) => "idem:".to_owned(),
+            (None, None) => DEFAULT_KEY_PREFIX.to_owned(),
             (None, Some(file)) => match manifest::load(file, None)?.config.store {
                 StoreConfig::Redis(redis) => redis.key_prefix,
                 StoreConfig::SharedData(_) => {

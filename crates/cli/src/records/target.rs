@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use idempotency::config::{
-    CertificateField, ProtectConfig, RedisConfig, Rule, Scope, ScopePart, StoreConfig,
+    CertificateField, DEFAULT_KEY_PREFIX, ProtectConfig, RedisConfig, Rule, Scope, ScopePart, StoreConfig,
 };
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key::{StoreKey, parse_key};
@@ -196,7 +196,7 @@ impl Args {
 }
 
 fn key_prefix(settings: Option<&Settings>) -> &str {
-    settings.map_or("idem:", |settings| &settings.redis.key_prefix)
+    settings.map_or(DEFAULT_KEY_PREFIX, |settings| &settings.redis.key_prefix)
 }
 
 /// Finds the record whose key begins with these digits; `None` if `key` is not shortened.

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 use idempotency::config::{Config, RedisConfig, StoreConfig};
 
 use crate::change::{self, Change, Kind, Surroundings, Version};
-use crate::envoy_parts::{buffer_limit, held_bytes, variables};
-use crate::validate::protects_grpc;
+use crate::envoy_parts::buffer_limit;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
 #[derive(Default)]
@@ -95,11 +94,11 @@ fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
     };
     if timeout(first) != timeout(new) {
         Some("another store.redis.timeout")
-    } else if new.rules.iter().any(|rule| held_bytes(rule) > buffer_limit(first)) {
+    } else if new.rules.iter().any(|rule| rule.held_bytes() > buffer_limit(first)) {
         Some("so large a max_request_body_bytes")
-    } else if variables(new).iter().any(|name| !variables(first).contains(name)) {
+    } else if new.environment_variables().iter().any(|name| !first.environment_variables().contains(name)) {
         Some("a new environment variable in protect")
-    } else if protects_grpc(new) && !protects_grpc(first) {
+    } else if new.protects_grpc() && !first.protects_grpc() {
         Some("the first rule with `grpc: protect`")
     } else {
         None

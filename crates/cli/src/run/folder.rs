@@ -17,7 +17,6 @@ use super::Setup;
 use super::plugin::Plugin;
 use crate::envoy_parts::{self, Login};
 use crate::exit::Failure;
-use crate::validate::protects_grpc;
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
 pub const ADMIN_SOCKET: &str = "admin.sock";
@@ -133,7 +132,7 @@ impl Folder {
             parts.set("node_connect_timeout", "1s");
             envoy_parts::set_link(&mut parts, store, redis.is_cluster);
         }
-        if protects_grpc(&plugin.config) {
+        if plugin.config.protects_grpc() {
             parts = envoy_parts::with_grpc(parts.with(LUA), &plugin.config);
         }
         Ok(parts)

@@ -1,15 +1,10 @@
 //! What the start lines say about the store and the rules.
 
-use idempotency::config::{Config, Mode, OnAbandoned, RecordFormat, Rule, StoreConfig};
+use idempotency::config::{Config, OnAbandoned, RecordFormat, StoreConfig};
 
 use super::Setup;
-use crate::validate::{active, execution::timeout_of};
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
-
-pub fn enforced(config: &Config) -> impl Iterator<Item = &Rule> {
-    active(config).filter(|rule| rule.mode == Mode::Enforce)
-}
 
 pub fn store(setup: &Setup<'_>) -> String {
     match &setup.redis {
@@ -41,7 +36,9 @@ pub fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<Stri
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
         return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));
     };
-    let Some(record_ttl) = active(config).map(|rule| rule.record_ttl).max() else { return (None, None) };
+    let Some(record_ttl) = config.active_rules().map(|rule| rule.record_ttl).max() else {
+        return (None, None);
+    };
     let rate_of = |records: f64| records / record_ttl.as_secs_f64();
     let record_bytes = redis_record_bytes(store.format);
     let limits = [
@@ -66,7 +63,7 @@ pub fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<Stri
 }
 
 pub fn after_a_crash(config: &Config) -> Option<String> {
-    let taking_over = enforced(config).filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
+    let taking_over = config.enforced_rules().filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
     let mishap = match config.store {
         StoreConfig::Redis(_) => "Envoy crashes during a request, or loses Redis for longer than lock_ttl",
         StoreConfig::SharedData(_) => "Envoy crashes during a request",
@@ -74,7 +71,7 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
     let Some(lease) = taking_over.map(|rule| rule.lock_ttl).min() else {
         let note =
             format!("on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept");
-        return enforced(config).next().map(|_| note);
+        return config.enforced_rules().next().map(|_| note);
     };
     Some(format!(
         "on_abandoned is takeover: if {mishap}, a retry after {} runs it again; with retain \
@@ -84,8 +81,11 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
 }
 
 pub fn after_a_disconnect(config: &Config) -> Option<String> {
-    let inline: Vec<&str> =
-        enforced(config).filter(|rule| timeout_of(rule).is_none()).map(|rule| rule.name.as_str()).collect();
+    let inline: Vec<&str> = config
+        .enforced_rules()
+        .filter(|rule| rule.execute_timeout().is_none())
+        .map(|rule| rule.name.as_str())
+        .collect();
     (!inline.is_empty()).then(|| {
         format!(
             "execution is inline ({}): a client that times out cancels its request, and only `execution: detached` gives its \

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use idempotency::config::{self, Config, ConfigError, InFlight, camel_case};
+use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, InFlight, Rule, camel_case};
 use serde_json::{Map, Value, json};
 
 use super::Setup;
 use super::redis::Redis;
-use crate::envoy_parts::variables;
 use crate::exit::Failure;
 use crate::init::{self, Size};
 use crate::manifest::{self, File};
-use crate::validate::{active, allowed_warnings, execution::timeout_of};
+use crate::validate::allowed_warnings;
 
 /// The names that the parts of Envoy's configuration give to these clusters.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";
@@ -65,17 +64,21 @@ impl Plugin {
         let (json, config) = load(with_redis_timeout(top.clone()))
             .or_else(|_| load(top))
             .map_err(|errors| mistakes(errors.0))?;
-        if let Some(unset) = variables(&config).into_iter().find(|name| std::env::var_os(name).is_none()) {
+        if let Some(unset) =
+            config.environment_variables().into_iter().find(|name| std::env::var_os(name).is_none())
+        {
             return Err(wrong(format!(
                 "the environment variable {unset} is not set: set it, and start the command"
             )));
         }
 
-        let execute_timeout = active(&config).filter_map(timeout_of).max();
+        let execute_timeout = config.longest_execute_timeout();
         let allowed = allowed_warnings(file, &source, json.as_bytes());
         let mut warnings = config.warnings.clone();
         warnings.retain(|warning| !allowed.contains(warning));
-        if given.is_some() && active(&config).filter_map(timeout_of).any(|own| Some(own) != given) {
+        if given.is_some()
+            && config.active_rules().filter_map(Rule::execute_timeout).any(|own| Some(own) != given)
+        {
             warnings.push(format!(
                 "--timeout doesn't apply to rules that have an execute_timeout in {}",
                 file.name
@@ -87,7 +90,7 @@ impl Plugin {
 
     /// The time after which a request without any progress hangs: it may wait for another one, and then run itself.
     pub fn patience(&self) -> Duration {
-        let waiting = active(&self.config).filter(|rule| rule.in_flight == InFlight::Wait);
+        let waiting = self.config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
         let wait = waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default();
         wait + self.timeout.max(self.execute_timeout.unwrap_or_default()) + Duration::from_secs(10)
     }
@@ -95,7 +98,7 @@ impl Plugin {
 
 /// Whether the mistake is the lack of something that the command adds.
 fn is_provided(error: &ConfigError) -> bool {
-    let is_missing = error.message.starts_with("missing");
+    let is_missing = error.kind == ConfigErrorKind::Missing;
     let is_ours = ["store", "store.redis.cluster", "execute_cluster"].contains(&error.path.as_str());
     is_missing && (is_ours || error.path.ends_with(".execute_timeout"))
 }

@@ -9,7 +9,7 @@ use idempotency_console::WriteAudit;
 use serde_json::{Value, json};
 
 use super::access_log::{Contact, Request};
-use super::notes::{after_a_crash, after_a_disconnect, capacity, enforced, risks, store};
+use super::notes::{after_a_crash, after_a_disconnect, capacity, risks, store};
 use super::printer::Printer;
 use super::{Setup, hint};
 use crate::address::Address;
@@ -71,8 +71,8 @@ impl Report {
         let (url, upstream) = (format!("http://{listen}"), setup.upstream.to_string());
         let admin = admin.map(|admin| format!("http://{admin}"));
         let address = network::reachable(listen);
-        let curl = enforced(config).find_map(|rule| hint::curl(rule, address));
-        let grpcurl = enforced(config).find_map(|rule| hint::grpcurl(rule, address));
+        let curl = config.enforced_rules().find_map(|rule| hint::curl(rule, address));
+        let grpcurl = config.enforced_rules().find_map(|rule| hint::grpcurl(rule, address));
         let (rate, capacity) = capacity(setup, config);
         let mut notes = vec![store(setup)];
         notes.extend(risks(setup));

@@ -1,6 +1,6 @@
 //! Checks that the user of Redis may work with compact records.
 
-use idempotency::config::{Config, RecordFormat, StoreConfig};
+use idempotency::config::{Config, RecordFormat};
 use idempotency_records::session::Node;
 
 use super::redis::Redis;
@@ -35,7 +35,7 @@ pub fn check_change(redis: Option<&Redis>, old: &Config, new: &Config) -> Result
 
 /// The `key_prefix`, if new records are compact.
 fn compact_prefix(config: &Config) -> Option<&str> {
-    let StoreConfig::Redis(store) = &config.store else { return None };
+    let store = config.redis()?;
     (store.format == RecordFormat::Compact).then_some(&store.key_prefix)
 }
 

@@ -1,12 +1,11 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
-use idempotency::config::Config;
+use idempotency::config::{Config, Rule};
 
+use super::Report;
 use super::istio::Selection;
 use super::overlap::{Overlap, RuleSet};
 use super::route_table::{self, entry_of};
-use super::{Report, active};
-use crate::envoy_parts::held_bytes;
 use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
 
 /// How much of a request Envoy buffers by default.
@@ -27,7 +26,7 @@ pub fn check_chain(
     report: &mut Report,
 ) {
     const ROUTES: &str = "request_body_buffer_limit";
-    let largest = active(config).map(held_bytes).max().unwrap_or(0);
+    let largest = config.active_rules().map(Rule::held_bytes).max().unwrap_or(0);
     let table = manifest.routes_of(chain);
     // Whether covered requests get the limit of the listener.
     let mut overlap = match chain.manager.get("rds").filter(|_| table.is_none()) {
@@ -43,8 +42,8 @@ pub fn check_chain(
                 None => overlap = overlap.clone().max(route.overlap(&rules)),
                 Some(limit) => {
                     let Some(room) = limit.integer().filter(|room| *room < largest) else { return };
-                    let (overlap, rule) = route.find(&rules, |rule| held_bytes(rule) > room);
-                    let largest = rule.map_or(largest, held_bytes);
+                    let (overlap, rule) = route.find(&rules, |rule| rule.held_bytes() > room);
+                    let largest = rule.map_or(largest, Rule::held_bytes);
                     too_small(ROUTES, (room, largest), (&chain.path, limit.line), &overlap, report);
                 }
             }
@@ -66,7 +65,7 @@ pub fn check_chain(
 
 /// The limits that patches and policies set for the listeners of a mesh.
 pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let largest = active(config).map(held_bytes).max().unwrap_or(0);
+    let largest = config.active_rules().map(Rule::held_bytes).max().unwrap_or(0);
     let mut limits: Vec<(&str, &Node, &str)> = manifest.resources.iter().flat_map(limits).collect();
     limits.extend(patched_limits(manifest, filter));
     for (name, value, path) in &limits {

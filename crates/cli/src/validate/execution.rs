@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use idempotency::config::{Config, Execution, InFlight, Rule};
+use idempotency::config::{Config, InFlight, Rule};
 
 use super::overlap::RuleSet;
 use super::{
-    Report, active, did_you_mean, endpoint_addresses, http_options, internal_target, link, protocol_line,
-    route_table,
+    Report, did_you_mean, endpoint_addresses, http_options, internal_target, link, protocol_line, route_table,
 };
 use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
@@ -26,11 +25,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
     let main = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
-    let waits = active(config).filter(|rule| rule.in_flight == InFlight::Wait).map(|rule| rule.wait_timeout);
+    let waits =
+        config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait).map(|rule| rule.wait_timeout);
     if let Some((chain, longest)) = main.zip(waits.max()) {
         check_idle(chain, ("wait_timeout", longest), "the client gets 408 while it waits", report);
     }
-    if let Some((chain, longest)) = main.zip(active(config).filter_map(timeout_of).max()) {
+    if let Some((chain, longest)) = main.zip(config.longest_execute_timeout()) {
         check_idle(
             chain,
             ("execute_timeout", longest),
@@ -38,7 +38,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             report,
         );
     }
-    let longest = through_listener(config).filter_map(timeout_of).max();
+    let longest = config.rules_through_listener().filter_map(Rule::execute_timeout).max();
     let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else { return };
     let longest = ("execute_timeout", longest);
     let here = (filter.path.as_str(), filter.plugin.line_at("execute_cluster"));
@@ -104,24 +104,11 @@ fn listener_behind<'a>(
     found
 }
 
-/// The active rules that need the execution listener.
-pub fn through_listener(config: &Config) -> impl Iterator<Item = &Rule> {
-    active(config).filter(|rule| timeout_of(rule).is_some() && !rule.is_direct)
-}
-
-/// How long a detached execution of a rule may take.
-pub const fn timeout_of(rule: &Rule) -> Option<Duration> {
-    match rule.execution {
-        Execution::Inline => None,
-        Execution::Detached { timeout } => Some(timeout),
-    }
-}
-
 /// The route must time out first, or the outcome of the execution is unknown.
 fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
-    let seconds = |rule: &Rule| timeout_of(rule).unwrap_or_default().as_secs_f64();
-    let shortest = through_listener(config).map(seconds).fold(f64::INFINITY, f64::min);
-    let rules = RuleSet::of(config, |rule| timeout_of(rule).is_some() && !rule.is_direct);
+    let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
+    let shortest = config.rules_through_listener().map(seconds).fold(f64::INFINITY, f64::min);
+    let rules = RuleSet::of(config, |rule| rule.execute_timeout().is_some() && !rule.is_direct);
     route_table::walk(&table.node, config, |route| {
         let Some(action) = route.node().get("route") else { return };
         let timeout = action.get("timeout").and_then(Node::seconds).unwrap_or(ROUTE_SECONDS);

@@ -1,18 +1,6 @@
 //! Finds the parts of a configuration that several checks need.
 
-use idempotency::config::{self, Config};
-
 use crate::manifest::Node;
-
-/// The rules that are not switched off.
-pub fn active(config: &Config) -> impl Iterator<Item = &config::Rule> {
-    config.rules.iter().map(|rule| &**rule).filter(|rule| rule.mode != config::Mode::Off)
-}
-
-/// Whether a rule that is not switched off has `"grpc": "protect"`.
-pub fn protects_grpc(config: &Config) -> bool {
-    active(config).any(|rule| rule.grpc_calls.is_some())
-}
 
 /// Suggests a similar name, if there is one: ` (did you mean redis-link?)`.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {

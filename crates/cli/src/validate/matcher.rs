@@ -9,9 +9,9 @@ use idempotency::config::{Config, Rule};
 use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
+use super::Report;
 use super::paths::{MOST_STATES, Paths};
 use super::route_match::string_pattern as pattern;
-use super::{Report, active};
 use crate::automaton::TooComplex;
 use crate::manifest::{Filter, Node};
 
@@ -26,7 +26,7 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(conditions) else { return };
     let at = (filter.path.as_str(), matcher.line);
     let mut search = Search::new(matcher);
-    for rule in active(config) {
+    for rule in config.active_rules() {
         let name = &rule.name;
         let message = match search.skipped_request(rule) {
             Ok(None) => continue,
@@ -58,7 +58,8 @@ pub fn conditions(extension: &Node) -> Option<&Node> {
 pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, Result<&'c str, TooComplex>)> {
     let matcher = conditions(instance.matcher.as_ref()?)?;
     let mut search = Search::new(matcher);
-    let rule = active(config)
+    let rule = config
+        .active_rules()
         .find_map(|rule| Some(search.skipped_request(rule).transpose()?.map(|_| rule.name.as_str())))?;
     Some((matcher.line, rule))
 }

@@ -38,10 +38,8 @@ mod trie;
 
 use std::path::PathBuf;
 
-use idempotency::config::{self, Config, StoreConfig};
+use idempotency::config::{self, Config};
 
-pub use self::allow::allowed_warnings;
-pub use self::lookup::{active, protects_grpc};
 use self::lookup::{
     did_you_mean, endpoint_addresses, http_options, internal_target, network_filters, protocol_line,
 };
@@ -51,6 +49,8 @@ use self::report::{Finding, Found, Report, Severity};
 use crate::exit::{Exit, Failure};
 use crate::manifest::{Filter, Group, Set};
 use crate::output::Output;
+
+pub use self::allow::allowed_warnings;
 
 /// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
 ///
@@ -135,7 +135,7 @@ fn check(set: &Set, group: &Group) -> Report {
             matcher::check(filter, &config, &mut report);
             routes::check(manifest, filter, &config, &mut report);
             reroute::check(manifest, filter, &config, &mut report);
-            if let StoreConfig::Redis(redis) = &config.store {
+            if let Some(redis) = config.redis() {
                 link::check(manifest, filter, redis, &mut report);
                 service::check(manifest, filter, redis, &mut report);
             }
@@ -151,7 +151,7 @@ fn check(set: &Set, group: &Group) -> Report {
     }
     order::check_pairs(&loaded, &mut report);
     reader::check(manifest, &loaded, &mut report);
-    if loaded.iter().any(|(_, config)| matches!(config.store, StoreConfig::Redis(_))) {
+    if loaded.iter().any(|(_, config)| config.redis().is_some()) {
         password::check(set, group, &mut report);
     }
     mesh::check(manifest, &mut report);

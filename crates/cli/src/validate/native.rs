@@ -1,6 +1,6 @@
 //! Checks the requirements of the native module.
 
-use idempotency::config::{Config, StoreConfig};
+use idempotency::config::Config;
 use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
 
 use super::{Report, internal_target};
@@ -14,7 +14,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
     check_source(manifest, filter, report);
-    if let StoreConfig::Redis(redis) = &config.store
+    if let Some(redis) = config.redis()
         && redis.server.is_none()
     {
         let at = (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster"));
@@ -31,7 +31,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         }
     }
     check_claims(manifest, filter, config, report);
-    let detached = super::execution::through_listener(config).next().is_some();
+    let detached = config.rules_through_listener().next().is_some();
     let cluster = config.execute_cluster.as_deref().filter(|_| detached);
     if let Some(cluster) = cluster.and_then(|name| manifest.cluster(name))
         && let Some((_, line)) = internal_target(&cluster.node)

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 
+use super::Report;
 use super::overlap::Overlap;
-use super::{Report, active};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 /// Authentication and authorization filters. They must come first, so that a revoked caller gets no replay.
@@ -99,7 +99,7 @@ fn check_scope_sources(
     config: &Config,
     report: &mut Report,
 ) {
-    let wanted: BTreeSet<&str> = active(config).flat_map(metadata_keys).collect();
+    let wanted: BTreeSet<&str> = config.active_rules().flat_map(metadata_keys).collect();
     if wanted.is_empty() {
         return;
     }

@@ -2,8 +2,7 @@
 
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
 
-use super::{Report, active, buffers, did_you_mean};
-use crate::envoy_parts::variables;
+use super::{Report, buffers, did_you_mean};
 use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -17,7 +16,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         }
         check_failure_policy(manifest, filter, has_reader, report);
         check_environment(filter, config, report);
-        let is_detached = config.execute_cluster.is_some() || active(config).any(|rule| rule.is_direct);
+        let is_detached =
+            config.execute_cluster.is_some() || config.active_rules().any(|rule| rule.is_direct);
         check_capabilities(filter, is_detached, report);
     }
     let Some(chain) = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain)) else {
@@ -26,7 +26,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     buffers::check_chain(manifest, chain, (filter, config), report);
     check_upgrades(chain, filter, report);
-    let matches_path = active(config).any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
+    let matches_path = config.active_rules().any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if !chain.is_manager() || !matches_path {
         return;
     }
@@ -76,7 +76,7 @@ fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
 
 /// The first rule that needs the body of a request.
 pub fn rule_with_body(config: &Config) -> Option<&Rule> {
-    active(config).find(|rule| {
+    config.active_rules().find(|rule| {
         let mut recipes = std::iter::once(&rule.fingerprint).chain(&rule.older_recipes);
         !rule.key_pointers.is_empty() || recipes.any(|recipe| recipe.body != BodyPart::Ignored)
     })
@@ -173,7 +173,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
         .chain(values.iter().map(|(name, _)| name.as_str()))
         .chain(of_istio)
         .collect();
-    for name in variables(config) {
+    for name in config.environment_variables() {
         if !known.contains(&name) {
             report.error(
                 "environment",

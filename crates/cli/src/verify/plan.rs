@@ -10,7 +10,6 @@ use super::outcome::Outcome;
 use super::request::{Request, Template, header_map};
 use super::rule;
 use crate::curl::{self, Given};
-use crate::validate::execution::timeout_of;
 
 pub struct Plan {
     pub first: Step,
@@ -116,7 +115,7 @@ impl Plan {
         let hang_up = Task::HangUp {
             abandoned: once("request whose client hangs up", abandoned.clone()),
             retry: Step { times: 3, ..once("retry after the hang-up", abandoned) },
-            is_detached: rule.map(|rule| timeout_of(rule).is_some()),
+            is_detached: rule.map(|rule| rule.execute_timeout().is_some()),
         };
         let failing = args.failing.as_deref().map(|command| Template::new(command, args, config)).transpose();
         let failing = failing.map_err(|why| format!("--failing: {why}"))?;

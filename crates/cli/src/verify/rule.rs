@@ -12,7 +12,6 @@ use reqwest::header::HOST;
 use super::check::Check;
 use super::fields::PROBE;
 use super::request::Request;
-use crate::validate::execution::timeout_of;
 
 /// Only Envoy knows them.
 struct NoAttributes;
@@ -76,7 +75,7 @@ pub fn lets_run(rule: &Rule, check: Check) -> Option<&'static str> {
         Scope::Parts(parts) => parts,
     };
     let has_query = |part: &ScopePart| matches!(part, ScopePart::Property(path) if *path == ["request", "path"] || *path == ["request", "query"]);
-    let is_released = rule.on_unknown == OnFailure::Release && timeout_of(rule).is_none();
+    let is_released = rule.on_unknown == OnFailure::Release && rule.execute_timeout().is_none();
     [
         (
             Check::OtherQuery,

@@ -12,8 +12,8 @@ use super::machine::Machine;
 use crate::records::command::BINARY;
 
 /// The folders of the repository, and those of a release.
-const FOLDERS: [&str; 9] =
-    ["crates/", "deploy/", "dist/", "docs/", "envoy/", "examples/", "scripts/", "target/", "../"];
+const FOLDERS: [&str; 10] =
+    ["crates/", "deploy/", "dev/", "dist/", "docs/", "envoy/", "examples/", "scripts/", "target/", "../"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_protects_a_service_and_needs_nothing_outside_it() {

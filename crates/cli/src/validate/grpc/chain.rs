@@ -4,9 +4,9 @@ use idempotency::config::Config;
 
 use super::lua::{self, Fault, Rules};
 use crate::manifest::{Chain, Manifest, Node};
+use crate::validate::matcher;
 use crate::validate::overlap::{Overlap, RuleSet};
 use crate::validate::route_table::{self, is_enabled, setting_for};
-use crate::validate::{active, matcher};
 
 /// `own` is the filter's place in the chain.
 pub fn fault(
@@ -102,7 +102,7 @@ fn skipped(chain: &Chain, entry: &Node, config: &Config, rules: Rules<'_>) -> Op
         return None;
     }
     let mut results =
-        active(config).filter(|rule| rules(rule)).map(|rule| matcher::may_skip_post(conditions, rule));
+        config.active_rules().filter(|rule| rules(rule)).map(|rule| matcher::may_skip_post(conditions, rule));
     let is_read = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
     let asks_more = |node: &Node| {
         let input = node.at(&["input", "typed_config"]);

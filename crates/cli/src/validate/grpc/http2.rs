@@ -3,7 +3,6 @@
 use idempotency::config::Config;
 
 use crate::manifest::{Chain, Manifest, Node, Placed};
-use crate::validate::execution::through_listener;
 use crate::validate::overlap::{Overlap, RuleSet};
 use crate::validate::routes::target_clusters;
 use crate::validate::{Report, http_options, protocol_line, route_table};
@@ -56,7 +55,7 @@ pub fn check_routes(
 pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report) {
     let cluster = config.execute_cluster.as_deref().and_then(|name| manifest.cluster(name));
     if let Some(cluster) = cluster.filter(|cluster| speaks_only_http1(&cluster.node))
-        && through_listener(config).any(|rule| rule.grpc_calls.is_some())
+        && config.rules_through_listener().any(|rule| rule.grpc_calls.is_some())
     {
         warn_or_fail(cluster, &Overlap::Yes, report);
     }

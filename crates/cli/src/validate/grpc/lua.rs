@@ -4,8 +4,7 @@ use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
 
 use crate::manifest::{Filter, Node};
-use crate::validate::execution::timeout_of;
-use crate::validate::{Report, active};
+use crate::validate::Report;
 
 /// What its code has, however it is laid out.
 const MARKS: [&str; 3] = ["envoy_on_response", NEEDS_BODY, ":body(true)"];
@@ -95,9 +94,9 @@ pub fn check(
         let needs_it = |rule: &Rule| {
             rule.grpc_calls.is_some()
                 && rule.mode == Mode::Enforce
-                && timeout_of(rule).is_some() == is_detached
+                && rule.execute_timeout().is_some() == is_detached
         };
-        if filter.is_native || !active(config).any(needs_it) {
+        if filter.is_native || !config.active_rules().any(needs_it) {
             continue;
         }
         let Some(Fault { path, line, cause, doubt, danger }) = find(&needs_it) else { continue };

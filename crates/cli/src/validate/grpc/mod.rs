@@ -8,16 +8,17 @@ pub mod refused;
 
 use idempotency::config::Config;
 
+use super::Report;
+use crate::manifest::{Chain, Filter, Host, Manifest};
+
 pub use self::lua::is_in as is_own_lua;
 pub use self::mesh::check_envoy_gateway;
-use super::{Report, protects_grpc};
-use crate::manifest::{Chain, Filter, Host, Manifest};
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     for (index, place) in manifest.places(filter) {
         manifest.chains.get(index).into_iter().for_each(|chain| refused::check(chain, place, config, report));
     }
-    if filter.host == Host::None || !protects_grpc(config) {
+    if filter.host == Host::None || !config.protects_grpc() {
         return;
     }
     for (index, place) in manifest.places(filter) {

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use idempotency::config::{Config, StoreConfig};
+use idempotency::config::Config;
 
 use super::attachment::Attachment;
 use super::index::Index;
 use super::proxies::class_of;
 use super::verdict::{at, judge, title};
-use crate::envoy_parts::variables;
 use crate::manifest::{Filter, Node, Placed};
 use crate::validate::Report;
 
@@ -249,7 +248,7 @@ fn sorted(entries: &[Node], is_there: &dyn Fn(&str) -> bool) -> Vec<&'static str
 /// If the filter lacks a variable, Envoy may reject the new listener and keep the one without the filter.
 fn check_variables(settings: &Settings<'_>, (filter, config): (&Filter, &Config), report: &mut Report) {
     let Some(proxy) = settings.proxies.first().filter(|_| !filter.is_native) else { return };
-    for name in variables(config) {
+    for name in config.environment_variables() {
         let may_give = |node: &Node| node.text_of("name") == Some(name) || node.get("envFrom").is_some();
         if !settings.proxies.iter().any(|proxy| proxy.node.any(&may_give)) {
             report.warn(
@@ -273,7 +272,7 @@ fn check_cluster(
     (filter, config): (&Filter, &Config),
     report: &mut Report,
 ) {
-    let StoreConfig::Redis(redis) = &config.store else { return };
+    let Some(redis) = config.redis() else { return };
     let clusters: Vec<&Placed> =
         index.manifest.clusters.iter().filter(|it| it.name() == redis.cluster).collect();
     let has_it = |proxy: &&Placed| clusters.iter().any(|cluster| cluster.path.starts_with(&proxy.path));

@@ -3,13 +3,13 @@
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
 
 use crate::manifest::Filter;
+use crate::validate::Report;
 use crate::validate::overlap::{Overlap, RouteMatch, RuleSet};
-use crate::validate::{Report, active};
 
 pub const CODE: &str = "rule-hosts";
 
 pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, report: &mut Report) {
-    let for_all: Vec<&Rule> = active(config).filter(|rule| has_all_hosts(rule)).collect();
+    let for_all: Vec<&Rule> = config.active_rules().filter(|rule| has_all_hosts(rule)).collect();
     for (index, rule) in config.rules.iter().enumerate() {
         let hosts = &rule.matcher.hosts;
         let with_port = hosts.iter().find_map(|host| {
@@ -44,14 +44,14 @@ pub fn is_wider(config: &Config, rules: &RuleSet<'_>, route: &RouteMatch<'_>, wi
     let covers =
         |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
     let is_wide = |rule: &Rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers);
-    let wide: Vec<&Rule> = active(config).filter(|rule| is_wide(rule)).collect();
+    let wide: Vec<&Rule> = config.active_rules().filter(|rule| is_wide(rule)).collect();
     let can_be_left = |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| has_paths_of(other, rule));
     rules.overlap_with(route, can_be_left).0 == Overlap::Yes
 }
 
 /// Whether a rule is only for some hosts.
 pub fn are_named(config: &Config) -> bool {
-    !active(config).all(has_all_hosts)
+    !config.active_rules().all(has_all_hosts)
 }
 
 fn has_all_hosts(rule: &Rule) -> bool {

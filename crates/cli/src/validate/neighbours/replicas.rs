@@ -11,7 +11,7 @@ use super::proxies::{Proxies, Proxy};
 use super::verdict::{judge, title};
 use super::workload::Workload;
 use crate::manifest::{Filter, Node, Placed};
-use crate::validate::{Report, active};
+use crate::validate::Report;
 
 /// Why a proxy has several pods, and a doubt about it.
 type Several = (String, Option<&'static str>);
@@ -100,7 +100,8 @@ fn above_one(spec: &Node, name: &str) -> Option<u64> {
 }
 
 fn report_several(several: Option<Several>, (filter, config): (&Filter, &Config), report: &mut Report) {
-    let is_embedded = matches!(config.store, StoreConfig::SharedData(_)) && active(config).next().is_some();
+    let is_embedded =
+        matches!(config.store, StoreConfig::SharedData(_)) && config.active_rules().next().is_some();
     if let Some((cause, doubt)) = several.filter(|_| is_embedded) {
         judge(
             report,

@@ -12,10 +12,10 @@ use super::reach::{Reach, texts};
 use super::verdict::{at, judge, title};
 use super::{hosts, listeners};
 use crate::manifest::{Node, Placed};
+use crate::validate::Report;
 use crate::validate::grpc::refused;
 use crate::validate::mesh_routes::{self, Fault};
 use crate::validate::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
-use crate::validate::{Report, active};
 
 const SHADOWED: &str =
     "another route takes the rules' paths, and this one only gets other spellings or longer names";
@@ -342,7 +342,7 @@ fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
 }
 
 fn ends_segment(config: &Config, at: usize) -> bool {
-    active(config).all(|rule| match &rule.matcher.path {
+    config.active_rules().all(|rule| match &rule.matcher.path {
         PathMatcher::Exact(path) | PathMatcher::Prefix(path) => {
             path.as_bytes().get(at).is_none_or(|it| *it == b'/')
         }
@@ -353,7 +353,7 @@ fn ends_segment(config: &Config, at: usize) -> bool {
 }
 
 fn beginning(config: &Config) -> &str {
-    let beginnings = active(config).map(|rule| match &rule.matcher.path {
+    let beginnings = config.active_rules().map(|rule| match &rule.matcher.path {
         PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.as_str(),
         other @ (PathMatcher::Any | PathMatcher::Regex(_)) => other.beginning(),
     });

@@ -1,6 +1,6 @@
 //! Checks that the requests of a Service pass the filter in its waypoint, and that the waypoint can reach the store.
 
-use idempotency::config::{Config, StoreConfig};
+use idempotency::config::Config;
 
 use super::index::{Index, is_same_namespace};
 use super::proxies::{Proxies, Proxy, class_of, waypoint_of};
@@ -150,7 +150,7 @@ fn check_cluster(
     report: &mut Report,
 ) {
     const ANNOTATION: &str = "envoyfilter.istio.io/referenced-services";
-    let StoreConfig::Redis(redis) = &config.store else { return };
+    let Some(redis) = config.redis() else { return };
     let Some((_, host)) = mesh::outbound(&redis.cluster) else { return };
     let (name, namespace) = gateway.identity();
     let annotates = |resource: &Placed| {
