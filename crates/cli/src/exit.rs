@@ -5,6 +5,8 @@ use std::process::ExitCode;
 
 use idempotency_records::ErrorKind;
 
+use crate::manifest::InputError;
+
 /// The exit code section of `--help`, also in docs/command.md.
 pub const HELP: &str = "Exit codes:\n  \
     0  success, possibly with warnings\n  \
@@ -64,6 +66,12 @@ impl Failure {
 
     pub fn changed(message: impl Into<String>) -> Self {
         Self { exit: Exit::Changed, message: message.into() }
+    }
+}
+
+impl From<InputError> for Failure {
+    fn from(error: InputError) -> Self {
+        Self::usage(error.0)
     }
 }
 

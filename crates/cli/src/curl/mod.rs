@@ -271,7 +271,7 @@ fn basic(user: &[u8]) -> String {
 /// The value itself, or the content of the file for `@FILE`.
 pub fn content(value: &str) -> Result<Vec<u8>, String> {
     let Some(file) = value.strip_prefix('@') else { return Ok(value.as_bytes().to_vec()) };
-    File::read(Path::new(file)).map(|file| file.bytes).map_err(|failure| failure.message)
+    File::read(Path::new(file)).map(|file| file.bytes).map_err(|error| error.0)
 }
 
 /// Encodes `TEXT`, `NAME=TEXT` or `NAME@FILE` as `--data-urlencode` does.

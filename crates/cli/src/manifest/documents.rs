@@ -3,9 +3,9 @@
 use std::collections::{HashSet, VecDeque};
 use std::path::PathBuf;
 
+use super::error::InputError;
 use super::node::Node;
 use super::placed::Placed;
-use crate::exit::Failure;
 
 #[derive(Debug, Default)]
 pub struct Documents {
@@ -29,8 +29,8 @@ impl Documents {
     /// Reads the files that `own` refers to, and those that they refer to.
     pub fn following(
         own: Vec<Node>,
-        read: impl Fn(&str) -> Result<Option<(PathBuf, Vec<Node>)>, Failure>,
-    ) -> Result<Self, Failure> {
+        read: impl Fn(&str) -> Result<Option<(PathBuf, Vec<Node>)>, InputError>,
+    ) -> Result<Self, InputError> {
         let (mut referred, mut unread, mut known) = (Vec::new(), Vec::new(), HashSet::new());
         let mut named = VecDeque::new();
         own.iter().for_each(|document| xds_files(document, None, &mut named));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use crate::exit::Failure;
+use super::error::InputError;
 
 /// A file or folder below a given folder that is not checked.
 #[derive(Debug, Serialize)]
@@ -33,7 +33,7 @@ pub struct Listing {
 
 impl Listing {
     /// The paths in their order, with the content of each folder by name.
-    pub fn of(paths: &[PathBuf]) -> Result<Self, Failure> {
+    pub fn of(paths: &[PathBuf]) -> Result<Self, InputError> {
         let is_folder = |path: &Path| path != Path::new("-") && path.is_dir();
         let named = paths.iter().filter(|path| !is_folder(path));
         let seen = named.filter_map(|path| path.canonicalize().ok()).collect();
@@ -42,9 +42,7 @@ impl Listing {
             if !is_folder(path) {
                 listing.files.push(Listed { path: path.clone(), is_named: true });
             } else if listing.is_new(path) {
-                listing
-                    .folder(path)
-                    .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+                listing.folder(path).map_err(|error| InputError(format!("{}: {error}", path.display())))?;
             }
         }
         Ok(listing)

@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use crate::exit::Failure;
+use super::error::InputError;
 
 const MIB: usize = 1024 * 1024;
 const BYTES: usize = 64 * MIB;
@@ -12,8 +12,8 @@ const DEPTH: usize = 100;
 const SEPARATORS: usize = 1_000_000;
 
 /// Reads a file that is within the limit of size; `-` is standard input.
-pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
+pub fn read(path: &Path) -> Result<Vec<u8>, InputError> {
+    let wrong = |why: &dyn std::fmt::Display| InputError(format!("{}: {why}", path.display()));
     let (mut bytes, enough) = (Vec::new(), BYTES as u64 + 1);
     let read = if path.as_os_str() == "-" {
         std::io::stdin().take(enough).read_to_end(&mut bytes)

@@ -6,6 +6,7 @@
 mod alternatives;
 mod documents;
 mod dump;
+mod error;
 mod filter;
 mod find;
 mod folder;
@@ -30,6 +31,7 @@ use std::path::{Path, PathBuf};
 use idempotency::config::{self, Config};
 
 use documents::{Documents, is_resource};
+pub use error::InputError;
 pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
@@ -38,7 +40,6 @@ pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
 
-use crate::exit::Failure;
 use syntax::Error;
 
 /// The members by which a plugin configuration is recognised.
@@ -60,28 +61,28 @@ enum Content {
 
 impl File {
     /// Reads a file; `-` is standard input.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
+    pub fn read(path: &Path) -> Result<Self, InputError> {
         Ok(Self { name: path.display().to_string(), bytes: limits::read(path)? })
     }
 
     /// The content of a text file, without a byte order mark.
-    pub fn text_bytes(&self) -> Result<&[u8], Failure> {
+    pub fn text_bytes(&self) -> Result<&[u8], InputError> {
         if syntax::is_wide(&self.bytes) {
             let message = format!("{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8", self.name);
-            return Err(Failure::usage(message));
+            return Err(InputError(message));
         }
         Ok(without_mark(&self.bytes))
     }
 
     /// Parses this file and the files that it refers to.
-    pub fn manifest(&self) -> Result<Manifest, Failure> {
+    pub fn manifest(&self) -> Result<Manifest, InputError> {
         Ok(match self.content()? {
             Content::Plugin(plugin) => Manifest::of_plugin(plugin),
             Content::Documents(documents) => Manifest::of([&documents]),
         })
     }
 
-    fn content(&self) -> Result<Content, Failure> {
+    fn content(&self) -> Result<Content, InputError> {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
         let documents = match syntax::line_of_invalid_utf8(bytes) {
@@ -106,12 +107,12 @@ impl File {
             Err(Error::Syntax(..) | Error::Unexplained(..)) if syntax::begins_as_json(&text, is_json) => {
                 Ok(Content::Plugin(Plugin::of_json(bytes, None)))
             }
-            Err(error) => Err(Failure::usage(format!("{}: {error}", self.name))),
+            Err(error) => Err(InputError(format!("{}: {error}", self.name))),
         }
     }
 
     /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
-    pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, Failure> {
+    pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
         let Manifest { mut filters, readers, .. } = self.manifest()?;
         let names_reader = readers.iter().any(|reader| filter.is_none_or(|name| name == reader.name));
         filters.retain(|found| filter.is_none_or(|name| name == found.name));
@@ -123,7 +124,7 @@ impl File {
             let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();
             let message =
                 format!("{}: several filters, choose one with --filter: {}", self.name, names.join(", "));
-            return Err(Failure::usage(message));
+            return Err(InputError(message));
         }
         let only = filters.pop().map(|found| found.plugin);
         let absent = if names_reader {
@@ -131,18 +132,18 @@ impl File {
         } else {
             "there is no such filter in it"
         };
-        only.ok_or_else(|| Failure::usage(format!("{}: {absent}", self.name)))
+        only.ok_or_else(|| InputError(format!("{}: {absent}", self.name)))
     }
 
     /// The loader's messages about a configuration in this file, each with its line.
-    pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> Failure {
+    pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
         let line = |error: &config::ConfigError| {
             let line = plugin.line_of(&error.path, &error.message);
             let advice = plugin.advice(&error.message);
             let between = if advice.is_empty() { "" } else { ": " };
             format!("{}: line {line}: {error}{between}{advice}", self.name)
         };
-        Failure::usage(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
+        InputError(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
     /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
@@ -155,7 +156,7 @@ impl File {
     }
 
     /// Adds the xDS files that the documents refer to.
-    fn follow(&self, mut own: Vec<Node>) -> Result<Documents, Failure> {
+    fn follow(&self, mut own: Vec<Node>) -> Result<Documents, InputError> {
         // A dump has what Envoy read from other files.
         if own.iter().any(dump::is_dump) {
             own.iter_mut().for_each(dump::keep_what_is_in_use);
@@ -182,7 +183,7 @@ pub struct Loaded {
 }
 
 /// Loads a valid plugin configuration from a file. `filter` selects one if there are several.
-pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, Failure> {
+pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, InputError> {
     let file = File::read(path)?;
     let plugin = file.plugin(filter)?;
     let json = plain_json(&plugin);

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use super::error::InputError;
 use super::limits::{self, Extent};
 use super::node::Node;
 use super::proto;
 use super::reading::{Reader, Reading};
 use super::syntax::Error;
 use super::written::{self, Written};
-use crate::exit::Failure;
 
 impl Node {
     /// Parses all documents of a YAML stream, or one JSON document, as Envoy or kubectl does.
@@ -35,13 +35,13 @@ impl Node {
 }
 
 /// The documents of a file that another one refers to; `None` if it can't be opened or parsed.
-pub fn referred(path: &Path) -> Result<Option<Vec<Node>>, Failure> {
+pub fn referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
     if std::fs::File::open(path).is_err() {
         return Ok(None);
     }
     let Ok(text) = String::from_utf8(limits::read(path)?) else { return Ok(None) };
     match Node::parse_all(&text) {
-        Err(error @ Error::Refused(..)) => Err(Failure::usage(format!("{}: {error}", path.display()))),
+        Err(error @ Error::Refused(..)) => Err(InputError(format!("{}: {error}", path.display()))),
         documents => Ok(documents.ok()),
     }
 }

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use super::alternatives::{self, Claim};
 use super::documents::is_bootstrap;
+use super::error::InputError;
 use super::folder::{Listed, Listing, Skipped};
 use super::node::Node;
 use super::{Content, Documents, File, Filter, Manifest, unrelated};
-use crate::exit::Failure;
 
 /// Where files are searched together, a line number has the number of its file above this many bits.
 const LINE_BITS: u32 = 32;
@@ -64,7 +64,7 @@ pub struct Origin<'p> {
 
 impl Set {
     /// With `separately`, no file is the neighbour of another.
-    pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, Failure> {
+    pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, InputError> {
         let mut set = Self::default();
         let contents = set.parse(paths)?;
         let real = |(index, file): (usize, &File)| Some((Path::new(&file.name).canonicalize().ok()?, index));
@@ -131,7 +131,7 @@ impl Set {
     }
 
     /// Reads the files. Returns the content of each with its index.
-    fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, Failure> {
+    fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
         let mut listing = Listing::of(paths)?;
         let mut contents = Vec::new();
         for Listed { path, is_named } in std::mem::take(&mut listing.files) {
@@ -139,7 +139,7 @@ impl Set {
                 Ok(file) => file,
                 Err(failure) if is_named => return Err(failure),
                 Err(failure) => {
-                    self.unreadable.push((self.files.len(), failure.message));
+                    self.unreadable.push((self.files.len(), failure.0));
                     self.files.push(File { name: path.display().to_string(), bytes: Vec::new() });
                     continue;
                 }
@@ -162,7 +162,7 @@ impl Set {
             let left_out: String = skipped.chain(unread).collect();
             let folders: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
             let folders = folders.join(", ");
-            return Err(Failure::usage(format!("{folders}: no YAML or JSON file to check{left_out}")));
+            return Err(InputError(format!("{folders}: no YAML or JSON file to check{left_out}")));
         }
         Ok(contents)
     }

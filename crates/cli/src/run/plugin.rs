@@ -41,7 +41,7 @@ impl Plugin {
         let mistakes = |errors: Vec<ConfigError>| match (&setup.args.config, errors.first()) {
             // Without a file, a line and a setting would mean nothing to the user.
             (None, Some(error)) => Failure::usage(format!("{}: {}", file.name, error.message)),
-            _ => file.mistakes(&source, &errors),
+            _ => file.mistakes(&source, &errors).into(),
         };
         let written = manifest::plain_json(&source);
         // Only the text as it is written shows a syntax error, or a repeated field.

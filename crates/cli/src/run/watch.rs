@@ -27,7 +27,7 @@ impl Watch {
 
     /// Reads the file, and returns it once for each new content.
     pub fn look(&mut self) -> Option<Result<File, Failure>> {
-        let content = File::read(&self.path).map(|file| file.bytes).map_err(|failure| failure.message);
+        let content = File::read(&self.path).map(|file| file.bytes).map_err(|error| error.0);
         self.steady_looks = if content == self.latest { self.steady_looks.saturating_add(1) } else { 0 };
         self.latest = content;
         if self.steady_looks < STEADY_LOOKS || self.latest == self.reported {

@@ -7,7 +7,7 @@ use idempotency::config::{self, Config};
 
 use super::{Finding, Report, Severity};
 use crate::change::{self, Change, Kind, Surroundings, Version};
-use crate::exit::Failure;
+use crate::manifest::InputError;
 use crate::manifest::{Filter, Host, Manifest, Set};
 
 /// A filter of either side.
@@ -21,13 +21,14 @@ struct Instance<'a> {
 }
 
 /// Reads the files of `--against`, if there are any.
-pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option<Set>, Failure> {
+pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option<Set>, InputError> {
     if [old, new].iter().all(|paths| paths.iter().any(|path| path.as_os_str() == "-")) {
-        return Err(Failure::usage("standard input can be the new files or those of --against, not both"));
+        let message = "standard input can be the new files or those of --against, not both";
+        return Err(InputError(message.to_owned()));
     }
     let set = (!old.is_empty()).then(|| Set::read(old, separately)).transpose()?;
     match set.iter().flat_map(|set| &set.unreadable).next() {
-        Some((_, cause)) => Err(Failure::usage(cause.clone())),
+        Some((_, cause)) => Err(InputError(cause.clone())),
         None => Ok(set),
     }
 }
