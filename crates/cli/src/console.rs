@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use idempotency::config::{Config, DEFAULT_KEY_PREFIX};
 use idempotency_console::{Access, Options, ReadStats, TRACE_ID, Token, WriteAudit};
+use idempotency_manifest::{self as manifest, limits};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
@@ -16,7 +17,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
 use crate::exit::{Exit, Failure};
-use crate::manifest::{self, limits};
 use crate::network::{self, parse_local};
 use crate::output::{Output, STRONG};
 use crate::records::session;

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use idempotency_manifest::InputError;
 use idempotency_records::ErrorKind;
-
-use crate::manifest::InputError;
 
 /// The exit code section of `--help`, also in docs/command.md.
 pub const HELP: &str = "Exit codes:\n  \

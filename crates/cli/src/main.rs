@@ -15,7 +15,6 @@ mod exit;
 mod explain;
 mod init;
 mod man;
-mod manifest;
 mod module;
 mod network;
 mod output;

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use idempotency_manifest::limits::read;
 use idempotency_records::session::{LOGIN_ADVICE, PASSWORD, URL, is_tls};
 use idempotency_redis_client::{Access, Certificates, Redis, Role};
 use redis::{ConnectionInfo, IntoConnectionInfo as _};
 
 use crate::exit::Failure;
-use crate::manifest::limits::read;
 
 /// The address of Redis and the credentials.
 #[derive(Debug, Default, clap::Args)]

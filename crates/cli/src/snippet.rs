@@ -8,11 +8,11 @@ use envoy_configuration::{
     EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, SNIPPET, SNIPPET_ADDITIONS,
 };
 use idempotency::config::{BodyFrom, Config, InFlight, Rule, StoreConfig, shown};
+use idempotency_manifest::{self as manifest, Loaded};
 
 use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
 use crate::exit::{Exit, Failure};
-use crate::manifest::{self, Loaded};
 use crate::output::Output;
 use crate::validate::execution::ROUTE_SECONDS;
 use crate::validate::native::RedisUrl;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
 use redis::IntoConnectionInfo as _;
 
 use super::{Change, Kind, Version};
-use crate::manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
 
 /// What a file doesn't show is empty.
 #[derive(Default)]

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
+use idempotency_manifest::File;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::given::Given;
-use crate::manifest::File;
 
 /// A parsed command.
 #[derive(Debug, Default)]

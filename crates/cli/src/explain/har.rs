@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use idempotency_manifest::File;
 use serde_json::Value;
 
 use crate::curl::Given;
 use crate::exit::Failure;
-use crate::manifest::File;
 
 /// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method.
 pub fn read(path: &Path, has_other_body: bool) -> Result<Given, Failure> {

@@ -26,9 +26,9 @@ use idempotency::store::redis::{self, Operation};
 use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
+use idempotency_manifest as manifest;
 use idempotency_records::grpc;
 
-pub use self::args::Args;
 use self::covered::Covered;
 use self::outcomes::outcomes;
 use self::proxy::{Done, Proxy};
@@ -37,8 +37,9 @@ use self::report::{Answer, Claimed, Report, Verdict};
 use self::request::Request;
 use self::rules::{judge_rules, why_bypassed};
 use crate::exit::{Exit, Failure};
-use crate::manifest;
 use crate::output::Output;
+
+pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut config = manifest::load(&args.file, args.filter.as_deref())?.config;

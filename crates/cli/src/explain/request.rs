@@ -5,12 +5,12 @@ use std::rc::Rc;
 use idempotency::config::Rule;
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency_manifest::File;
 
 use super::args::Args;
 use super::har;
 use crate::curl::{Curl, Given};
 use crate::exit::Failure;
-use crate::manifest::File;
 
 /// The request as the filter would see it.
 pub struct Request {

@@ -9,15 +9,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use idempotency::config::{self, shown};
+use idempotency_manifest as manifest;
 use serde_json::json;
 
 use self::options::{EXECUTE_CLUSTER, OnAbandoned};
-pub use self::options::{Execution, RATE, RECORD_TTL, Scope, Size, TIMEOUT};
 use self::recipe::Rules;
 use crate::exit::{Exit, Failure};
-use crate::manifest;
 use crate::output::Output;
 use crate::records::session::parse_argument;
+
+pub use self::options::{Execution, RATE, RECORD_TTL, Scope, Size, TIMEOUT};
 
 /// The limit of `shared_data.max_records`.
 const MOST_RECORDS: u64 = 1 << 24;

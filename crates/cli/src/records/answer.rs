@@ -76,7 +76,7 @@ impl Args {
 
     fn read_body(&self) -> Result<Option<Vec<u8>>, Failure> {
         let Some(file) = &self.body else { return Ok(self.data.clone().map(String::into_bytes)) };
-        let read = crate::manifest::limits::read(file);
+        let read = idempotency_manifest::limits::read(file);
         read.map(Some).map_err(|failure| Failure::usage(format!("--body: {failure}")))
     }
 }

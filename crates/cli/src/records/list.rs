@@ -8,13 +8,13 @@ use std::time::Duration;
 use clap::ValueEnum;
 use idempotency::config::{DEFAULT_KEY_PREFIX, StoreConfig};
 use idempotency::record::Reason;
+use idempotency_manifest as manifest;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::pasted;
 use serde_json::json;
 
 use super::{scan, session, show};
 use crate::exit::{Exit, Failure};
-use crate::manifest;
 use crate::output::{Output, STRONG};
 
 /// List records, oldest first.

@@ -12,6 +12,7 @@ use idempotency::config::{
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::{attribute_path, label, resolve_scope};
+use idempotency_manifest::{self as manifest, limits};
 use idempotency_records::scan::{pasted, shortened};
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
@@ -19,7 +20,6 @@ use prost_types::{Struct, value as protobuf};
 use super::batch::{self, Keys};
 use super::{scan, session};
 use crate::exit::Failure;
-use crate::manifest::{self, limits};
 
 /// Options that select a record.
 #[derive(Debug, clap::Args)]

@@ -21,6 +21,8 @@ mod watch;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use idempotency_manifest::File;
+
 use self::console::Reserved;
 use self::envoy::Envoy;
 use self::folder::Folder;
@@ -33,7 +35,6 @@ use self::watch::Watch;
 use crate::address::Address;
 use crate::exit::{Exit, Failure};
 use crate::init::{self, Scope, Size};
-use crate::manifest::File;
 use crate::network;
 use crate::output::Output;
 

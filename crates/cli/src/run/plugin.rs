@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, InFlight, Rule, camel_case};
+use idempotency_manifest::{self as manifest, File};
 use serde_json::{Map, Value, json};
 
 use super::Setup;
 use super::redis::Redis;
 use crate::exit::Failure;
 use crate::init::{self, Size};
-use crate::manifest::{self, File};
 use crate::validate::allowed_warnings;
 
 /// The names that the parts of Envoy's configuration give to these clusters.

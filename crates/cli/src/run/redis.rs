@@ -151,7 +151,7 @@ fn variable(name: &str) -> Option<String> {
 /// Reads a password without the line break and the byte order mark that `echo` and editors add.
 fn read_password(path: &Path) -> Result<String, Failure> {
     let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
-    let text = String::from_utf8(crate::manifest::limits::read(path)?).map_err(|error| wrong(&error))?;
+    let text = String::from_utf8(idempotency_manifest::limits::read(path)?).map_err(|error| wrong(&error))?;
     match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
         "" => Err(wrong(&"the file is empty: write the password of Redis into it")),
         password => Ok(password.to_owned()),

@@ -6,6 +6,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
+use idempotency_manifest::File;
 
 use super::access_log::{Contact, Entry};
 use super::admin::Admin;
@@ -18,7 +19,6 @@ use super::signals::Signals;
 use super::watch::Watch;
 use super::{Setup, change, rights};
 use crate::exit::{Exit, Failure};
-use crate::manifest::File;
 use crate::network;
 
 /// The time between two looks at the signals, the file or Envoy's statistics.

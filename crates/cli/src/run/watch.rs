@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use idempotency_manifest::File;
+
 use crate::exit::Failure;
-use crate::manifest::File;
 
 /// For how many looks a new content must stay the same, so that a file that is being written is not used.
 const STEADY_LOOKS: u8 = 3;

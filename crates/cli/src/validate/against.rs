@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
+use idempotency_manifest::{Filter, Host, InputError, Manifest, Set};
 
 use super::{Finding, Report, Severity};
 use crate::change::{self, Change, Kind, Surroundings, Version};
-use crate::manifest::InputError;
-use crate::manifest::{Filter, Host, Manifest, Set};
 
 /// A filter of either side.
 struct Instance<'a> {

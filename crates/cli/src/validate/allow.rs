@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use idempotency::config::{Setting, load_with_warnings, settings};
+use idempotency_manifest::{File, Plugin};
 
 use super::codes::CODES;
 use super::did_you_mean;
 use super::report::{Finding, Severity};
-use crate::manifest::{File, Plugin};
 
 /// Begins a comment that allows warnings of its file.
 const COMMENT: &str = "# validate --allow ";

@@ -1,12 +1,12 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
 use idempotency::config::{Config, Rule};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
 
 use super::Report;
 use super::istio::Selection;
 use super::overlap::{Overlap, RuleSet};
 use super::route_table::{self, entry_of};
-use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
 
 /// How much of a request Envoy buffers by default.
 const ENVOYS_BUFFER: u64 = 1024 * 1024;

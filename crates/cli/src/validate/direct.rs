@@ -1,12 +1,12 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
 
 use idempotency::config::{Config, Mode};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
 
 use super::neighbours::{http_rule_may_take, istio_route_may_take};
 use super::overlap::{Overlap, RuleSet};
 use super::route_table::{self, entry_of};
 use super::{Report, http_options, reroute};
-use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
 const REMOVE_INTERNAL: &str =

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use idempotency::config::{Config, InFlight, Rule};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
 use super::overlap::RuleSet;
 use super::{
     Report, did_you_mean, endpoint_addresses, http_options, internal_target, link, protocol_line, route_table,
 };
-use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
 const SEE: &str = "compare with envoy/detached.yaml, or print it with `idempotency envoy-snippet`";
 const REPORTED: [&str; 3] = [

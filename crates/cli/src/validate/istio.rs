@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use idempotency_manifest::{Manifest, Node, Placed};
+
 use super::Report;
-use crate::manifest::{Manifest, Node, Placed};
 
 /// Resources in this namespace apply to all others.
 pub const ROOT_NAMESPACE: &str = "istio-system";

@@ -2,9 +2,9 @@
 
 use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
 use super::{Report, did_you_mean, endpoint_addresses, http_options, internal_target, network_filters};
-use crate::manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
 const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";
 

@@ -1,6 +1,6 @@
 //! Finds the parts of a configuration that several checks need.
 
-use crate::manifest::Node;
+use idempotency_manifest::Node;
 
 /// Suggests a similar name, if there is one: ` (did you mean redis-link?)`.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use idempotency::config::{Config, Rule};
+use idempotency_manifest::{Filter, Node};
 use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
@@ -13,7 +14,6 @@ use super::Report;
 use super::paths::{MOST_STATES, Paths};
 use super::route_match::string_pattern as pattern;
 use crate::automaton::TooComplex;
-use crate::manifest::{Filter, Node};
 
 const ADVICE: &str =
     "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";

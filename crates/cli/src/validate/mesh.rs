@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
 use idempotency::config::RedisConfig;
+use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, backend_prefix, filter_name, namespace};
 
 use super::Report;
-use crate::manifest::{Filter, Host, Manifest, Node, Placed, backend_prefix, filter_name, namespace};
 
 pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/store-service.md) or store.redis.gateway; only a patch can add the link";
 

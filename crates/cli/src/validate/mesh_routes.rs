@@ -1,7 +1,8 @@
 //! Judges the retries and mirrors in the route resources of Istio and Envoy Gateway.
 
+use idempotency_manifest::{Node, Placed};
+
 use super::Report;
-use crate::manifest::{Node, Placed};
 
 /// Retry conditions that resend only requests that never reached the upstream.
 pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];

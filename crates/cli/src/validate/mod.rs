@@ -39,6 +39,7 @@ mod trie;
 use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
+use idempotency_manifest::{Filter, Group, Set};
 
 use self::lookup::{
     did_you_mean, endpoint_addresses, http_options, internal_target, network_filters, protocol_line,
@@ -47,7 +48,6 @@ use self::outcome::Outcome;
 use self::print::{to_json, to_text};
 use self::report::{Finding, Found, Report, Severity};
 use crate::exit::{Exit, Failure};
-use crate::manifest::{Filter, Group, Set};
 use crate::output::Output;
 
 pub use self::allow::allowed_warnings;

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use idempotency_manifest::{Filter, Group, Manifest, Node, Set};
+
 use super::Report;
-use crate::manifest::{Filter, Group, Manifest, Node, Set};
 
 /// Where Envoy looks for a native module that is given by name.
 const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";

@@ -2,10 +2,10 @@
 
 use idempotency::config::Config;
 use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
+use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::{Report, internal_target};
 use crate::exit::Failure;
-use crate::manifest::{Filter, Manifest, Node};
 
 const SEE: &str = "see docs/native.md";
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
 
 use super::Report;
 use super::overlap::Overlap;
-use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 /// Authentication and authorization filters. They must come first, so that a revoked caller gets no replay.
 const GATES: [&str; 9] = [

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use idempotency_manifest::{File, Group, Placed, Set, namespace};
+
 use super::allow::Allowance;
 use super::report::{Finding, Found, Report, Resource, Severity};
-use crate::manifest::{File, Group, Placed, Set, namespace};
 
 #[derive(Debug, Default)]
 pub struct Outcome {

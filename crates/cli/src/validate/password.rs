@@ -1,9 +1,9 @@
 //! Checks the credentials for Redis, which Envoy sends byte for byte.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use idempotency_manifest::{File, Group, Node, Set, limits};
 
 use super::Report;
-use crate::manifest::{File, Group, Node, Set, limits};
 
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in &group.manifest.clusters {

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use idempotency_manifest::{Filter, Group, Host, Manifest, Set, namespace};
+
 use super::Report;
-use crate::manifest::{Filter, Group, Host, Manifest, Set, namespace};
 
 /// The kinds whose absence no other check would notice.
 const KINDS: &str = "WasmPlugin TrafficExtension EnvoyFilter VirtualService EnvoyExtensionPolicy EnvoyPatchPolicy EnvoyProxy \

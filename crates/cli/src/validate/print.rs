@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
+use idempotency_manifest::Set;
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};
 use super::report::{Finding, Severity};
-use crate::manifest::Set;
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
 pub fn to_json(set: &Set, outcome: &Outcome) -> serde_json::Value {

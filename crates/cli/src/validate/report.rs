@@ -3,9 +3,8 @@
 use std::collections::{BTreeSet, HashSet};
 
 use idempotency::config::{Config, ConfigWarning};
+use idempotency_manifest::Manifest;
 use serde::Serialize;
-
-use crate::manifest::Manifest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -1,10 +1,10 @@
 //! Finds filters that change the route, so that a request takes another than the one that it was judged by.
 
 use idempotency::config::Config;
+use idempotency_manifest::{Chain, Filter, Manifest, Node};
 
 use super::route_table::{self, is_enabled, is_off};
 use super::{Report, grpc};
-use crate::manifest::{Chain, Filter, Manifest, Node};
 
 pub const REMEDY: &str =
     "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";

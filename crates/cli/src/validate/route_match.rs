@@ -3,12 +3,12 @@
 use std::collections::{BTreeSet, HashMap};
 
 use idempotency::config::Config;
+use idempotency_manifest::Node;
 use regex_syntax::escape;
 
 use super::overlap::{Requests, RoutePath};
 use super::path_set::PathSet;
 use super::paths::Paths;
-use crate::manifest::Node;
 
 /// Conditions by which a route leaves some requests to later routes.
 const CONDITIONS: [&str; 7] = [

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use idempotency::config::{Config, Rule};
+use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::outline::Outline;
 use super::overlap::{Overlap, Precedence, Requests, RuleSet};
@@ -10,7 +11,6 @@ use super::path_set::{PathSet, Shared};
 use super::route_match::MatchReader;
 use super::trie::{Hosts, Trie};
 use crate::automaton::TooComplex;
-use crate::manifest::{Filter, Manifest, Node};
 
 /// A route, its virtual host and its table: the first with a setting decides.
 pub type Levels<'m> = [&'m Node; 3];

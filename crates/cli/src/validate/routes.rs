@@ -1,12 +1,12 @@
 //! Checks retries, hedging and mirroring, which copy a request behind the filter.
 
 use idempotency::config::{Config, Mode};
+use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::mesh_routes::{SAFE_RETRIES, mirrored};
 use super::overlap::{Overlap, RuleSet};
 use super::route_table::{self, Route, entry_of, is_off, metadata, named_rule};
 use super::{Report, http_options};
-use crate::manifest::{Filter, Manifest, Node};
 
 const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                     trust_route_retries: true";

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{Config, HostPattern, Matcher, PathMatcher};
+use idempotency_manifest::{Filter, Manifest};
 
 use super::Report;
 use super::path_set::PathSet;
 use super::route_table::Destinations;
 use super::trie::{Hosts, Trie};
 use crate::automaton::TooComplex;
-use crate::manifest::{Filter, Manifest};
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let paths: Vec<PathSet> = config.rules.iter().map(|rule| PathSet::of_rule(&rule.matcher.path)).collect();

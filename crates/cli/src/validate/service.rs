@@ -1,9 +1,9 @@
 //! Checks the way to the store service, and its token.
 
 use idempotency::config::{RedisConfig, ServiceConfig};
+use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
 
 use super::{Report, http_options, link, mesh, protocol_line};
-use crate::manifest::{Filter, Host, Manifest, Node, Placed};
 
 const HTTP2: &str = "store-service-http2";
 const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/store-service.md";

@@ -1,9 +1,9 @@
 //! Checks the filter's loading options, connection manager and listener.
 
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
 
 use super::{Report, buffers, did_you_mean};
-use crate::manifest::{Chain, Filter, Host, Manifest, Node};
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {

@@ -54,7 +54,7 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
 
 /// The error leaves out the name, since curl lets a password follow it.
 fn read(option: &str, file: &str) -> Result<Vec<u8>, String> {
-    crate::manifest::limits::read(file.as_ref()).map_err(|error| error.0.replacen(file, option, 1))
+    idempotency_manifest::limits::read(file.as_ref()).map_err(|error| error.0.replacen(file, option, 1))
 }
 
 fn resolution(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {

@@ -26,9 +26,9 @@ mod timed_body;
 use std::path::Path;
 
 use idempotency::config::Config;
+use idempotency_manifest as manifest;
 use reqwest::header::HeaderName;
 
-pub use self::args::Args;
 use self::checks::Means;
 use self::counter::Counter;
 use self::evidence::{Distinct, Marker};
@@ -38,8 +38,9 @@ use self::report::Report;
 use self::request::Template;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
-use crate::manifest;
 use crate::output::Output;
+
+pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let loaded =

@@ -1,9 +1,9 @@
 //! Looks for the Lua filter in one of Envoy's filter chains.
 
 use idempotency::config::Config;
+use idempotency_manifest::{Chain, Manifest, Node};
 
 use super::lua::{self, Fault, Rules};
-use crate::manifest::{Chain, Manifest, Node};
 use crate::validate::matcher;
 use crate::validate::overlap::{Overlap, RuleSet};
 use crate::validate::route_table::{self, is_enabled, setting_for};

@@ -1,8 +1,8 @@
 //! Checks that the clusters which get covered gRPC calls speak HTTP/2.
 
 use idempotency::config::Config;
+use idempotency_manifest::{Chain, Manifest, Node, Placed};
 
-use crate::manifest::{Chain, Manifest, Node, Placed};
 use crate::validate::overlap::{Overlap, RuleSet};
 use crate::validate::routes::target_clusters;
 use crate::validate::{Report, http_options, protocol_line, route_table};

@@ -2,8 +2,8 @@
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
+use idempotency_manifest::{Filter, Node};
 
-use crate::manifest::{Filter, Node};
 use crate::validate::Report;
 
 /// What its code has, however it is laid out.

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
 
 use super::lua::{self, Fault};
-use crate::manifest::{Filter, Host, Manifest, Node, Placed};
 use crate::validate::Report;
 use crate::validate::istio::{Selection, position};
 

@@ -7,9 +7,9 @@ mod mesh;
 pub mod refused;
 
 use idempotency::config::Config;
+use idempotency_manifest::{Chain, Filter, Host, Manifest};
 
 use super::Report;
-use crate::manifest::{Chain, Filter, Host, Manifest};
 
 pub use self::lua::is_in as is_own_lua;
 pub use self::mesh::check_envoy_gateway;

@@ -1,8 +1,8 @@
 //! Finds rules that refuse gRPC where the configuration around them is made for it.
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
+use idempotency_manifest::{Chain, Node};
 
-use crate::manifest::{Chain, Node};
 use crate::validate::Report;
 use crate::validate::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use idempotency_manifest::{Node, Placed};
+
 use super::index::{ById, Id, Index, id_of, is_same_namespace};
 use super::workload::{labels_of, value_of};
-use crate::manifest::{Node, Placed};
 use crate::validate::istio::pairs;
 
 /// A resource, or one listener or rule of it.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use idempotency::config::{Config, Mode, OnAbandoned, StoreConfig};
+use idempotency_manifest::{Filter, Node};
 
 use super::envoy_proxy::Settings;
 use super::index::Index;
 use super::proxies::Proxies;
 use super::workload::Workload;
-use crate::manifest::{Filter, Node};
 use crate::validate::Report;
 
 const ISTIOS_DRAIN: Duration = Duration::from_secs(5);

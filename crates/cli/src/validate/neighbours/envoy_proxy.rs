@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Node, Placed};
 
 use super::attachment::Attachment;
 use super::index::Index;
 use super::proxies::class_of;
 use super::verdict::{at, judge, title};
-use crate::manifest::{Filter, Node, Placed};
 use crate::validate::Report;
 
 /// The types of filters in Envoy Gateway's own order.

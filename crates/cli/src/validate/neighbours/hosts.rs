@@ -1,8 +1,8 @@
 //! Finds `hosts` of rules that let a client leave the rule by another `Host` header.
 
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
+use idempotency_manifest::Filter;
 
-use crate::manifest::Filter;
 use crate::validate::Report;
 use crate::validate::overlap::{Overlap, RouteMatch, RuleSet};
 

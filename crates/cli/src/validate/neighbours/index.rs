@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use idempotency_manifest::{Filter, Manifest, Placed};
+
 use super::workload::{Labels, Workload, labels_of};
-use crate::manifest::{Filter, Manifest, Placed};
 
 /// Istio's own `Gateway`, which only shares the name of its kind with that of the Gateway API.
 pub const ISTIOS_GATEWAY: &str = "Gateway of networking.istio.io";

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use idempotency::config::{Config, Mode};
+use idempotency_manifest::Filter;
 
 use super::attachment::{Attachment, Level, Neighbour};
 use super::index::Index;
 use super::proxies::Proxies;
 use super::verdict::judge;
-use crate::manifest::Filter;
 use crate::validate::Report;
 use crate::validate::istio::Selection;
 use crate::validate::order::metadata_keys;

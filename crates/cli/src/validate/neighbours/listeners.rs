@@ -1,9 +1,10 @@
 //! Finds the listeners of the Gateway API that a route or a policy is attached to.
 
+use idempotency_manifest::{Node, Placed};
+
 use super::attachment::{Target, parents};
 use super::index::Index;
 use super::reach::texts;
-use crate::manifest::{Node, Placed};
 
 /// An entry of a Gateway's `listeners` that takes HTTP.
 #[derive(Clone, Copy)]

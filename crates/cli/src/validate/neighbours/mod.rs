@@ -23,15 +23,16 @@ mod waypoint;
 mod workload;
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use self::attachment::Attachment;
 use self::envoy_proxy::Settings;
 use self::index::Index;
 use self::proxies::Proxies;
 use self::reach::Reach;
-pub use self::routes::{http_rule_may_take, istio_route_may_take};
 use super::{Report, grpc};
-use crate::manifest::{Filter, Host, Manifest, Placed};
+
+pub use self::routes::{http_rule_may_take, istio_route_may_take};
 
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
     let index = Index::new(manifest);

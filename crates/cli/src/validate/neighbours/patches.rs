@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use idempotency_manifest::{Node, Placed, namespace, operations};
+
 use super::attachment::Attachment;
 use super::envoy_proxy::Merging;
 use super::index::Index;
 use super::listeners::Listener;
 use super::verdict::{at, judge, title};
-use crate::manifest::{Node, Placed, namespace, operations};
 use crate::validate::Report;
 use crate::validate::buffers::{BUFFER, WINDOW};
 

@@ -1,6 +1,7 @@
 //! Checks that Envoy Gateway applies the filter's policy, and that this policy switches off no other.
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Node, Placed};
 
 use super::attachment::{Attachment, Level, Neighbour, Target};
 use super::index::Index;
@@ -8,7 +9,6 @@ use super::patches;
 use super::routes::overlap_of_target;
 use super::selection::check_target;
 use super::verdict::{at, judge, title};
-use crate::manifest::{Filter, Node, Placed};
 use crate::validate::Report;
 use crate::validate::overlap::{Overlap, RuleSet};
 

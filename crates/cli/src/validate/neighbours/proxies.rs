@@ -1,8 +1,9 @@
 //! Tells which proxies a resource of Istio selects.
 
+use idempotency_manifest::{Node, Placed};
+
 use super::index::{ISTIOS_GATEWAY, Index, is_same_namespace};
 use super::workload::{Labels, Workload, label, selector_of, value_of};
-use crate::manifest::{Node, Placed};
 use crate::validate::istio::{ROOT_NAMESPACE, Selection};
 
 /// The kind of proxy that a resource is for, as far as the set shows it.

@@ -1,10 +1,11 @@
 //! Tells whether the proxies that have a filter use a `VirtualService` or an `HTTPRoute`.
 
+use idempotency_manifest::{Node, Placed};
+
 use super::attachment::{Attachment, Target, parents};
 use super::index::{ISTIOS_GATEWAY, Index, is_same_namespace};
 use super::proxies::{Proxies, Proxy, class_of, gateway_name, reaches, waypoint_of};
 use super::workload::{label, selector_of};
-use crate::manifest::{Node, Placed};
 use crate::validate::overlap::Overlap;
 
 pub enum Reach<'a, 'm> {

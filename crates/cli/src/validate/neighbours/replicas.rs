@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{Config, StoreConfig};
+use idempotency_manifest::{Filter, Node, Placed};
 
 use super::attachment::Attachment;
 use super::envoy_proxy::Settings;
@@ -10,7 +11,6 @@ use super::index::{ById, Index, id_of, is_same_namespace};
 use super::proxies::{Proxies, Proxy};
 use super::verdict::{judge, title};
 use super::workload::Workload;
-use crate::manifest::{Filter, Node, Placed};
 use crate::validate::Report;
 
 /// Why a proxy has several pods, and a doubt about it.

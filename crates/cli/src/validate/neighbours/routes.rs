@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use idempotency::config::{Config, PathMatcher};
+use idempotency_manifest::{Node, Placed};
 
 use super::attachment::Target;
 use super::drain::duration;
@@ -11,7 +12,6 @@ use super::index::{ById, Index, id_of};
 use super::reach::{Reach, texts};
 use super::verdict::{at, judge, title};
 use super::{hosts, listeners};
-use crate::manifest::{Node, Placed};
 use crate::validate::Report;
 use crate::validate::grpc::refused;
 use crate::validate::mesh_routes::{self, Fault};

@@ -1,12 +1,13 @@
 //! Finds resources of Istio that select no proxy, or none of its listeners. Istio accepts them, and says nothing.
 
+use idempotency_manifest::{Filter, Host, Node, Placed};
+
 use super::index::{ISTIOS_GATEWAY, Index};
 use super::proxies::{Proxies, Proxy, gateway_name, of_workload, reaches};
 use super::reach::texts;
 use super::verdict::{at, judge, title};
 use super::waypoint::check_ports;
 use super::workload::{Workload, is_of_store, label, selector_of};
-use crate::manifest::{Filter, Host, Node, Placed};
 use crate::validate::{Report, did_you_mean};
 
 const CODE: &str = "not-inserted";

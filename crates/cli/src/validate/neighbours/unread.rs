@@ -1,8 +1,9 @@
 //! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings it takes, and that no check reads.
 
+use idempotency_manifest::{Node, Placed, operations};
+
 use super::index::{ISTIOS_GATEWAY, Index, id_of};
 use super::proxies::Proxies;
-use crate::manifest::{Node, Placed, operations};
 use crate::validate::Report;
 
 /// A kind, a path below its `spec` that passes through lists, and the members there that checks read or that decide none of this.

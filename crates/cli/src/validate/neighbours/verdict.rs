@@ -1,6 +1,7 @@
 //! Reports a fault as an error if the files prove it, and otherwise as a warning that says why they don't.
 
-use crate::manifest::Placed;
+use idempotency_manifest::Placed;
+
 use crate::validate::Report;
 
 pub fn judge(

@@ -1,12 +1,12 @@
 //! Checks that the requests of a Service pass the filter in its waypoint, and that the waypoint can reach the store.
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Node, Placed};
 
 use super::index::{Index, is_same_namespace};
 use super::proxies::{Proxies, Proxy, class_of, waypoint_of};
 use super::verdict::{at, title};
 use super::workload::{label, selector_of};
-use crate::manifest::{Filter, Node, Placed};
 use crate::validate::{Report, mesh};
 
 const CODE: &str = "bypassed";

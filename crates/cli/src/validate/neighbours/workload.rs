@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::manifest::{Node, Placed};
+use idempotency_manifest::{Node, Placed};
+
 use crate::validate::istio::pairs;
 
 pub type Labels<'m> = BTreeSet<(&'m str, &'m str)>;

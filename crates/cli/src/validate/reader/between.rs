@@ -1,6 +1,7 @@
 //! Knows what each kind of filter does to a request on its way from the reader to the idempotency filter.
 
-use crate::manifest::Node;
+use idempotency_manifest::Node;
+
 use crate::validate::Report;
 
 /// A filter between the reader and the idempotency filter.

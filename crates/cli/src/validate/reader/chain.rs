@@ -1,10 +1,10 @@
 //! Compares a reader and a filter in one of Envoy's filter chains.
 
 use idempotency::config::Config;
+use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::between::{Between, Effect};
 use super::standing::Standing;
-use crate::manifest::{Filter, Manifest, Node};
 use crate::validate::matcher;
 use crate::validate::overlap::{Overlap, RuleSet};
 use crate::validate::route_table::{self, Levels, is_enabled, setting_for};

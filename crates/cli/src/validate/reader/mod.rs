@@ -9,10 +9,10 @@ mod standing;
 use std::collections::BTreeSet;
 
 use idempotency::config::{BodyFrom, Config};
+use idempotency_manifest::{Filter, Host, Manifest};
 
 use self::standing::Standing;
 use super::{Report, surroundings};
-use crate::manifest::{Filter, Host, Manifest};
 
 const REFUSED: &str = "covered requests with a body are refused";
 

@@ -1,9 +1,10 @@
 //! Compares a reader and a filter that the patches of Istio's `EnvoyFilter`s insert.
 
+use idempotency_manifest::{Filter, Manifest, Node, Placed};
+
 use super::between::{Between, Effect};
 use super::plugins::other_workloads;
 use super::standing::Standing;
-use crate::manifest::{Filter, Manifest, Node, Placed};
 use crate::validate::istio::Selection;
 
 const ADVICE: &str = "insert both before the router in one EnvoyFilter, the reader first";

@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use idempotency_manifest::{Filter, Manifest, Placed};
+
 use super::between::Between;
 use super::standing::Standing;
-use crate::manifest::{Filter, Manifest, Placed};
 use crate::validate::istio::{Selection, position};
 
 /// Compares two `WasmPlugin`s or `TrafficExtension`s.

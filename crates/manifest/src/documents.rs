@@ -3,9 +3,9 @@
 use std::collections::{HashSet, VecDeque};
 use std::path::PathBuf;
 
-use super::error::InputError;
-use super::node::Node;
-use super::placed::Placed;
+use crate::error::InputError;
+use crate::node::Node;
+use crate::placed::Placed;
 
 #[derive(Debug, Default)]
 pub struct Documents {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::error::InputError;
+use crate::error::InputError;
 
 /// A file or folder below a given folder that is not checked.
 #[derive(Debug, Serialize)]

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use super::{Chain, Discovery, Manifest};
-use crate::manifest::filter::{Filter, Host, names_us};
-use crate::manifest::node::{Node, Value};
-use crate::manifest::placed::Placed;
-use crate::manifest::plugin::{Plugin, is_ours};
+use crate::filter::{Filter, Host, names_us};
+use crate::node::{Node, Value};
+use crate::placed::Placed;
+use crate::plugin::{Plugin, is_ours};
 
 impl Manifest {
     pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, around: &Around<'n>) {

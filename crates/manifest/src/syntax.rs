@@ -2,7 +2,7 @@
 
 use saphyr::ScanError;
 
-use super::limits::Limit;
+use crate::limits::Limit;
 
 pub const INVISIBLE: &str = "a no-break space or another invisible character: replace it with a plain space";
 

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use super::error::InputError;
-use super::limits::{self, Extent};
-use super::node::Node;
-use super::proto;
-use super::reading::{Reader, Reading};
-use super::syntax::Error;
-use super::written::{self, Written};
+use crate::error::InputError;
+use crate::limits::{self, Extent};
+use crate::node::Node;
+use crate::proto;
+use crate::reading::{Reader, Reading};
+use crate::syntax::Error;
+use crate::written::{self, Written};
 
 impl Node {
     /// Parses all documents of a YAML stream, or one JSON document, as Envoy or kubectl does.

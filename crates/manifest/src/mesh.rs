@@ -1,9 +1,9 @@
 //! The resources with which Istio and Envoy Gateway load a module, and their patches.
 
-use super::filter::{Filter, Host, NATIVE, names_us};
-use super::node::Node;
-use super::placed::Placed;
-use super::plugin::{Plugin, is_ours};
+use crate::filter::{Filter, Host, NATIVE, names_us};
+use crate::node::Node;
+use crate::placed::Placed;
+use crate::plugin::{Plugin, is_ours};
 
 /// Finds the instances of this filter in a resource.
 pub fn filters(document: &Node, path: &str) -> Vec<Filter> {

@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use super::error::InputError;
+use crate::error::InputError;
 
 const MIB: usize = 1024 * 1024;
 const BYTES: usize = 64 * MIB;

@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use self::walk::{Around, join};
-use super::documents::{Documents, is_bootstrap};
-use super::filter::Filter;
-use super::mesh;
-use super::node::{Node, Value};
-use super::placed::Placed;
-use super::plugin::Plugin;
+use crate::documents::{Documents, is_bootstrap};
+use crate::filter::Filter;
+use crate::mesh;
+use crate::node::{Node, Value};
+use crate::placed::Placed;
+use crate::plugin::Plugin;
 
 /// The parts of a file that affect the filter.
 #[derive(Debug, Default)]

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use super::documents::is_bootstrap;
-use super::node::Node;
-use super::plugin::{Plugin, is_ours};
-use super::{Content, File, Manifest};
+use crate::documents::is_bootstrap;
+use crate::node::Node;
+use crate::plugin::{Plugin, is_ours};
+use crate::{Content, File, Manifest};
 
 const UNRELATED: &str = "neither a configuration of the filter or Envoy, nor a Kubernetes resource";
 

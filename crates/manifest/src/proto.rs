@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use idempotency::config::camel_case;
 
-use super::node::{Node, Value, is_spelling_of};
-use super::reading::{MERGE, Reader};
-use super::syntax::Error;
+use crate::node::{Node, Value, is_spelling_of};
+use crate::reading::{MERGE, Reader};
+use crate::syntax::Error;
 
 /// Fields with the names of their values, in the order of their numbers.
 type Enums = &'static [(&'static str, &'static [&'static str])];

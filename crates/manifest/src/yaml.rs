@@ -6,8 +6,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use idempotency::config::{Kind, Members, Setting, settings};
 use saphyr::ScalarStyle;
 
-use super::node::{Node, Value, is_spelling_of};
-use super::written::Scalar;
+use crate::node::{Node, Value, is_spelling_of};
+use crate::written::Scalar;
 
 /// Envoy disregards what a tag says, and turns each number that is not a 32-bit integer into a string.
 pub fn for_envoy(scalar: &Scalar) -> Value {

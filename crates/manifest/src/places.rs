@@ -1,9 +1,9 @@
 //! Tells where an instance of the module stands: in which chains, and in which resource.
 
-use super::filter::Filter;
-use super::find::Manifest;
-use super::node::Node;
-use super::placed::Placed;
+use crate::filter::Filter;
+use crate::find::Manifest;
+use crate::node::Node;
+use crate::placed::Placed;
 
 impl Manifest {
     /// The index of each chain that has the instance, and its position there. Several chains can discover one instance.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::node::{Node, Value, is_spelling_of};
-use super::syntax::{self, Error};
-use super::written::{Content, Scalar, Written};
-use super::yaml;
+use crate::node::{Node, Value, is_spelling_of};
+use crate::syntax::{self, Error};
+use crate::written::{Content, Scalar, Written};
+use crate::yaml;
 
 pub const MERGE: &str = "<<";
 

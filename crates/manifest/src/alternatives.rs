@@ -5,9 +5,9 @@
 
 use std::collections::HashSet;
 
-use super::filter::Host;
-use super::find::Manifest;
-use super::mesh::namespace;
+use crate::filter::Host;
+use crate::find::Manifest;
+use crate::mesh::namespace;
 
 /// What a file that loads the module takes for itself.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 
 use idempotency::config::camel_case;
 
-use super::node::{Node, Value};
-use super::{syntax, yaml};
+use crate::node::{Node, Value};
+use crate::{syntax, yaml};
 
 /// A plugin configuration as the filter gets it.
 #[derive(Debug)]

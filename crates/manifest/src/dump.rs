@@ -1,6 +1,6 @@
 //! Reduces Envoy's `/config_dump` to what is in use, each part once.
 
-use super::node::Node;
+use crate::node::Node;
 
 /// The dump repeats these under other names, or Envoy does not serve with them.
 const NOT_IN_USE: [&str; 6] = [

@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 
-use super::limits::{self, Extent, Limit};
-use super::syntax::{self, Error};
+use crate::limits::{self, Extent, Limit};
+use crate::syntax::{self, Error};
 
 /// A value. An alias shares the content of its anchor.
 #[derive(Debug, Clone)]

@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use super::alternatives::{self, Claim};
-use super::documents::is_bootstrap;
-use super::error::InputError;
-use super::folder::{Listed, Listing, Skipped};
-use super::node::Node;
-use super::{Content, Documents, File, Filter, Manifest, unrelated};
+use crate::alternatives::{self, Claim};
+use crate::documents::is_bootstrap;
+use crate::error::InputError;
+use crate::folder::{Listed, Listing, Skipped};
+use crate::node::Node;
+use crate::{Content, Documents, File, Filter, Manifest, unrelated};
 
 /// Where files are searched together, a line number has the number of its file above this many bits.
 const LINE_BITS: u32 = 32;

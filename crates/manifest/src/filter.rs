@@ -2,8 +2,8 @@
 
 use idempotency::config::is_body_reader;
 
-use super::node::Node;
-use super::plugin::Plugin;
+use crate::node::Node;
+use crate::plugin::Plugin;
 
 /// The `EnvoyExtensionPolicy` field for native modules.
 pub const NATIVE: &str = "dynamicModule";

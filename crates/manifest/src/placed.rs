@@ -1,6 +1,6 @@
 //! A part of a document, with the path by which messages name it.
 
-use super::node::Node;
+use crate::node::Node;
 
 /// A node and its path.
 #[derive(Debug, Clone)]
