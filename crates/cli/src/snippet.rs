@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_configuration::{
-    EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, SNIPPET, SNIPPET_ADDITIONS,
+    EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, ROUTE_SECONDS, SNIPPET, SNIPPET_ADDITIONS,
 };
 use idempotency::config::{BodyFrom, Config, InFlight, Rule, StoreConfig, shown};
 use idempotency_manifest::{self as manifest, Loaded};
@@ -14,8 +14,7 @@ use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::validate::execution::ROUTE_SECONDS;
-use crate::validate::native::RedisUrl;
+use crate::validate::{NEEDS_URL, NEEDS_URL_ADVICE};
 
 /// Print the Envoy configuration that a plugin configuration needs.
 ///
@@ -112,7 +111,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Err(Failure::usage(format!("{file}: {message}")));
     }
     if is_native && !has_url && config.redis().is_some() {
-        return Err(RedisUrl::missing(&file));
+        return Err(Failure::usage(format!("{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}")));
     }
     let topology = if is_native { Topology::Embedded } else { topology(args, &config)? };
     let mut files = vec![];

@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 
 use recipe::Recipe;
 
+/// Envoy's default for the timeout of a route.
+pub const ROUTE_SECONDS: f64 = 15.0;
+
 const BOOTSTRAP: &str = include_str!("../parts/bootstrap.yaml");
 pub const LINK: &str = include_str!("../parts/link.yaml");
 /// An HTTP gateway in the place of the link.

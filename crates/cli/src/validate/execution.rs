@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use envoy_configuration::ROUTE_SECONDS;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
@@ -18,7 +19,6 @@ const REPORTED: [&str; 3] = [
 ];
 /// Envoy's default.
 const STREAM_IDLE_SECONDS: f64 = 300.0;
-pub const ROUTE_SECONDS: f64 = 15.0;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {

@@ -39,7 +39,7 @@ mod trie;
 use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
-use idempotency_manifest::{Filter, Group, Set};
+use idempotency_manifest::{Filter, Group, InputError, Set};
 
 use self::lookup::{
     did_you_mean, endpoint_addresses, http_options, internal_target, network_filters, protocol_line,
@@ -47,71 +47,64 @@ use self::lookup::{
 use self::outcome::Outcome;
 use self::print::{to_json, to_text};
 use self::report::{Finding, Found, Report, Severity};
-use crate::exit::{Exit, Failure};
-use crate::output::Output;
 
 pub use self::allow::allowed_warnings;
+pub use self::native::{NEEDS_URL, NEEDS_URL_ADVICE};
+pub use self::print::Styles;
 
-/// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
-///
-/// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file or /config_dump, EnvoyFilter, WasmPlugin,
-/// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
-/// documents. Kubernetes resources are compared across files. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
-/// In a file of Envoy, the command also checks everything that the filter relies on: how it is loaded, the filters in front
-/// of it and behind it, the body reader, the way to Redis, the execution listener, and what copies requests. If a part is missing from the
-/// file, the finding is only a warning.
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
-    The codes in brackets are explained in docs/validate.md."
-)]
-pub struct Args {
-    /// The files and folders to check; - is standard input.
-    #[arg(required = true, value_name = "FILE")]
-    files: Vec<PathBuf>,
-    /// Also report the changes since this file or folder that make retries of earlier requests run again or fail; - is standard
-    /// input. May be repeated.
-    #[arg(long, value_name = "OLD")]
-    against: Vec<PathBuf>,
-    /// Treat warnings as errors.
-    #[arg(long)]
-    strict: bool,
-    /// Don't report this finding: its code, or for a `config` warning the setting, such as on_failure. CODE@PLACE allows it
-    /// in one place: FILE, FILE:LINE, FILE:PATH, KIND/NAME or rule/NAME. May be repeated.
-    #[arg(long, value_name = "CODE")]
-    allow: Vec<String>,
-    /// Check each file alone, and not as one set.
-    #[arg(long)]
-    separately: bool,
-    /// Treat a module path that doesn't exist on this machine as an error.
-    #[arg(long)]
-    require_module: bool,
+/// What to check, and how. The fields are the arguments of `idempotency validate`.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    pub files: Vec<PathBuf>,
+    pub against: Vec<PathBuf>,
+    pub strict: bool,
+    pub allow: Vec<String>,
+    pub separately: bool,
+    pub require_module: bool,
 }
 
-pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let old = against::read(&args.against, &args.files, args.separately)?;
-    let set = Set::read(&args.files, args.separately)?;
-    let has_filter = !args.separately && set.filters().next().is_some();
+/// The files that were checked, and their findings.
+#[derive(Debug)]
+pub struct Validation {
+    set: Set,
+    outcome: Outcome,
+    is_strict: bool,
+}
+
+impl Validation {
+    pub fn has_passed(&self) -> bool {
+        self.outcome.count(Severity::Error) == 0
+            && !(self.is_strict && self.outcome.count(Severity::Warning) > 0)
+    }
+
+    pub fn to_json(&self) -> serde_json::Value {
+        to_json(&self.set, &self.outcome)
+    }
+
+    pub fn to_text(&self, styles: &Styles) -> String {
+        to_text(&self.set, &self.outcome, self.is_strict, styles)
+    }
+}
+
+/// Reads the files, and runs every rule on them.
+pub fn validate(options: &Options) -> Result<Validation, InputError> {
+    let old = against::read(&options.against, &options.files, options.separately)?;
+    let set = Set::read(&options.files, options.separately)?;
+    let has_filter = !options.separately && set.filters().next().is_some();
     let mut reports: Vec<Report> = set.groups.iter().map(|group| check(&set, group)).collect();
     for (group, report) in set.groups.iter().zip(&mut reports) {
-        presence::check_filter(group, has_filter && !set.needs_own_filter(group), args.separately, report);
+        presence::check_filter(group, has_filter && !set.needs_own_filter(group), options.separately, report);
         presence::check_kinds(&group.manifest, report);
-        module_path::check(&set, group, args.require_module, report);
+        module_path::check(&set, group, options.require_module, report);
     }
-    if !args.separately {
+    if !options.separately {
         presence::check_duplicates(&set, &mut reports);
     }
     if let Some(old) = &old {
         against::check(&set, old, &mut reports);
     }
-    let outcome = Outcome::new(&set, reports, &args.allow);
-    if output.json {
-        output.print_json(&to_json(&set, &outcome));
-    } else {
-        output.print(&to_text(&set, &outcome, args.strict));
-    }
-    let fails = outcome.count(Severity::Error) > 0 || (args.strict && outcome.count(Severity::Warning) > 0);
-    Ok(if fails { Exit::Findings } else { Exit::Ok })
+    let outcome = Outcome::new(&set, reports, &options.allow);
+    Ok(Validation { set, outcome, is_strict: options.strict })
 }
 
 fn check(set: &Set, group: &Group) -> Report {

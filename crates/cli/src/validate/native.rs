@@ -5,8 +5,12 @@ use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs
 use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::{Report, internal_target};
-use crate::exit::Failure;
 
+/// The message and the advice that `validate` and `envoy-snippet` share.
+pub const NEEDS_URL: &str =
+    "store.redis.cluster is for the Wasm module: the native module connects to Redis itself";
+pub const NEEDS_URL_ADVICE: &str =
+    "give store.redis.url, such as redis://10.0.0.1:6379, in place of store.redis.cluster";
 const SEE: &str = "see docs/native.md";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -18,7 +22,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         && redis.server.is_none()
     {
         let at = (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster"));
-        report.error("redis-url", at, RedisUrl::MESSAGE, RedisUrl::ADVICE);
+        report.error("redis-url", at, NEEDS_URL, NEEDS_URL_ADVICE);
     }
     for (index, rule) in config.rules.iter().enumerate() {
         if let Some((setting, path)) = unreadable(rule) {
@@ -42,20 +46,6 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "the native module can't reach an internal listener: every detached request would be refused",
             "give the execution listener and this cluster the address of a socket; print both with `idempotency envoy-snippet`",
         );
-    }
-}
-
-/// The message that `validate` and `envoy-snippet` share.
-pub struct RedisUrl;
-
-impl RedisUrl {
-    const MESSAGE: &str =
-        "store.redis.cluster is for the Wasm module: the native module connects to Redis itself";
-    const ADVICE: &str =
-        "give store.redis.url, such as redis://10.0.0.1:6379, in place of store.redis.cluster";
-
-    pub fn missing(file: &str) -> Failure {
-        Failure::usage(format!("{file}: {}; {}", Self::MESSAGE, Self::ADVICE))
     }
 }
 

@@ -2,12 +2,22 @@
 
 use std::fmt::Write as _;
 
+use anstyle::Style;
 use idempotency_manifest::Set;
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};
 use super::report::{Finding, Severity};
-use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
+
+/// The styles of the text. The default has none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Styles {
+    pub error: Style,
+    pub warning: Style,
+    pub good: Style,
+    pub strong: Style,
+    pub dim: Style,
+}
 
 pub fn to_json(set: &Set, outcome: &Outcome) -> serde_json::Value {
     let files = outcome.files.iter().map(|file| {
@@ -34,13 +44,14 @@ pub fn to_json(set: &Set, outcome: &Outcome) -> serde_json::Value {
     })
 }
 
-pub fn to_text(set: &Set, outcome: &Outcome, strict: bool) -> String {
-    let mut text: String = outcome.files.iter().map(|file| file_to_text(file, strict)).collect();
+pub fn to_text(set: &Set, outcome: &Outcome, strict: bool, styles: &Styles) -> String {
+    let Styles { warning, dim, .. } = styles;
+    let mut text: String = outcome.files.iter().map(|file| file_to_text(file, strict, styles)).collect();
     for skipped in &set.skipped {
-        let _ = writeln!(text, "{DIM}{}: skipped: {}{DIM:#}", skipped.file, skipped.reason);
+        let _ = writeln!(text, "{dim}{}: skipped: {}{dim:#}", skipped.file, skipped.reason);
     }
     for mistake in &outcome.allow_mistakes {
-        let _ = writeln!(text, "{WARNING}note{WARNING:#}: {mistake}");
+        let _ = writeln!(text, "{warning}note{warning:#}: {mistake}");
     }
     let _ = writeln!(
         text,
@@ -77,7 +88,8 @@ fn unchecked(set: &Set, outcome: &Outcome) -> Vec<String> {
     outcome.unchecked.iter().cloned().chain(skipped).chain(["the running system".to_owned()]).collect()
 }
 
-fn file_to_text(report: &FileOutcome, strict: bool) -> String {
+fn file_to_text(report: &FileOutcome, strict: bool, styles: &Styles) -> String {
+    let Styles { error, warning, good, strong, dim } = styles;
     let (file, mut text) = (&report.name, String::new());
     let names: Vec<&str> =
         report.filters.iter().map(|found| found.name.as_str()).filter(|name| !name.is_empty()).collect();
@@ -88,20 +100,20 @@ fn file_to_text(report: &FileOutcome, strict: bool) -> String {
     };
     let _ = writeln!(
         text,
-        "{STRONG}{file}{STRONG:#}: found {}{named}{readers}",
+        "{strong}{file}{strong:#}: found {}{named}{readers}",
         count(report.filters.len(), "filter")
     );
     for Finding { severity, code, path, line, message, advice, .. } in &report.findings {
         let (style, word) = match severity {
-            Severity::Error => (ERROR, "error"),
-            Severity::Warning => (WARNING, "warning"),
-            Severity::Note => (STRONG, "note"),
+            Severity::Error => (error, "error"),
+            Severity::Warning => (warning, "warning"),
+            Severity::Note => (strong, "note"),
         };
         let line = line.map(|line| format!("line {line}, ")).unwrap_or_default();
         let path = if path.is_empty() { "the file" } else { path.trim_end_matches(": ") };
-        let _ = writeln!(text, "{style}{word}[{code}]{style:#} {DIM}{line}{DIM:#}{path}: {message}");
+        let _ = writeln!(text, "{style}{word}[{code}]{style:#} {dim}{line}{dim:#}{path}: {message}");
         if !advice.is_empty() {
-            let _ = writeln!(text, "  {DIM}->{DIM:#} {advice}");
+            let _ = writeln!(text, "  {dim}->{dim:#} {advice}");
         }
     }
     for found in &report.filters {
@@ -121,9 +133,9 @@ fn file_to_text(report: &FileOutcome, strict: bool) -> String {
         let _ = writeln!(text, "{file}: no findings here, but in files that it is used with");
     } else if !(report.is_in_doubt || report.has_doubt() || strict && warnings > 0) {
         let warned = if warnings > 0 { format!(", {}", count(warnings, "warning")) } else { String::new() };
-        let _ = writeln!(text, "{file}: {GOOD}ok{GOOD:#}{rules}{warned}");
+        let _ = writeln!(text, "{file}: {good}ok{good:#}{rules}{warned}");
     } else {
-        let style = if errors > 0 || strict { ERROR } else { WARNING };
+        let style = if errors > 0 || strict { error } else { warning };
         let _ = writeln!(
             text,
             "{file}: {style}{}{style:#}, {}{rules}",
