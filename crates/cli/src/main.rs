@@ -4,8 +4,6 @@
 //! and the filter can't disagree.
 
 mod address;
-mod automaton;
-mod change;
 mod completions;
 mod confirm;
 mod console;
@@ -26,7 +24,6 @@ mod schema;
 mod serve_store;
 mod snippet;
 mod validate;
-mod validate_command;
 mod verify;
 
 use std::process::ExitCode;
@@ -53,7 +50,7 @@ struct Cli {
 enum Command {
     Run(run::Args),
     Init(init::Args),
-    Validate(validate_command::Args),
+    Validate(validate::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(snippet::Args),
     Module(module::Args),
@@ -76,7 +73,7 @@ fn main() -> ExitCode {
     let ended = match &cli.command {
         Command::Run(args) => run::run(args, &output),
         Command::Init(args) => init::run(args, &output),
-        Command::Validate(args) => validate_command::run(args, &output),
+        Command::Validate(args) => validate::run(args, &output),
         Command::EnvoySnippet(args) => snippet::run(args, &output),
         Command::Module(args) => module::run(args, &output),
         Command::Schema(args) => schema::run(args, &output),

@@ -8,13 +8,13 @@ use envoy_configuration::{
     EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, ROUTE_SECONDS, SNIPPET, SNIPPET_ADDITIONS,
 };
 use idempotency::config::{BodyFrom, Config, InFlight, Rule, StoreConfig, shown};
+use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::{self as manifest, Loaded};
 
 use crate::address::{Address, Protocol};
 use crate::envoy_parts::{self, Login};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::validate::{NEEDS_URL, NEEDS_URL_ADVICE};
 
 /// Print the Envoy configuration that a plugin configuration needs.
 ///

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use idempotency::config::{Config, RedisConfig, StoreConfig};
+use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
 
-use crate::change::{self, Change, Kind, Surroundings, Version};
 use crate::envoy_parts::buffer_limit;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.

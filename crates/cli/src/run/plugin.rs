@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, InFlight, Rule, camel_case};
+use idempotency_lint::allowed_warnings;
 use idempotency_manifest::{self as manifest, File};
 use serde_json::{Map, Value, json};
 
@@ -10,7 +11,6 @@ use super::Setup;
 use super::redis::Redis;
 use crate::exit::Failure;
 use crate::init::{self, Size};
-use crate::validate::allowed_warnings;
 
 /// The names that the parts of Envoy's configuration give to these clusters.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";

@@ -71,8 +71,18 @@ fn every_exit_code_and_every_finding_is_in_the_page() {
         assert!(page.contains(&format!("| {code} |")), "exit code {code}");
     }
     let mut sources = String::new();
-    for file in ["mod", "surroundings", "order", "link", "execution", "direct", "routes", "rules", "mesh"] {
-        sources.push_str(&super::read(format!("crates/cli/src/validate/{file}.rs")));
+    for file in [
+        "lib",
+        "rules/envoy/surroundings",
+        "rules/envoy/order",
+        "rules/redis/link",
+        "rules/execution/listener",
+        "rules/execution/direct",
+        "rules/envoy/routes",
+        "rules/config/rules",
+        "rules/mesh/names",
+    ] {
+        sources.push_str(&super::read(format!("crates/lint/src/{file}.rs")));
     }
     let mut codes = std::collections::BTreeSet::new();
     for call in ["report.error(", "report.warn(", "report.missing(", "    warn("] {

@@ -1,0 +1,63 @@
+//! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
+
+use std::path::PathBuf;
+
+use idempotency_lint::{Options, Styles, validate};
+
+use crate::exit::{Exit, Failure};
+use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
+
+const STYLES: Styles = Styles { error: ERROR, warning: WARNING, good: GOOD, strong: STRONG, dim: DIM };
+
+/// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
+///
+/// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file or /config_dump, EnvoyFilter, WasmPlugin,
+/// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
+/// documents. Kubernetes resources are compared across files. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
+/// In a file of Envoy, the command also checks everything that the filter relies on: how it is loaded, the filters in front
+/// of it and behind it, the body reader, the way to Redis, the execution listener, and what copies requests. If a part is missing from the
+/// file, the finding is only a warning.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
+    The codes in brackets are explained in docs/validate.md."
+)]
+pub struct Args {
+    /// The files and folders to check; - is standard input.
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Also report the changes since this file or folder that make retries of earlier requests run again or fail; - is standard
+    /// input. May be repeated.
+    #[arg(long, value_name = "OLD")]
+    against: Vec<PathBuf>,
+    /// Treat warnings as errors.
+    #[arg(long)]
+    strict: bool,
+    /// Don't report this finding: its code, or for a `config` warning the setting, such as on_failure. CODE@PLACE allows it
+    /// in one place: FILE, FILE:LINE, FILE:PATH, KIND/NAME or rule/NAME. May be repeated.
+    #[arg(long, value_name = "CODE")]
+    allow: Vec<String>,
+    /// Check each file alone, and not as one set.
+    #[arg(long)]
+    separately: bool,
+    /// Treat a module path that doesn't exist on this machine as an error.
+    #[arg(long)]
+    require_module: bool,
+}
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let validation = validate(&Options {
+        files: args.files.clone(),
+        against: args.against.clone(),
+        strict: args.strict,
+        allow: args.allow.clone(),
+        separately: args.separately,
+        require_module: args.require_module,
+    })?;
+    if output.json {
+        output.print_json(&validation.to_json());
+    } else {
+        output.print(&validation.to_text(&STYLES));
+    }
+    Ok(if validation.has_passed() { Exit::Ok } else { Exit::Findings })
+}

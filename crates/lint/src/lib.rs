@@ -1,0 +1,178 @@
+//! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
+
+mod codes;
+mod model;
+mod paths;
+mod report;
+mod rules;
+
+use std::path::PathBuf;
+
+use idempotency::config::{self, Config};
+use idempotency_manifest::{Filter, Group, InputError, Set};
+
+use crate::report::outcome::Outcome;
+use crate::report::print::{to_json, to_text};
+use crate::report::{Finding, Found, Report, Severity};
+use crate::rules::change::against;
+use crate::rules::config::{module_path, presence, rules as config_rules};
+use crate::rules::envoy::{matcher, native, order, reroute, routes, surroundings};
+use crate::rules::execution::{direct, listener};
+use crate::rules::redis::{link, password, service};
+use crate::rules::{grpc, istio, mesh, reader};
+
+pub use crate::report::allow::allowed_warnings;
+pub use crate::report::print::Styles;
+pub use crate::rules::change;
+pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
+
+/// What to check, and how. The fields are the arguments of `idempotency validate`.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    pub files: Vec<PathBuf>,
+    pub against: Vec<PathBuf>,
+    pub strict: bool,
+    pub allow: Vec<String>,
+    pub separately: bool,
+    pub require_module: bool,
+}
+
+/// The files that were checked, and their findings.
+#[derive(Debug)]
+pub struct Validation {
+    set: Set,
+    outcome: Outcome,
+    is_strict: bool,
+}
+
+impl Validation {
+    pub fn has_passed(&self) -> bool {
+        self.outcome.count(Severity::Error) == 0
+            && !(self.is_strict && self.outcome.count(Severity::Warning) > 0)
+    }
+
+    pub fn to_json(&self) -> serde_json::Value {
+        to_json(&self.set, &self.outcome)
+    }
+
+    pub fn to_text(&self, styles: &Styles) -> String {
+        to_text(&self.set, &self.outcome, self.is_strict, styles)
+    }
+}
+
+/// Reads the files, and runs every rule on them.
+pub fn validate(options: &Options) -> Result<Validation, InputError> {
+    let old = against::read(&options.against, &options.files, options.separately)?;
+    let set = Set::read(&options.files, options.separately)?;
+    let has_filter = !options.separately && set.filters().next().is_some();
+    let mut reports: Vec<Report> = set.groups.iter().map(|group| check(&set, group)).collect();
+    for (group, report) in set.groups.iter().zip(&mut reports) {
+        presence::check_filter(group, has_filter && !set.needs_own_filter(group), options.separately, report);
+        presence::check_kinds(&group.manifest, report);
+        module_path::check(&set, group, options.require_module, report);
+    }
+    if !options.separately {
+        presence::check_duplicates(&set, &mut reports);
+    }
+    if let Some(old) = &old {
+        against::check(&set, old, &mut reports);
+    }
+    let outcome = Outcome::new(&set, reports, &options.allow);
+    Ok(Validation { set, outcome, is_strict: options.strict })
+}
+
+fn check(set: &Set, group: &Group) -> Report {
+    let manifest = &group.manifest;
+    let mut report = Report::default();
+    let mut loaded = Vec::new();
+    for missing in &manifest.unread {
+        report.warn(
+            "unread-file",
+            ("", missing.node.line),
+            format!("{} can't be read, so what is in it is not checked", missing.path),
+            "run the command where Envoy runs, or in a folder above the file",
+        );
+        report.unchecked("files that can't be read");
+    }
+    for filter in &manifest.filters {
+        if let Some(config) = load(filter, &mut report) {
+            config_rules::check(manifest, filter, &config, &mut report);
+            surroundings::check(manifest, filter, &config, &mut report);
+            order::check(manifest, filter, &config, &mut report);
+            matcher::check(filter, &config, &mut report);
+            routes::check(manifest, filter, &config, &mut report);
+            reroute::check(manifest, filter, &config, &mut report);
+            if let Some(redis) = config.redis() {
+                link::check(manifest, filter, redis, &mut report);
+                service::check(manifest, filter, redis, &mut report);
+            }
+            listener::check(manifest, filter, &config, &mut report);
+            direct::check(manifest, filter, &config, &mut report);
+            grpc::check(manifest, filter, &config, &mut report);
+            native::check(manifest, filter, &config, &mut report);
+            presence::note_gaps(manifest, filter, &mut report);
+            loaded.push((filter, config));
+        } else {
+            report.unchecked("all around a configuration with errors");
+        }
+    }
+    order::check_pairs(&loaded, &mut report);
+    reader::check(manifest, &loaded, &mut report);
+    if loaded.iter().any(|(_, config)| config.redis().is_some()) {
+        password::check(set, group, &mut report);
+    }
+    mesh::names::check(manifest, &mut report);
+    istio::check(manifest, &mut report);
+    mesh::check(manifest, &loaded, &mut report);
+    link::warn_of_old_link(manifest, &mut report);
+    report
+}
+
+/// Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
+fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
+    let Filter { name, path, plugin, .. } = filter;
+    let at = |inner: &str| match (path.as_str(), inner) {
+        ("", inner) => inner.to_owned(),
+        (path, "") => path.to_owned(),
+        (path, inner) => format!("{path}: {inner}"),
+    };
+    let config = match config::load_with_warnings(&plugin.json) {
+        Ok((config, warnings)) => {
+            for warning in warnings {
+                let place = (&*at(&warning.path), plugin.line_at(&warning.path));
+                report.push(Finding::of_loader(&warning, &config, place));
+            }
+            for number in plugin.grouped_numbers() {
+                let (written, read) = (number.unquoted.as_deref(), number.integer());
+                let message =
+                    format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
+                report.warn(
+                    "ambiguous-number",
+                    (path, number.line),
+                    message,
+                    "write the number without a point",
+                );
+            }
+            Some(config)
+        }
+        Err(errors) => {
+            for error in errors.0 {
+                let line = plugin.line_of(&error.path, &error.message);
+                let advice = plugin.advice(&error.message);
+                report.error("config", (&at(&error.path), line), error.message, advice);
+            }
+            None
+        }
+    };
+    let sustained = config.as_ref().and_then(Config::sustained_keys_per_100_seconds);
+    report.filters.push(Found {
+        name: name.clone(),
+        path: path.clone(),
+        valid: config.is_some(),
+        rules: config.as_ref().map(|config| config.rules.iter().map(|rule| rule.name.clone()).collect()),
+        sustained_keys_per_second: sustained.map(|keys| keys as f64 / 100.0),
+        sustained_response_bytes: config.as_ref().and_then(Config::sustained_response_bytes),
+        capacity_note: config.as_ref().and_then(Config::capacity_note),
+    });
+    config
+}

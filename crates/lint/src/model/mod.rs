@@ -1,0 +1,3 @@
+//! What the rules know of the files.
+
+pub mod lookup;

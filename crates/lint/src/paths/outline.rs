@@ -1,0 +1,153 @@
+//! Reduces a set of paths to the text that they share, so that most sets are told apart without an automaton.
+
+use regex_syntax::ParserBuilder;
+use regex_syntax::hir::{Class, Hir, HirKind, Look};
+
+use super::search::path_bytes;
+
+/// Stands for the rest of a segment.
+pub const SEGMENT: u8 = 0;
+/// Stands for the rest of the path.
+pub const REST: u8 = 1;
+
+/// Text in lower case that ends with a slash or with [`REST`]. It describes every path of a set, and may describe more.
+#[derive(Debug, Clone, Default)]
+pub struct Outline(pub Vec<u8>);
+
+impl Outline {
+    pub fn of_text(text: &str, is_prefix: bool) -> Self {
+        let mut outline = Self::default();
+        text.bytes().for_each(|byte| outline.push(byte));
+        if is_prefix {
+            outline.push(REST);
+        }
+        outline.finish()
+    }
+
+    /// One outline for each alternative.
+    pub fn of_regex(regex: &Hir) -> Vec<Self> {
+        match regex.kind() {
+            HirKind::Capture(group) => Self::of_regex(&group.sub),
+            HirKind::Alternation(parts) => parts.iter().flat_map(Self::of_regex).collect(),
+            HirKind::Empty
+            | HirKind::Literal(_)
+            | HirKind::Class(_)
+            | HirKind::Look(_)
+            | HirKind::Repetition(_)
+            | HirKind::Concat(_) => {
+                let mut outline = Self::default();
+                outline.extend(regex);
+                vec![outline.finish()]
+            }
+        }
+    }
+
+    fn extend(&mut self, regex: &Hir) {
+        match regex.kind() {
+            HirKind::Empty | HirKind::Look(_) => {}
+            HirKind::Literal(text) => text.0.iter().for_each(|byte| self.push(*byte)),
+            HirKind::Capture(group) => self.extend(&group.sub),
+            HirKind::Concat(parts) => parts.iter().for_each(|part| self.extend(part)),
+            HirKind::Class(class) if letter_of(class).is_some() => {
+                letter_of(class).into_iter().for_each(|it| self.push(it))
+            }
+            HirKind::Class(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => {
+                let may_vanish = self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
+                self.push(if may_vanish || has_slash(regex) { REST } else { SEGMENT });
+            }
+        }
+    }
+
+    fn push(&mut self, byte: u8) {
+        match (self.0.last(), byte) {
+            (Some(&REST), _) => {}
+            (Some(&SEGMENT), REST) => {
+                self.0.pop();
+                self.0.push(REST);
+            }
+            (Some(&SEGMENT), _) if byte != b'/' => {}
+            // A service may read what follows in another way.
+            (Some(b'/'), b'/') | (_, b'%' | b';' | 0x80..) => self.0.push(REST),
+            _ => self.0.push(byte.to_ascii_lowercase()),
+        }
+    }
+
+    /// A rule covers a path with and without its last slash.
+    fn finish(mut self) -> Self {
+        if !matches!(self.0.last(), Some(&(REST | b'/'))) {
+            self.0.push(b'/');
+        }
+        self
+    }
+}
+
+/// Classes match only ASCII, as in the automata.
+pub fn parse(pattern: &str) -> Option<Hir> {
+    ParserBuilder::new().unicode(false).utf8(false).build().parse(pattern).ok()
+}
+
+/// The letter of a class that has just its two cases.
+fn letter_of(class: &Class) -> Option<u8> {
+    let Class::Bytes(class) = class else { return None };
+    let [upper, lower] = class.ranges() else { return None };
+    let bounds = [upper.start(), upper.end(), lower.start(), lower.end()];
+    bounds.iter().all(|byte| byte.eq_ignore_ascii_case(&lower.end())).then_some(lower.end())
+}
+
+fn has_byte(class: &Class, byte: u8) -> bool {
+    match class {
+        Class::Bytes(class) => class.iter().any(|range| (range.start()..=range.end()).contains(&byte)),
+        Class::Unicode(class) => {
+            class.iter().any(|range| (range.start()..=range.end()).contains(&char::from(byte)))
+        }
+    }
+}
+
+fn has_slash(regex: &Hir) -> bool {
+    match regex.kind() {
+        HirKind::Literal(text) => text.0.contains(&b'/'),
+        HirKind::Class(class) => has_byte(class, b'/'),
+        HirKind::Empty
+        | HirKind::Look(_)
+        | HirKind::Repetition(_)
+        | HirKind::Capture(_)
+        | HirKind::Concat(_)
+        | HirKind::Alternation(_) => regex.kind().subs().iter().any(has_slash),
+    }
+}
+
+/// A path that the expression matches, if its first choices make one.
+pub fn sample(regex: &Hir) -> Option<String> {
+    let (mut path, mut end) = (Vec::new(), None);
+    append_sample(regex, &mut path, &mut end)?;
+    let is_path =
+        path.starts_with(b"/") && path.iter().all(|it| it.is_ascii_graphic() && !b"?#".contains(it));
+    String::from_utf8(path).ok().filter(|path| is_path && end.is_none_or(|end| end == path.len()))
+}
+
+/// `end` is where the first `$` stands.
+fn append_sample(regex: &Hir, path: &mut Vec<u8>, end: &mut Option<usize>) -> Option<()> {
+    const LONGEST: usize = 4096;
+    match regex.kind() {
+        HirKind::Empty => {}
+        HirKind::Look(Look::Start) if path.is_empty() => {}
+        HirKind::Look(Look::End) => _ = end.get_or_insert(path.len()),
+        HirKind::Look(_) => return None,
+        HirKind::Literal(text) => path.extend_from_slice(&text.0),
+        HirKind::Class(class) if path.is_empty() => path.push(has_byte(class, b'/').then_some(b'/')?),
+        HirKind::Class(class) => path.push(path_bytes().find(|byte| has_byte(class, *byte))?),
+        HirKind::Capture(group) => append_sample(&group.sub, path, end)?,
+        HirKind::Concat(parts) => parts.iter().try_for_each(|part| append_sample(part, path, end))?,
+        HirKind::Alternation(parts) => append_sample(parts.first()?, path, end)?,
+        HirKind::Repetition(repeated) => {
+            for _ in 0..repeated.min {
+                let before = path.len();
+                append_sample(&repeated.sub, path, end)?;
+                if path.len() == before || path.len() > LONGEST {
+                    return (path.len() == before).then_some(());
+                }
+            }
+        }
+    }
+    Some(())
+}

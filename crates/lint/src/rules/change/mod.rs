@@ -1,0 +1,119 @@
+//! Judges what a change of the configuration does to the retries of earlier requests, for `run` and `validate --against`.
+
+pub mod against;
+mod paths;
+mod protect;
+mod rule;
+mod store;
+mod succession;
+mod surroundings;
+
+use std::time::Duration;
+
+use idempotency::config::{Config, Rule, shown};
+
+pub use self::surroundings::{Surroundings, plugin_name};
+
+/// A configuration, before or after the change.
+#[derive(Clone, Copy)]
+pub struct Version<'a> {
+    pub config: &'a Config,
+    pub surroundings: &'a Surroundings,
+}
+
+/// What has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Store,
+    /// New records are in a format that earlier versions can't read.
+    Format,
+    Scope,
+    Namespace,
+    Key,
+    Fingerprint,
+    HashKey,
+    SealKey,
+    /// Requests are no longer enforced.
+    Coverage,
+    /// Requests that were accepted may be refused.
+    Limit,
+    /// A record no longer prevents a second execution in every case.
+    Policy,
+    Route,
+    /// The comparison gave up.
+    Unknown,
+}
+
+/// A change by which retries of earlier requests fare worse.
+#[derive(Debug)]
+pub struct Change {
+    pub kind: Kind,
+    /// `false` if it depends on something that the configurations don't show.
+    pub is_certain: bool,
+    /// The index of the new rule that has `setting`.
+    pub rule: Option<usize>,
+    pub setting: &'static str,
+    pub message: String,
+    /// The safe way to make the change.
+    pub advice: String,
+    /// A request that it affects, such as `POST /payments`.
+    pub example: Option<String>,
+}
+
+impl Change {
+    fn certain(
+        kind: Kind,
+        setting: &'static str,
+        message: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
+        let (message, advice) = (message.into(), advice.into());
+        Self { kind, is_certain: true, rule: None, setting, message, advice, example: None }
+    }
+
+    fn possible(
+        kind: Kind,
+        setting: &'static str,
+        message: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
+        Self { is_certain: false, ..Self::certain(kind, setting, message, advice) }
+    }
+}
+
+/// Every change from `old` to `new` that harms retries.
+pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
+    let enforced = old.config.enforced_rules();
+    // Without an enforced rule there are no records to lose.
+    let Some(longest) = enforced.max_by_key(|rule| record_life(rule).0) else { return Vec::new() };
+    let life = life(longest);
+    let mut changes = store::compare(old, new, &life);
+    changes.extend(protect::compare(old, new, &life));
+    changes.extend(succession::compare(old, new));
+    changes
+}
+
+/// How long the records of a configuration live.
+pub fn longest_life(config: &Config) -> Duration {
+    let enforced = config.enforced_rules();
+    enforced.map(|rule| record_life(rule).0).max().unwrap_or_default()
+}
+
+/// How long the records of a rule live, and the setting that says so.
+fn record_life(rule: &Rule) -> (Duration, &'static str) {
+    let extended = rule.control.as_ref().and_then(|control| control.max_ttl).unwrap_or_default();
+    (rule.record_ttl, "record_ttl").max((rule.failed_ttl, "failed_ttl")).max((extended, "control.max_ttl"))
+}
+
+/// [`record_life`] for messages: `24h (record_ttl)`.
+fn life(rule: &Rule) -> String {
+    let (time, setting) = record_life(rule);
+    format!("{} ({setting})", shown(time))
+}
+
+/// The advice for a change that can't keep the records.
+fn pause(life: &str) -> String {
+    format!(
+        "accept no new requests until their clients have stopped retrying, at most {life}, and change it then"
+    )
+}

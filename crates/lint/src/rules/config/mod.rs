@@ -1,0 +1,5 @@
+//! Checks the plugin configuration, and that the set has a filter and its module.
+
+pub mod module_path;
+pub mod presence;
+pub mod rules;

@@ -1,0 +1,111 @@
+//! Checks that a set has a filter and each resource once, and notes what its files don't show.
+
+use std::collections::HashMap;
+
+use idempotency_manifest::{Filter, Group, Host, Manifest, Set, namespace};
+
+use crate::report::Report;
+
+/// The kinds whose absence no other check would notice.
+const KINDS: &str = "WasmPlugin TrafficExtension EnvoyFilter VirtualService EnvoyExtensionPolicy EnvoyPatchPolicy EnvoyProxy \
+    BackendTrafficPolicy ClientTrafficPolicy SecurityPolicy Gateway GatewayClass HTTPRoute GRPCRoute";
+
+/// `is_elsewhere` says that the filter of another group is enough.
+pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report: &mut Report) {
+    const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
+                          root_id or module; give a file of routes together with the file that loads the filter";
+    let manifest = &group.manifest;
+    let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
+    // The filter of a reader can be in another file, unless this one shows all that a request passes, or the set has no filter.
+    let is_beside_filter = |reader: &Filter| {
+        let is_in_whole_set = reader.host != Host::None && !is_elsewhere && !is_separate;
+        reader.host == Host::EnvoyGateway || manifest.is_closed || is_in_whole_set
+    };
+    if !manifest.filters.is_empty() || is_link_plugin || !manifest.readers.iter().all(is_beside_filter) {
+        return;
+    }
+    for file in &group.files {
+        let path = group.prefix_of(*file);
+        if is_elsewhere {
+            let message = "none of the filters applies to this file, so what it serves may be unprotected";
+            report.warn("no-filter", (path, 0), message, ADVICE);
+            report.unchecked("files that no filter applies to");
+        } else {
+            report.error("no-filter", (path, 0), "there is no idempotency filter in this file", ADVICE);
+        }
+    }
+}
+
+/// Finds a kind that is mistyped, so that its resource is in no check.
+pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
+    for resource in &manifest.resources {
+        let kind = resource.kind();
+        let is_meant = |known: &&str| {
+            strsim::damerau_levenshtein(&kind.to_ascii_lowercase(), &known.to_ascii_lowercase()) <= 1
+        };
+        // The Gateway API puts an X in front of its experimental kinds.
+        let meant = KINDS.split(' ').find(is_meant).filter(|known| *known != kind.trim_start_matches('X'));
+        let is_of_mesh = resource.node.text_of("apiVersion").is_none_or(|api| {
+            ["istio.io/", "envoyproxy.io/", "gateway.networking."].iter().any(|group| api.contains(group))
+        });
+        let is_malformed = !kind.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if is_of_mesh && (meant.is_some() || is_malformed) {
+            report.error(
+                "unknown-kind",
+                (&resource.path, resource.node.line_at(&["kind"])),
+                format!("there is no kind {kind}: Kubernetes refuses the resource, and it is not checked"),
+                meant
+                    .map_or_else(|| "write it in ASCII letters".to_owned(), |it| format!("write kind: {it}")),
+            );
+        }
+    }
+}
+
+/// Notes each resource that an earlier one has the name of.
+pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
+    let mut first = HashMap::new();
+    for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
+        for resource in &group.manifest.resources {
+            let (name, file) = (resource.identity().0, group.holder(&resource.path, 0));
+            if name.is_empty() || !set.is_home(index, file) {
+                continue;
+            }
+            // Istio and the Gateway API both have a Gateway.
+            let api = resource.node.text_of("apiVersion").and_then(|version| version.split_once('/'));
+            let identity = (api.map(|(api, _)| api), resource.kind(), namespace(resource), name);
+            let Some((other_group, other_file)) = first.get(&identity).copied() else {
+                first.insert(identity, (index, file));
+                continue;
+            };
+            let other = set.name_of(other_file);
+            let how =
+                if other_group == index { "both are checked" } else { "each is checked with its own filter" };
+            report.note(
+                "duplicate",
+                (&resource.path, resource.node.line_at(&["metadata", "name"])),
+                format!(
+                    "the {} {name} is also in {other}, and a cluster keeps only one: {how}",
+                    resource.kind()
+                ),
+                "for an exact result, give only the files that are applied together",
+            );
+        }
+    }
+}
+
+/// Names what the checks of a filter could not see.
+pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
+    if filter.host == Host::None {
+        return report.unchecked("the Envoy around a bare plugin configuration");
+    }
+    let chain = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
+    let has_routes = chain.map_or(!manifest.routes.is_empty(), |chain| manifest.routes_of(chain).is_some());
+    if !has_routes {
+        report.unchecked("retries, for lack of routes");
+    }
+    if chain.is_none() {
+        report.unchecked("the filter chain that the control plane builds");
+    } else if !manifest.is_closed {
+        report.unchecked("what Envoy gets from elsewhere");
+    }
+}

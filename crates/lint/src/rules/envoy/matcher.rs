@@ -1,0 +1,284 @@
+//! Checks whether a matcher lets covered requests skip the filter.
+//!
+//! Envoy's `ExtensionWithMatcher` can skip the filter, which leaves requests unprotected and uncounted. This check runs the automata of
+//! the rule and of the matcher in lockstep over all paths.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use idempotency::config::{Config, Rule};
+use idempotency_manifest::{Filter, Node};
+use regex_automata::util::primitives::StateID;
+use regex_syntax::escape;
+
+use crate::paths::automaton::TooComplex;
+use crate::paths::route_match::string_pattern as pattern;
+use crate::paths::search::{MOST_STATES, Paths};
+use crate::report::Report;
+
+const ADVICE: &str =
+    "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
+/// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII bytes, empty segments or dot segments.
+const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
+/// Each condition on the path takes an automaton.
+const MOST_CONDITIONS: usize = 1_000;
+
+pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
+    let Some(matcher) = filter.matcher.as_ref().and_then(conditions) else { return };
+    let at = (filter.path.as_str(), matcher.line);
+    let mut search = Search::new(matcher);
+    for rule in config.active_rules() {
+        let name = &rule.name;
+        let message = match search.skipped_request(rule) {
+            Ok(None) => continue,
+            Ok(Some((Skipped::Covered(path), method))) => {
+                format!(
+                    "the matcher skips the filter for {method} {path}, which rule {name} covers: it runs unprotected"
+                )
+            }
+            Ok(Some((Skipped::OtherSpelling(path), method))) => format!(
+                "the matcher skips the filter for paths such as {method} {path}, which a service may read as one that rule {name} covers"
+            ),
+            Err(TooComplex) => {
+                let message = format!(
+                    "the matcher is too complex to check: it may skip requests that rule {name} or a later one covers"
+                );
+                return report.warn("matcher-skips", at, message, ADVICE);
+            }
+        };
+        report.error("matcher-skips", at, message, ADVICE);
+    }
+}
+
+/// The matcher of an `ExtensionWithMatcher`.
+pub fn conditions(extension: &Node) -> Option<&Node> {
+    extension.get("xds_matcher").or_else(|| extension.get("matcher"))
+}
+
+/// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.
+pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, Result<&'c str, TooComplex>)> {
+    let matcher = conditions(instance.matcher.as_ref()?)?;
+    let mut search = Search::new(matcher);
+    let rule = config
+        .active_rules()
+        .find_map(|rule| Some(search.skipped_request(rule).transpose()?.map(|_| rule.name.as_str())))?;
+    Some((matcher.line, rule))
+}
+
+/// Whether a matcher may skip a POST on the paths of a rule.
+pub fn may_skip_post(matcher: &Node, rule: &Rule) -> Result<bool, TooComplex> {
+    Ok(Search::new(matcher).skipped(&Paths::pattern(&rule.matcher.path), "POST")?.is_some())
+}
+
+/// A request that may skip the filter although a rule covers it.
+enum Skipped {
+    Covered(String),
+    OtherSpelling(String),
+}
+
+struct Search<'m> {
+    matcher: &'m Node,
+    conditions: Vec<(&'m Node, String)>,
+    /// Those of the conditions; `None` if one is too large or of an unknown kind.
+    automata: Option<Vec<Paths>>,
+    /// The results by pattern and method.
+    known: HashMap<(String, String), Option<String>>,
+    /// The states of all searches. Those with many conditions count several times.
+    steps: usize,
+}
+
+impl<'m> Search<'m> {
+    fn new(matcher: &'m Node) -> Self {
+        let mut conditions = Vec::new();
+        collect(matcher, &mut conditions);
+        let is_read =
+            conditions.len() <= MOST_CONDITIONS && !matcher.any(&|node| node.get("custom_match").is_some());
+        let automata = conditions.iter().map(|(_, pattern)| Paths::of_pattern(pattern));
+        let automata = if is_read { automata.collect() } else { None };
+        Self { matcher, conditions, automata, known: HashMap::new(), steps: 0 }
+    }
+
+    /// A request of the rule that may be skipped, and its method.
+    fn skipped_request(&mut self, rule: &Rule) -> Result<Option<(Skipped, String)>, TooComplex> {
+        // The filter refuses case variants of a method, which a service may treat as equal.
+        for method in
+            rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()])
+        {
+            if self.skipped(".*", &method)?.is_none() {
+                continue;
+            }
+            if let Some(path) = self.skipped(&Paths::pattern(&rule.matcher.path), &method)? {
+                return Ok(Some((Skipped::Covered(path), method)));
+            }
+            if let Some(path) = self.skipped(OTHER_SPELLINGS, &method)? {
+                return Ok(Some((Skipped::OtherSpelling(path), method)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A path of the pattern that may be skipped.
+    fn skipped(&mut self, pattern: &str, method: &str) -> Result<Option<String>, TooComplex> {
+        let key = (pattern.to_owned(), method.to_owned());
+        if let Some(known) = self.known.get(&key) {
+            return Ok(known.clone());
+        }
+        let found = self.search(&Paths::of_pattern(pattern).ok_or(TooComplex)?, method)?;
+        self.known.insert(key, found.clone());
+        Ok(found)
+    }
+
+    fn search(&mut self, wanted: &Paths, method: &str) -> Result<Option<String>, TooComplex> {
+        let automata = self.automata.as_ref().ok_or(TooComplex)?;
+        let states: Option<Vec<StateID>> = automata.iter().map(Paths::begin).collect();
+        let begin = (wanted.begin().ok_or(TooComplex)?, states.ok_or(TooComplex)?, false);
+        let mut seen = BTreeSet::from([begin.clone()]);
+        let mut open = VecDeque::from([(begin, "/".to_owned())]);
+        while let Some(((own, states, in_query), path)) = open.pop_front() {
+            let ends: Vec<bool> =
+                automata.iter().zip(&states).map(|(paths, state)| paths.is_match(*state)).collect();
+            let request = Request { method, conditions: &self.conditions, ends: &ends };
+            if wanted.is_match(own) && request.tries(self.matcher).may_skip {
+                return Ok(Some(path));
+            }
+            self.steps += 1 + automata.len() / 4;
+            if self.steps > MOST_STATES {
+                return Err(TooComplex);
+            }
+            for byte in (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff).filter(|byte| *byte != b'#') {
+                // Rules don't see the query, and Envoy's matchers do.
+                let in_query = in_query || byte == b'?';
+                let own = if in_query { own } else { wanted.next(own, byte) };
+                if wanted.is_dead(own) || (in_query && !wanted.is_match(own)) {
+                    continue;
+                }
+                let states = automata.iter().zip(&states).map(|(paths, state)| paths.next(*state, byte));
+                let next = (own, states.collect::<Vec<_>>(), in_query);
+                if !seen.contains(&next) {
+                    seen.insert(next.clone());
+                    open.push_back((next, format!("{path}{}", char::from(byte))));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Collects each path condition with its node, as a whole-path pattern.
+fn collect<'n>(node: &'n Node, found: &mut Vec<(&'n Node, String)>) {
+    if node.get("input").is_some_and(|input| header(input) == Some(":path")) {
+        if let Some(condition) = node.get("value_match") {
+            found.extend(pattern(condition).map(|pattern| (condition, pattern)));
+        }
+        for (name, rest) in [("exact_match_map", ""), ("prefix_match_map", ".*")] {
+            let entries = node.at(&[name, "map"]).map_or(&[][..], Node::members);
+            found.extend(entries.iter().map(|(key, entry)| (entry, escape(key) + rest)));
+        }
+    }
+    node.members().iter().for_each(|(_, member)| collect(member, found));
+    node.items().iter().for_each(|item| collect(item, found));
+}
+
+/// The header that an input reads.
+fn header(input: &Node) -> Option<&str> {
+    let (kind, typed) = input.get("typed_config")?.typed()?;
+    typed.text_of("header_name").filter(|_| kind == "HttpRequestHeaderMatchInput")
+}
+
+/// The possible results of a matcher.
+#[derive(Debug, Clone, Copy, Default)]
+struct Verdict {
+    may_skip: bool,
+    may_match_nothing: bool,
+}
+
+struct Request<'a> {
+    method: &'a str,
+    conditions: &'a [(&'a Node, String)],
+    /// Which of the conditions the path meets.
+    ends: &'a [bool],
+}
+
+impl Request<'_> {
+    /// Evaluates the matcher. A condition on anything but method and path may be true or false.
+    fn tries(&self, matcher: &Node) -> Verdict {
+        let mut may_skip = false;
+        let mut take = |holds: Option<bool>, on_match: &Node| {
+            let verdict = if holds == Some(false) { return false } else { self.takes(on_match) };
+            may_skip |= verdict.may_skip;
+            holds == Some(true) && !verdict.may_match_nothing
+        };
+        for entry in matcher.list_at(&["matcher_list", "matchers"]) {
+            let holds = entry.get("predicate").and_then(|predicate| self.holds(predicate));
+            if entry.get("on_match").is_some_and(|on_match| take(holds, on_match)) {
+                return Verdict { may_skip, may_match_nothing: false };
+            }
+        }
+        if let Some(tree) = matcher.get("matcher_tree") {
+            let value = tree.get("input").and_then(|input| self.value(input));
+            for (name, is_whole) in [("exact_match_map", true), ("prefix_match_map", false)] {
+                let mut entries: Vec<_> =
+                    tree.at(&[name, "map"]).map_or(&[][..], Node::members).iter().collect();
+                // The longest prefix wins.
+                entries.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
+                for (key, entry) in entries {
+                    let holds =
+                        value.map(|value| if is_whole { value == key } else { value.starts_with(key) });
+                    if take(holds.or_else(|| self.meets(entry)), entry) {
+                        return Verdict { may_skip, may_match_nothing: false };
+                    }
+                }
+            }
+        }
+        match matcher.get("on_no_match") {
+            Some(otherwise) => {
+                let verdict = self.takes(otherwise);
+                Verdict { may_skip: may_skip || verdict.may_skip, ..verdict }
+            }
+            None => Verdict { may_skip, may_match_nothing: true },
+        }
+    }
+
+    fn takes(&self, on_match: &Node) -> Verdict {
+        if let Some(matcher) = on_match.get("matcher") {
+            return self.tries(matcher);
+        }
+        let action = on_match.at(&["action", "typed_config"]).and_then(Node::typed);
+        Verdict {
+            may_skip: action.is_none_or(|(kind, _)| kind == "SkipFilter"),
+            may_match_nothing: on_match.flag("keep_matching"),
+        }
+    }
+
+    fn holds(&self, predicate: &Node) -> Option<bool> {
+        let parts = |name: &str| predicate.get(name).map(|list| list.list("predicate"));
+        if let Some(one) = predicate.get("single_predicate") {
+            let condition = one.get("value_match")?;
+            return self.meets(condition).or_else(|| {
+                let value = one.get("input").and_then(|input| self.value(input))?;
+                Some(Paths::of_pattern(&pattern(condition)?)?.takes(value.as_bytes()))
+            });
+        }
+        if let Some(not) = predicate.get("not_matcher") {
+            return self.holds(not).map(|holds| !holds);
+        }
+        // One true part decides an "or", and one false part decides an "and".
+        let (parts, decides) = parts("or_matcher")
+            .map(|parts| (parts, true))
+            .or_else(|| Some((parts("and_matcher")?, false)))?;
+        let known: Vec<Option<bool>> = parts.iter().map(|part| self.holds(part)).collect();
+        if known.contains(&Some(decides)) {
+            return Some(decides);
+        }
+        known.iter().all(Option::is_some).then_some(!decides)
+    }
+
+    /// Whether the path meets a condition on it.
+    fn meets(&self, condition: &Node) -> Option<bool> {
+        let at = self.conditions.iter().position(|(known, _)| std::ptr::eq(*known, condition))?;
+        self.ends.get(at).copied()
+    }
+
+    fn value(&self, input: &Node) -> Option<&str> {
+        (header(input) == Some(":method")).then_some(self.method)
+    }
+}

@@ -1,0 +1,9 @@
+//! Checks what surrounds the filter in a configuration of Envoy.
+
+pub mod buffers;
+pub mod matcher;
+pub mod native;
+pub mod order;
+pub mod reroute;
+pub mod routes;
+pub mod surroundings;

@@ -1,0 +1,229 @@
+//! Checks the filter's loading options, connection manager and listener.
+
+use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
+
+use super::buffers;
+use crate::model::lookup::did_you_mean;
+use crate::report::Report;
+
+pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    if filter.host == Host::None {
+        return;
+    }
+    if !filter.is_native {
+        let has_reader = config.body_from == BodyFrom::Reader;
+        if !has_reader {
+            check_stop_iteration(filter, config, report);
+        }
+        check_failure_policy(manifest, filter, has_reader, report);
+        check_environment(filter, config, report);
+        let is_detached =
+            config.execute_cluster.is_some() || config.active_rules().any(|rule| rule.is_direct);
+        check_capabilities(filter, is_detached, report);
+    }
+    let Some(chain) = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain)) else {
+        buffers::check_mesh(manifest, filter, config, report);
+        return;
+    };
+    buffers::check_chain(manifest, chain, (filter, config), report);
+    check_upgrades(chain, filter, report);
+    let matches_path = config.active_rules().any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
+    if !chain.is_manager() || !matches_path {
+        return;
+    }
+    let slashes = "path_with_escaped_slashes_action";
+    let is_unescaped = chain
+        .manager
+        .text_of(slashes)
+        .is_some_and(|action| !["IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED"].contains(&action));
+    for (setting, value, is_set) in [
+        ("normalize_path", "true", chain.manager.flag("normalize_path")),
+        ("merge_slashes", "true", chain.manager.flag("merge_slashes")),
+        (slashes, "UNESCAPE_AND_REDIRECT", is_unescaped),
+    ] {
+        if !is_set {
+            report.warn(
+                "path-normalization",
+                (&chain.path, chain.manager.line_at(&[setting])),
+                format!("{setting} is not set: one path has several spellings, and a request can reach another route than the one meant"),
+                format!("set {setting}: {value}"),
+            );
+        }
+    }
+}
+
+/// Checks how a body reader is loaded.
+pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
+    check_failure_policy(manifest, reader, true, report);
+    check_capabilities(reader, false, report);
+}
+
+/// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
+fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
+    let own = filter.chain.and_then(|(_, position)| chain.manager.list("http_filters").get(position));
+    let name = own.and_then(|own| own.text_of("name"));
+    for upgrade in chain.manager.list("upgrade_configs") {
+        let filters = upgrade.list("filters");
+        if !filters.is_empty() && filters.iter().all(|other| other.text_of("name") != name) {
+            report.warn(
+                "upgrade-filters",
+                (&chain.path, upgrade.line_at(&["filters"])),
+                "the filters of this upgrade lack this filter: a POST with an Upgrade header reaches the service without a claim",
+                "remove filters, or add this filter to them",
+            );
+        }
+    }
+}
+
+/// The first rule that needs the body of a request.
+pub fn rule_with_body(config: &Config) -> Option<&Rule> {
+    config.active_rules().find(|rule| {
+        let mut recipes = std::iter::once(&rule.fingerprint).chain(&rule.older_recipes);
+        !rule.key_pointers.is_empty() || recipes.any(|recipe| recipe.body != BodyPart::Ignored)
+    })
+}
+
+fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
+    const SETTING: &str = "allow_on_headers_stop_iteration";
+    let Some(Rule { name, .. }) = rule_with_body(config) else { return };
+    if filter.settings.flag(SETTING) {
+        return;
+    }
+    let misspelt =
+        filter.settings.members().iter().find(|(name, _)| !did_you_mean(name, [SETTING]).is_empty());
+    let line = match misspelt {
+        Some((_, setting)) => setting.line,
+        // Istio does not expose this setting, so the configuration must change.
+        None if filter.host == Host::Istio => filter.plugin.line_at("body_from"),
+        None => filter.settings.line_at(&[SETTING]),
+    };
+    let at = (filter.path.as_str(), line);
+    match filter.host {
+        Host::None => {}
+        Host::Envoy => report.error(
+            "stop-iteration",
+            at,
+            format!(
+                "allow_on_headers_stop_iteration is not true, so the filter can't hold a request for its body, which rule \
+                 {name} needs: covered requests with a body are refused with 408"
+            ),
+            "set allow_on_headers_stop_iteration: true beside vm_config (Envoy 1.35 or later), or use a body reader: docs/body-reader.md",
+        ),
+        Host::Istio | Host::EnvoyGateway => report.error(
+            "stop-iteration",
+            at,
+            format!(
+                "a resource of this kind can't set allow_on_headers_stop_iteration, which rule {name} needs for the body: \
+                 covered requests with a body are refused with 408"
+            ),
+            "set body_from: reader, and load the module once more in front of the filter, as a body reader with the configuration \
+             {\"role\": \"body_reader\"}: docs/body-reader.md",
+        ),
+    }
+}
+
+/// `is_pair` says that the instance is a reader, or has one.
+fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, report: &mut Report) {
+    let settings = &filter.settings;
+    let name = if filter.host == Host::Istio { "failStrategy" } else { "failure_policy" };
+    let policy = settings.text_of(name);
+    let is_open = policy == Some("FAIL_OPEN") || settings.flag("fail_open");
+    let name = if settings.flag("fail_open") { "fail_open" } else { name };
+    let at = (filter.path.as_str(), settings.line_at(&[name]));
+    let is_policy = filter.host == Host::EnvoyGateway;
+    // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
+    let can_reload = !(is_policy && is_pair) || manifest.of_kind("EnvoyPatchPolicy").next().is_some();
+    if is_open {
+        let is_reader = manifest.readers.iter().any(|reader| std::ptr::eq(reader, filter));
+        report.error(
+            "fail-open",
+            at,
+            if is_reader {
+                "while the reader's VM is down, requests go on without it, and the filter gets no bodies"
+            } else {
+                "requests run unprotected while the filter's VM is down"
+            },
+            "set failure_policy: FAIL_RELOAD (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
+        );
+    } else if policy != Some("FAIL_RELOAD") && can_reload {
+        let place = if is_policy { " in an EnvoyPatchPolicy" } else { "" };
+        report.warn(
+            "failure-policy",
+            at,
+            "a worker whose VM crashed refuses every request until Envoy is restarted",
+            format!("set {name}: FAIL_RELOAD{place}, and the worker gets a new VM"),
+        );
+    }
+}
+
+/// A VM has only the variables that are listed for it.
+fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
+    let path: &[&str] = match filter.host {
+        Host::None => return,
+        Host::Envoy => &["vm_config", "environment_variables"],
+        Host::Istio => &["vmConfig", "env"],
+        Host::EnvoyGateway => &["env"],
+    };
+    let listed = filter.settings.at(path);
+    let from_host = listed.map_or(&[][..], |listed| listed.list("host_env_keys"));
+    let from_host = from_host.iter().chain(listed.map_or(&[][..], |listed| listed.list("hostKeys")));
+    let values = listed.and_then(|listed| listed.get("key_values")).map_or(&[][..], Node::members);
+    let of_istio = listed.map_or(&[][..], Node::items).iter().filter_map(|variable| variable.text_of("name"));
+    let known: Vec<&str> = from_host
+        .filter_map(Node::text)
+        .chain(values.iter().map(|(name, _)| name.as_str()))
+        .chain(of_istio)
+        .collect();
+    for name in config.environment_variables() {
+        if !known.contains(&name) {
+            report.error(
+                "environment",
+                (&filter.path, filter.settings.line_at(path)),
+                format!(
+                    "the VM has no environment variable {name}, so the filter does not load{}",
+                    did_you_mean(name, known.iter().copied())
+                ),
+                format!("list {name} in {}", path.join(".")),
+            );
+        }
+    }
+}
+
+/// A function that Envoy withholds fails in each request, or keeps the module from loading.
+fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
+    const SETTING: &str = "capability_restriction_config";
+    /// The module works without these, and the list that version 0.2.0 shipped lacks them.
+    const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
+    let settings = &filter.settings;
+    let restriction = settings.at(&["vm_config", SETTING]).or_else(|| settings.get(SETTING));
+    let Some(allowed) = restriction.and_then(|restriction| restriction.get("allowed_capabilities")) else {
+        return;
+    };
+    // An empty list restricts nothing.
+    if allowed.members().is_empty() {
+        return;
+    }
+    let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
+        .filter(|name| allowed.get(name).is_none())
+        .partition(|name| FOR_DETACHED.contains(name));
+    if !optional.is_empty() && is_detached {
+        report.warn(
+            "capabilities",
+            (&filter.path, allowed.line),
+            format!(
+                "without {}, a configuration update ends the detached executions whose clients have left",
+                optional.join(", ")
+            ),
+            "add it to allowed_capabilities",
+        );
+    }
+    if !missing.is_empty() {
+        report.error(
+            "capabilities",
+            (&filter.path, allowed.line),
+            format!("Envoy keeps the module from calling {}", missing.join(", ")),
+            "add them to allowed_capabilities: envoy/least-privilege.yaml has the whole list",
+        );
+    }
+}

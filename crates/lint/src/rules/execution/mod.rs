@@ -1,0 +1,4 @@
+//! Checks the way of detached executions.
+
+pub mod direct;
+pub mod listener;

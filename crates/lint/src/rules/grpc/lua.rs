@@ -1,0 +1,110 @@
+//! Recognises the Lua filter that the Wasm module needs for the replay of a gRPC call, and reports its lack.
+
+use idempotency::config::{Config, Mode, Rule};
+use idempotency::http::header_names::NEEDS_BODY;
+use idempotency_manifest::{Filter, Node};
+
+use crate::report::Report;
+
+/// What its code has, however it is laid out.
+const MARKS: [&str; 3] = ["envoy_on_response", NEEDS_BODY, ":body(true)"];
+
+/// Selects the rules that a search is about.
+pub type Rules<'a> = &'a dyn Fn(&Rule) -> bool;
+
+/// Why calls don't pass the Lua filter.
+pub struct Fault {
+    pub path: String,
+    pub line: usize,
+    pub cause: String,
+    /// Why the files don't prove it.
+    pub doubt: Option<String>,
+    /// A harm beyond the lost replay, which makes it an error for any rule.
+    danger: Option<&'static str>,
+}
+
+impl Fault {
+    pub fn new((path, line): (&str, usize), cause: &str) -> Self {
+        Self { path: path.to_owned(), line, cause: cause.to_owned(), doubt: None, danger: None }
+    }
+
+    pub fn missing(at: (&str, usize)) -> Self {
+        Self::new(at, "no Lua filter for gRPC replays is behind the filter")
+    }
+
+    pub fn in_front(at: (&str, usize)) -> Self {
+        Self::new(at, "the Lua filter for gRPC replays is in front of the filter")
+    }
+
+    pub fn apart(at: (&str, usize)) -> Self {
+        let danger =
+            Some("if a filter between the two holds a response's body, a large replay can crash Envoy");
+        Self { danger, ..Self::new(at, "the Lua filter for gRPC replays is not right behind the filter") }
+    }
+
+    pub fn unless(self, doubt: Option<&str>) -> Self {
+        Self { doubt: doubt.map(str::to_owned), ..self }
+    }
+}
+
+/// Whether the code is anywhere in this node.
+pub fn is_in(node: &Node) -> bool {
+    let has_marks = |code: &str| MARKS.iter().all(|mark| code.contains(mark));
+    node.any(&|node| node.text().is_some_and(|code| has_marks(code) && has_marks(&without_comments(code))))
+}
+
+/// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
+pub fn skips_only_unmarked(conditions: &Node) -> bool {
+    let [only] = conditions.list_at(&["matcher_list", "matchers"]) else { return false };
+    let Some(test) = only.at(&["predicate", "not_matcher", "single_predicate"]) else { return false };
+    let is_mark = |input: &Node| {
+        input.has_type(".HttpResponseHeaderMatchInput") && input.text_of("header_name") == Some(NEEDS_BODY)
+    };
+    test.at(&["input", "typed_config"]).is_some_and(is_mark)
+        && test.at(&["value_match", "exact"]).and_then(Node::text) == Some("1")
+        && conditions.get("on_no_match").is_none()
+}
+
+/// A comment begins with `--` and ends with its line, or it is in long brackets: `--[[ … ]]`, `--[=[ … ]=]`.
+fn without_comments(mut rest: &str) -> String {
+    let mut code = String::new();
+    while let Some((before, comment)) = rest.split_once("--") {
+        code.push_str(before);
+        let level = comment.strip_prefix('[').and_then(|it| it.split_once('[')).map(|(level, _)| level);
+        let level = level.filter(|level| level.bytes().all(|byte| byte == b'='));
+        let end = level.map_or_else(|| "\n".to_owned(), |level| format!("]{level}]"));
+        rest = comment.split_once(&end).map_or("", |(_, after)| after);
+    }
+    code + rest
+}
+
+/// Reports the fault that `find` has for the detached rules, or else that for the inline ones.
+pub fn check(
+    (filter, config): (&Filter, &Config),
+    report: &mut Report,
+    find: impl Fn(Rules<'_>) -> Option<Fault>,
+) {
+    const CODE: &str = "grpc-lua";
+    const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \
+                          say how in a mesh";
+    for (is_detached, effect) in [
+        (true, "a detached call runs, and neither it nor a retry gets the response"),
+        (false, "a call runs once, and its retry gets ALREADY_EXISTS in place of the response"),
+    ] {
+        let needs_it = |rule: &Rule| {
+            rule.grpc_calls.is_some()
+                && rule.mode == Mode::Enforce
+                && rule.execute_timeout().is_some() == is_detached
+        };
+        if filter.is_native || !config.active_rules().any(needs_it) {
+            continue;
+        }
+        let Some(Fault { path, line, cause, doubt, danger }) = find(&needs_it) else { continue };
+        let (at, message) = ((path.as_str(), line), format!("{cause}: {}", danger.unwrap_or(effect)));
+        return match doubt {
+            Some(doubt) => report.warn(CODE, at, format!("{message}; can't tell: {doubt}"), ADVICE),
+            None if is_detached || danger.is_some() => report.error(CODE, at, message, ADVICE),
+            None => report.warn(CODE, at, message, ADVICE),
+        };
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds rules that refuse gRPC where the configuration around them is made for it.
+
+use idempotency::config::{Config, Mode, Rule, Unprotectable};
+use idempotency_manifest::{Chain, Node};
+
+use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use crate::report::Report;
+
+pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that need no key a rule with mode: \"off\" in front of it";
+/// The path of a method. Without the package, it would be any path of two segments.
+pub const ANY_METHOD: &str = "/[A-Za-z0-9_]+(\\.[A-Za-z0-9_]+)+/[A-Za-z0-9_]+";
+/// The filters that make gRPC calls of other requests: a part of the name or type, and the code of the finding.
+const TRANSLATORS: [(&str, &str); 4] = [
+    ("grpc_web", "grpc-web"),
+    ("grpc_http1_bridge", "grpc-refused"),
+    ("connect_grpc_bridge", "grpc-refused"),
+    ("grpc_json_transcoder", "grpc-transcoder"),
+];
+
+/// Looks for the rules that refuse gRPC.
+pub fn rules(config: &Config) -> RuleSet<'_> {
+    RuleSet::of(config, refuses)
+}
+
+fn refuses(rule: &Rule) -> bool {
+    rule.mode == Mode::Enforce && rule.grpc == Unprotectable::Reject && rule.grpc_calls.is_none()
+}
+
+/// A rule that refuses the calls of some service. One without a package is known by the capital in the rule's path.
+fn rule_of_any_call(config: &Config) -> Option<&Rule> {
+    let route = |path| RouteMatch { path: RoutePath::Regex(path), ..RouteMatch::default() };
+    let has_capital =
+        |rule: &Rule| rule.matcher.path.beginning().as_bytes().get(1).is_some_and(u8::is_ascii_uppercase);
+    rule_of(&rules(config), &route(ANY_METHOD)).or_else(|| {
+        let named = RuleSet::of(config, |rule| refuses(rule) && has_capital(rule));
+        rule_of(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
+    })
+}
+
+/// One of those [`rules`] that gets calls of a route.
+pub fn rule_of<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c Rule> {
+    let calls = RouteMatch { methods: vec!["POST"], ..route.clone() };
+    let (overlap, rule) = refusing.overlap_with(&calls, |_| true);
+    rule.filter(|_| overlap == Overlap::Yes)
+}
+
+/// `own` is the filter's place in the chain.
+pub fn check(chain: &Chain, own: usize, config: &Config, report: &mut Report) {
+    for (place, entry) in chain.manager.list("http_filters").iter().enumerate() {
+        let kind = entry.at(&["typed_config", "@type"]).and_then(Node::text).or(entry.text_of("name"));
+        let is_it = |name: &str| kind.is_some_and(|kind| kind.contains(&format!("filters.http.{name}")));
+        // The filter knows gRPC-Web by its content-type, also before it is translated.
+        if let Some((name, code)) = TRANSLATORS.into_iter().find(|(name, _)| is_it(name))
+            && (place < own || name == "grpc_web")
+            && let Some(rule) = rule_of_any_call(config)
+        {
+            let message = format!(
+                "the chain has {name}, and rule {} refuses every gRPC call that it covers",
+                rule.name
+            );
+            report.warn(code, (&chain.path, entry.line), message, ADVICE);
+        }
+    }
+}

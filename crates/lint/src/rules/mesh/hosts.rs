@@ -1,0 +1,86 @@
+//! Finds `hosts` of rules that let a client leave the rule by another `Host` header.
+
+use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
+use idempotency_manifest::Filter;
+
+use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
+use crate::report::Report;
+
+pub const CODE: &str = "rule-hosts";
+
+pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, report: &mut Report) {
+    let for_all: Vec<&Rule> = config.active_rules().filter(|rule| has_all_hosts(rule)).collect();
+    for (index, rule) in config.rules.iter().enumerate() {
+        let hosts = &rule.matcher.hosts;
+        let with_port = hosts.iter().find_map(|host| {
+            let (text, rest) = without_port(host)?;
+            (!hosts.contains(&rest)).then_some(text)
+        });
+        if rule.mode == Mode::Off
+            || has_all_hosts(rule)
+            || !(accepts_any_host || with_port.is_some())
+            || for_all.iter().any(|other| has_paths_of(other, rule))
+        {
+            continue;
+        }
+        let at = (filter.path.as_str(), filter.plugin.line_at(&format!("rules[{index}].match.hosts")));
+        let (cause, advice) = match with_port.filter(|_| !accepts_any_host) {
+            Some(host) => (
+                format!("the mesh routes without regard to the port of {host}"),
+                "remove the port: a host without one covers all ports",
+            ),
+            None => ("a sidecar or a waypoint accepts any host".to_owned(), "remove hosts"),
+        };
+        let message = format!(
+            "{cause}: with another Host header, a request leaves rule {} and runs unprotected",
+            rule.name
+        );
+        report.error(CODE, at, message, advice);
+    }
+}
+
+/// Whether a route takes requests of a rule, and also the same with a host of its wildcard that no rule has.
+pub fn is_wider(config: &Config, rules: &RuleSet<'_>, route: &RouteMatch<'_>, wildcard: &str) -> bool {
+    let covers =
+        |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
+    let is_wide = |rule: &Rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers);
+    let wide: Vec<&Rule> = config.active_rules().filter(|rule| is_wide(rule)).collect();
+    let can_be_left = |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| has_paths_of(other, rule));
+    rules.overlap_with(route, can_be_left).0 == Overlap::Yes
+}
+
+/// Whether a rule is only for some hosts.
+pub fn are_named(config: &Config) -> bool {
+    !config.active_rules().all(has_all_hosts)
+}
+
+fn has_all_hosts(rule: &Rule) -> bool {
+    rule.matcher.hosts.is_empty() || rule.matcher.hosts.contains(&HostPattern::Any)
+}
+
+fn has_paths_of(wide: &Rule, narrow: &Rule) -> bool {
+    let has_methods = narrow.matcher.methods.iter().all(|method| wide.matcher.methods.contains(method));
+    has_methods
+        && match (&wide.matcher.path, &narrow.matcher.path) {
+            (PathMatcher::Any, _) => true,
+            (PathMatcher::Prefix(wide), PathMatcher::Prefix(path) | PathMatcher::Exact(path)) => {
+                path.starts_with(wide)
+            }
+            (PathMatcher::Prefix(wide), other) => wide == "/" || other.beginning().starts_with(wide),
+            (PathMatcher::Exact(wide), PathMatcher::Exact(path)) => wide == path,
+            (PathMatcher::Regex(wide), PathMatcher::Regex(other)) => wide.as_str() == other.as_str(),
+            (PathMatcher::Exact(_) | PathMatcher::Regex(_), _) => false,
+        }
+}
+
+/// The text of a pattern that has a port, and the pattern without it.
+fn without_port(pattern: &HostPattern) -> Option<(&str, HostPattern)> {
+    let rest = |text: &str| {
+        text.rsplit_once(':').filter(|(_, port)| port.parse::<u32>().is_ok()).map(|(host, _)| host.to_owned())
+    };
+    match pattern {
+        HostPattern::Any => None,
+        HostPattern::Exact(text) => Some((text, HostPattern::Exact(rest(text)?))),
+        HostPattern::Suffix(text) => Some((text, HostPattern::Suffix(rest(text)?))),
+    }
+}

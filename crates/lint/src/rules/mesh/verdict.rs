@@ -1,0 +1,29 @@
+//! Reports a fault as an error if the files prove it, and otherwise as a warning that says why they don't.
+
+use idempotency_manifest::Placed;
+
+use crate::report::Report;
+
+pub fn judge(
+    report: &mut Report,
+    doubt: Option<&str>,
+    code: &'static str,
+    at: (&str, usize),
+    message: impl Into<String>,
+    advice: impl Into<String>,
+) {
+    match doubt {
+        Some(doubt) => report.warn(code, at, format!("{}; can't tell: {doubt}", message.into()), advice),
+        None => report.error(code, at, message, advice),
+    }
+}
+
+/// The place of a setting, or of its closest ancestor.
+pub fn at<'m>(resource: &'m Placed, names: &[&str]) -> (&'m str, usize) {
+    (&resource.path, resource.node.line_at(names))
+}
+
+/// Such as `the Service pay`.
+pub fn title(resource: &Placed) -> String {
+    format!("the {} {}", resource.kind(), resource.identity().0)
+}

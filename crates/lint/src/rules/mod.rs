@@ -1,0 +1,12 @@
+//! The checks, in folders by what they read.
+
+pub mod change;
+pub mod config;
+pub mod envoy;
+pub mod envoy_gateway;
+pub mod execution;
+pub mod grpc;
+pub mod istio;
+pub mod mesh;
+pub mod reader;
+pub mod redis;

@@ -1,0 +1,107 @@
+//! Checks the way to the store service, and its token.
+
+use idempotency::config::{RedisConfig, ServiceConfig};
+use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
+
+use super::link;
+use crate::model::lookup::{http_options, protocol_line};
+use crate::report::Report;
+use crate::rules::mesh::names as mesh;
+
+const HTTP2: &str = "store-service-http2";
+const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/store-service.md";
+
+pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
+    let Some(service) = &redis.service else { return };
+    if filter.host == Host::None || filter.is_native {
+        return;
+    }
+    check_token(manifest, filter, service, report);
+    let (name, here) = (&redis.cluster, (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster")));
+    match manifest.cluster(name) {
+        Some(cluster) if link::sends_tcp(&cluster.node) => {
+            let message = format!("{name} is a link, but store.redis.service sends HTTP/2");
+            report.error("redis-cluster", here, message, SEE);
+        }
+        Some(cluster) if !speaks_http2(&cluster.node) => report.error(
+            HTTP2,
+            (&cluster.path, protocol_line(&cluster.node)),
+            format!(
+                "{name} does not speak HTTP/2, which the store service needs: the store is never available"
+            ),
+            "set explicit_http_config: { http2_protocol_options: {} } in its HttpProtocolOptions",
+        ),
+        Some(_) => {}
+        None if mesh::check_cluster(manifest, filter, redis, here, report) => {
+            check_port(manifest, name, report)
+        }
+        None => link::no_cluster(manifest, redis, here, SEE, report),
+    }
+}
+
+fn speaks_http2(cluster: &Node) -> bool {
+    let Some(options) = http_options(cluster) else { return cluster.get("http2_protocol_options").is_some() };
+    // With auto_config, TLS negotiates the protocol.
+    options.at(&["explicit_http_config", "http2_protocol_options"]).is_some()
+        || options.get("auto_config").is_some()
+}
+
+/// A mesh takes the protocol of a cluster from the port of its Service.
+fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
+    let outbound = mesh::outbound(cluster);
+    let of_istio = outbound.and_then(|(port, host)| Some((host.split('.').next()?, port)));
+    let Some((name, number)) = of_istio.or_else(|| mesh::backend_service(manifest, cluster)) else { return };
+    let is_its_rule =
+        |rule: &Placed| rule.node.any(&|node| node.text_of("h2UpgradePolicy") == Some("UPGRADE"));
+    let namespace = outbound.and_then(|(_, host)| host.split('.').nth(1));
+    let is_it = |service: &&Placed| {
+        let (own_name, own) = service.identity();
+        own_name == name && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
+    };
+    for service in manifest.of_kind("Service").filter(is_it) {
+        let ports = service.node.list_at(&["spec", "ports"]);
+        let Some(port) = ports.iter().find(|port| port.get("port").and_then(Node::integer) == Some(number))
+        else {
+            let at = (service.path.as_str(), service.node.line_at(&["spec", "ports"]));
+            let message =
+                format!("the Service {name} has no port {number}, so there is no cluster {cluster}");
+            report.error("redis-cluster", at, message, "give both the port of the store service");
+            continue;
+        };
+        let by_name =
+            port.text_of("name").filter(|_| outbound.is_some()).and_then(|name| name.split('-').next());
+        let protocol = port.text_of("appProtocol").or(by_name).unwrap_or_default().to_ascii_lowercase();
+        let is_http2 = match protocol.as_str() {
+            "kubernetes.io/h2c" | "grpc" => true,
+            "http2" => outbound.is_some(),
+            _ => outbound.is_some() && manifest.of_kind("DestinationRule").any(is_its_rule),
+        };
+        if !is_http2 {
+            report.error(
+                HTTP2,
+                (&service.path, port.line_at(&["appProtocol"])),
+                format!("port {number} of the Service {name} is not marked as HTTP/2, which the store service needs"),
+                "set appProtocol: kubernetes.io/h2c",
+            );
+        }
+    }
+}
+
+/// Whoever may read a resource, or the configuration of one of its proxies, could change every record.
+fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, report: &mut Report) {
+    let Some(name) = service.token_env.as_deref() else { return };
+    let mut of_istio = filter.settings.list_at(&["vmConfig", "env"]).iter();
+    let of_istio = of_istio.find(|variable| {
+        variable.text_of("name") == Some(name) && variable.text_of("valueFrom") != Some("HOST")
+    });
+    let of_envoy = filter.settings.at(&["vm_config", "environment_variables", "key_values", name]);
+    let is_in_resource = manifest.resource_of(filter).is_some_and(|resource| resource.kind() != "Secret");
+    if let Some(variable) = of_istio.or(of_envoy).filter(|_| is_in_resource) {
+        report.error(
+            "store-service-token",
+            (&filter.path, variable.line_at(&["value"])),
+            format!("{name} has its value in this resource: whoever can read it can read and change all records"),
+            "give the proxy's container the variable from a Secret, and pass it on with valueFrom: HOST (EnvoyFilter: host_env_keys)",
+        );
+    }
+}
