@@ -88,7 +88,7 @@ fn check(set: &Set, group: &Group) -> Report {
     for missing in &manifest.unread {
         report.warn(
             "unread-file",
-            ("", missing.node.line),
+            ("", missing.node.span()),
             format!("{} can't be read, so what is in it is not checked", missing.path),
             "run the command where Envoy runs, or in a folder above the file",
         );
@@ -139,7 +139,7 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
     let config = match config::load_with_warnings(&plugin.json) {
         Ok((config, warnings)) => {
             for warning in warnings {
-                let place = (&*at(&warning.path), plugin.line_at(&warning.path));
+                let place = (&*at(&warning.path), plugin.span_at(&warning.path));
                 report.push(Finding::of_loader(&warning, &config, place));
             }
             for number in plugin.grouped_numbers() {
@@ -148,7 +148,7 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
                     format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
                 report.warn(
                     "ambiguous-number",
-                    (path, number.line),
+                    (path, number.span()),
                     message,
                     "write the number without a point",
                 );
@@ -157,9 +157,9 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
         }
         Err(errors) => {
             for error in errors.0 {
-                let line = plugin.line_of(&error.path, &error.message);
+                let span = plugin.span_of(&error.path, &error.message);
                 let advice = plugin.advice(&error.message);
-                report.error("config", (&at(&error.path), line), error.message, advice);
+                report.error("config", (&at(&error.path), span), error.message, advice);
             }
             None
         }

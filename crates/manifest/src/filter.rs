@@ -4,6 +4,7 @@ use idempotency::config::is_body_reader;
 
 use crate::node::Node;
 use crate::plugin::Plugin;
+use crate::span::Span;
 
 /// The `EnvoyExtensionPolicy` field for native modules.
 pub const NATIVE: &str = "dynamicModule";
@@ -35,7 +36,7 @@ pub struct Filter {
     /// The index of the chain in the manifest, and the position in that chain.
     pub chain: Option<(usize, usize)>,
     /// The EnvoyFilter patch operation that inserts the filter, and its line.
-    pub insertion: Option<(String, usize)>,
+    pub insertion: Option<(String, Span)>,
     /// The `ExtensionWithMatcher` around it.
     pub matcher: Option<Node>,
 }

@@ -12,6 +12,7 @@ use crate::mesh;
 use crate::node::{Node, Value};
 use crate::placed::Placed;
 use crate::plugin::Plugin;
+use crate::span::Span;
 
 /// The parts of a file that affect the filter.
 #[derive(Debug, Default)]
@@ -58,14 +59,14 @@ impl Chain {
     }
 
     /// Returns each filter's configuration type (or its name as a fallback) and line, in order.
-    pub fn kinds(&self) -> Vec<(String, usize)> {
+    pub fn kinds(&self) -> Vec<(String, Span)> {
         self.manager
             .list("http_filters")
             .iter()
             .map(|filter| {
                 let typed = filter.get("typed_config").and_then(Node::typed).map(|(kind, _)| kind);
                 let kind = typed.or_else(|| filter.text_of("name")).unwrap_or_default();
-                (kind.to_owned(), filter.line)
+                (kind.to_owned(), filter.span())
             })
             .collect()
     }
@@ -74,7 +75,7 @@ impl Chain {
 #[derive(Debug)]
 struct Discovery {
     chain: Option<(usize, usize)>,
-    insertion: Option<(String, usize)>,
+    insertion: Option<(String, Span)>,
 }
 
 impl Manifest {
@@ -191,8 +192,15 @@ impl Manifest {
                 self.document(item, &path);
             } else {
                 let mut named = item.clone();
-                named
-                    .set("kind", Node { line: item.line, value: Value::Text(kind.to_owned()), ..Node::NULL });
+                named.set(
+                    "kind",
+                    Node {
+                        file: item.file,
+                        line: item.line,
+                        value: Value::Text(kind.to_owned()),
+                        ..Node::NULL
+                    },
+                );
                 self.document(&named, &path);
             }
         }

@@ -20,6 +20,7 @@ mod plugin;
 mod proto;
 mod reading;
 mod set;
+mod span;
 mod syntax;
 mod unrelated;
 mod written;
@@ -39,6 +40,7 @@ pub use node::Node;
 pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
+pub use span::Span;
 
 use syntax::Error;
 
@@ -138,7 +140,7 @@ impl File {
     /// The loader's messages about a configuration in this file, each with its line.
     pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
         let line = |error: &config::ConfigError| {
-            let line = plugin.line_of(&error.path, &error.message);
+            let line = plugin.span_of(&error.path, &error.message).line;
             let advice = plugin.advice(&error.message);
             let between = if advice.is_empty() { "" } else { ": " };
             format!("{}: line {line}: {error}{between}{advice}", self.name)

@@ -4,6 +4,7 @@ use crate::filter::{Filter, Host, NATIVE, names_us};
 use crate::node::Node;
 use crate::placed::Placed;
 use crate::plugin::{Plugin, is_ours};
+use crate::span::Span;
 
 /// Finds the instances of this filter in a resource.
 pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
@@ -11,7 +12,7 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
     let name = document.at(&["metadata", "name"]).and_then(Node::text).unwrap_or("wasm");
     let mut found = Vec::new();
     let mut take = |settings: Node, config: Option<&Node>, host: Host, path: String| {
-        let plugin = Plugin::tree(config, config.map_or(settings.line, |config| config.line));
+        let plugin = Plugin::tree(config, config.map_or(settings.span(), Node::span));
         if is_ours(&plugin.json) || names_us(&settings) {
             found.push(Filter::new(name, host, path, settings, plugin));
         }
@@ -77,8 +78,8 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
                 let is_its = operation.text_of("jsonPath").is_some_and(|path| path.contains(&name));
                 let member = operation.text_of("path").and_then(|path| path.strip_prefix('/'));
                 if let (true, Some(member), Some(value)) = (is_its, member, operation.get("value")) {
-                    let line = operation.line_at(&["path"]);
-                    filter.settings.set(member, Node { line, ..value.clone() });
+                    let Span { file, line } = operation.span_at(&["path"]);
+                    filter.settings.set(member, Node { file, line, ..value.clone() });
                 }
             }
         }

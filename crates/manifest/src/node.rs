@@ -2,8 +2,12 @@
 
 use serde_json::json;
 
+use crate::span::Span;
+
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
+    /// As in [`Span`].
+    pub file: Option<usize>,
     /// Counts from 1. For a member, this is the line of its name.
     pub line: usize,
     /// The line where its value begins.
@@ -28,10 +32,22 @@ pub enum Value {
 
 impl Node {
     /// The tree of an absent value.
-    pub const NULL: Self = Self { line: 1, value_line: 1, last_line: 1, value: Value::Null, unquoted: None };
+    pub const NULL: Self =
+        Self { file: None, line: 1, value_line: 1, last_line: 1, value: Value::Null, unquoted: None };
+
+    pub const fn span(&self) -> Span {
+        Span { file: self.file, line: self.line }
+    }
+
+    /// Says which file this node and all below it are in.
+    pub(crate) fn set_file(&mut self, file: Option<usize>) {
+        self.file = file;
+        self.children_mut().for_each(|child| child.set_file(file));
+    }
 
     /// Makes the line numbers of a document that was parsed from this string refer to the outer file.
     pub fn place(&self, document: &mut Self) {
+        document.set_file(self.file);
         document.shift(self.lines_before_text(), self.last_line);
     }
 
@@ -71,14 +87,14 @@ impl Node {
         names.iter().try_fold(self, |node, name| node.get(name))
     }
 
-    /// The line of a nested member, or of its closest ancestor that exists.
-    pub fn line_at(&self, names: &[&str]) -> usize {
+    /// The span of a nested member, or of its closest ancestor that exists.
+    pub fn span_at(&self, names: &[&str]) -> Span {
         let mut node = self;
         for name in names {
             let Some(member) = node.get(name) else { break };
             node = member;
         }
-        node.line
+        node.span()
     }
 
     /// The node at a path such as `rules[0].match.path`, or its closest ancestor that exists.

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use idempotency::config::camel_case;
 
 use crate::node::{Node, Value};
+use crate::span::Span;
 use crate::{syntax, yaml};
 
 /// A plugin configuration as the filter gets it.
@@ -14,6 +15,7 @@ pub struct Plugin {
     pub json: Vec<u8>,
     /// The parsed configuration with line numbers; `None` if it can't be parsed.
     tree: Option<Node>,
+    file: Option<usize>,
     /// The number of lines before it in the file.
     lines_before: usize,
     /// The line of the file where it ends.
@@ -28,17 +30,23 @@ const WIDE: usize = 64;
 impl Plugin {
     /// A file that is meant as JSON, though it may have mistakes.
     pub fn of_json(bytes: &[u8], tree: Option<Node>) -> Self {
-        Self::new(bytes.to_vec(), tree, 0, usize::MAX)
+        Self::new(bytes.to_vec(), tree, None, 0, usize::MAX)
     }
 
-    fn new(json: Vec<u8>, tree: Option<Node>, lines_before: usize, last_line: usize) -> Self {
-        Self { json, tree, lines_before, last_line, wide_maps: OnceLock::new() }
+    fn new(
+        json: Vec<u8>,
+        tree: Option<Node>,
+        file: Option<usize>,
+        lines_before: usize,
+        last_line: usize,
+    ) -> Self {
+        Self { json, tree, file, lines_before, last_line, wide_maps: OnceLock::new() }
     }
 
     /// A YAML document, which the command converts for the filter.
     pub fn of_yaml(mut document: Node) -> Self {
         yaml::as_settings(&mut document);
-        Self::tree(Some(&document), document.line)
+        Self::tree(Some(&document), document.span())
     }
 
     /// The JSON for a string that has YAML, which the filter would not accept.
@@ -86,7 +94,7 @@ impl Plugin {
         let text = node.text().unwrap_or_default();
         let mut tree = Node::parse_as_written(text).ok().and_then(|documents| documents.into_iter().next());
         tree.iter_mut().for_each(|tree| node.place(tree));
-        Self::new(text.into(), tree, node.lines_before_text(), node.last_line)
+        Self::new(text.into(), tree, node.file, node.lines_before_text(), node.last_line)
     }
 
     /// The configuration in an entry of a ConfigMap, if it is one.
@@ -102,13 +110,17 @@ impl Plugin {
     }
 
     /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
-    pub fn tree(node: Option<&Node>, line: usize) -> Self {
+    pub fn tree(node: Option<&Node>, start: Span) -> Self {
         let json = node.map(|node| node.to_json().to_string().into_bytes()).unwrap_or_default();
-        Self::new(json, node.cloned(), line.saturating_sub(1), usize::MAX)
+        Self::new(json, node.cloned(), start.file, start.line.saturating_sub(1), usize::MAX)
     }
 
-    /// Returns the line that a loader message refers to.
-    pub fn line_of(&self, path: &str, message: &str) -> usize {
+    /// Returns the span that a loader message refers to.
+    pub fn span_of(&self, path: &str, message: &str) -> Span {
+        Span { file: self.file, line: self.line_of(path, message) }
+    }
+
+    fn line_of(&self, path: &str, message: &str) -> usize {
         if let Some((line, column)) = syntax::place_in(message) {
             // The parser reports a trailing comma at the next token, often lines later.
             let text = String::from_utf8_lossy(&self.json);
@@ -156,15 +168,15 @@ impl Plugin {
         self.tree.as_ref().is_some_and(|tree| tree.find(path).is_ok())
     }
 
-    /// Returns the line of a setting in the rule or in `defaults`, falling back to the rule's line.
-    pub fn setting_line(&self, rule: usize, setting: &str) -> usize {
+    /// Returns the span of a setting in the rule or in `defaults`, falling back to that of the rule.
+    pub fn setting_span(&self, rule: usize, setting: &str) -> Span {
         let (own, shared) = (format!("rules[{rule}].{setting}"), format!("defaults.{setting}"));
-        self.line_at(if !self.has(&own) && self.has(&shared) { &shared } else { &own })
+        self.span_at(if !self.has(&own) && self.has(&shared) { &shared } else { &own })
     }
 
-    /// The line of a member, or of its closest ancestor that exists.
-    pub fn line_at(&self, path: &str) -> usize {
-        self.line_of(path, "")
+    /// The span of a member, or of its closest ancestor that exists.
+    pub fn span_at(&self, path: &str) -> Span {
+        self.span_of(path, "")
     }
 }
 

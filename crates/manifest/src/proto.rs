@@ -204,7 +204,14 @@ impl Messages {
             let (line, value_line, last_line) = (node.line, node.value_line, node.last_line);
             let mut items = Vec::new();
             flatten(std::mem::replace(node, Node::NULL), &mut items);
-            *node = Node { line, value_line, last_line, value: Value::List(items), unquoted: None };
+            *node = Node {
+                file: node.file,
+                line,
+                value_line,
+                last_line,
+                value: Value::List(items),
+                unquoted: None,
+            };
         } else if self.is_for_envoy
             && let Some(seconds) = duration(name, node)
         {

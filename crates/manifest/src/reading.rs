@@ -66,7 +66,7 @@ impl Reading {
             }
             Content::Map(_) => (Value::Map(self.members(written)?), None),
         };
-        Ok(Node { line, value_line: line, last_line, value, unquoted })
+        Ok(Node { file: None, line, value_line: line, last_line, value, unquoted })
     }
 
     fn value(self, scalar: &Scalar, line: usize) -> Result<Value, Error> {

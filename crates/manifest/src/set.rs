@@ -7,11 +7,8 @@ use crate::alternatives::{self, Claim};
 use crate::documents::is_bootstrap;
 use crate::error::InputError;
 use crate::folder::{Listed, Listing, Skipped};
-use crate::node::Node;
+use crate::span::Span;
 use crate::{Content, Documents, File, Filter, Manifest, unrelated};
-
-/// Where files are searched together, a line number has the number of its file above this many bits.
-const LINE_BITS: u32 = 32;
 
 #[derive(Debug, Default)]
 pub struct Set {
@@ -108,7 +105,7 @@ impl Set {
     pub fn filters(&self) -> impl Iterator<Item = Member<'_>> {
         self.groups.iter().enumerate().flat_map(move |(index, group)| {
             group.manifest.filters.iter().filter_map(move |filter| {
-                let file = group.holder(&filter.path, 0);
+                let file = group.holder(&filter.path, Span::NONE);
                 let member =
                     Member { file: self.name_of(file), group: index, manifest: &group.manifest, filter };
                 self.is_home(index, file).then_some(member)
@@ -203,21 +200,20 @@ impl Group {
         Self { manifest, files: vec![file], referred: Vec::new(), prefixes: HashMap::new() }
     }
 
-    /// The file of the group that has this place, or refers to the file that has it. Line 0 stands for none.
-    pub fn holder(&self, path: &str, line: usize) -> usize {
-        let by_line = (line >> LINE_BITS).checked_sub(1);
-        by_line.or_else(|| Some(self.split(path)?.0)).or(self.files.first().copied()).unwrap_or_default()
+    /// The file of the group that has this place, or refers to the file that has it.
+    pub fn holder(&self, path: &str, span: Span) -> usize {
+        span.file.or_else(|| Some(self.split(path)?.0)).or(self.files.first().copied()).unwrap_or_default()
     }
 
-    /// Translates a path and a line of the manifest.
-    pub fn origin<'p>(&self, path: &'p str, line: usize) -> Origin<'p> {
+    /// Translates a path and a span of the manifest.
+    pub fn origin<'p>(&self, path: &'p str, span: Span) -> Origin<'p> {
         let in_referred = |referred: &Referred| Some((referred.file?, path.strip_prefix(&referred.prefix)?));
         let (file, path) = self.referred.iter().find_map(in_referred).unwrap_or_else(|| {
-            let file = self.holder(path, line);
+            let file = self.holder(path, span);
             // A patch in one file can change a filter in another, whose path then keeps the name of its file.
             (file, self.split(path).filter(|(of_path, _)| *of_path == file).map_or(path, |(_, rest)| rest))
         });
-        Origin { file, path, line: line & ((1 << LINE_BITS) - 1) }
+        Origin { file, path, line: span.line }
     }
 
     /// The path that stands for a whole file.
@@ -234,21 +230,11 @@ impl Group {
 }
 
 impl Documents {
-    /// Makes the paths and lines differ from those of all other files.
+    /// Makes the paths and spans differ from those of all other files.
     fn mark(&mut self, index: usize, name: &str) {
-        fn shift(node: &mut Node, lines: usize) {
-            for line in [&mut node.line, &mut node.value_line, &mut node.last_line] {
-                *line += lines;
-            }
-            node.children_mut().for_each(|child| shift(child, lines));
-        }
         self.prefix = format!("{name}: ");
         let referred = self.referred.iter_mut().flat_map(|xds| &mut xds.documents);
         let unread = self.unread.iter_mut().map(|unread| &mut unread.node);
-        self.own
-            .iter_mut()
-            .chain(referred)
-            .chain(unread)
-            .for_each(|node| shift(node, (index + 1) << LINE_BITS));
+        self.own.iter_mut().chain(referred).chain(unread).for_each(|node| node.set_file(Some(index)));
     }
 }

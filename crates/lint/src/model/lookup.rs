@@ -1,6 +1,6 @@
 //! Finds the parts of a configuration that several checks need.
 
-use idempotency_manifest::Node;
+use idempotency_manifest::{Node, Span};
 
 /// Suggests a similar name, if there is one: ` (did you mean redis-link?)`.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
@@ -17,16 +17,16 @@ pub fn endpoint_addresses(cluster: &Node) -> impl Iterator<Item = &Node> {
 }
 
 /// The internal listener that a cluster leads to, and the line that names it.
-pub fn internal_target(cluster: &Node) -> Option<(&str, usize)> {
+pub fn internal_target(cluster: &Node) -> Option<(&str, Span)> {
     endpoint_addresses(cluster).find_map(|address| {
         let name = address.at(&["envoy_internal_address", "server_listener_name"])?;
-        Some((name.text()?, name.line))
+        Some((name.text()?, name.span()))
     })
 }
 
 /// Returns the line that sets a cluster's protocol.
-pub fn protocol_line(cluster: &Node) -> usize {
-    http_options(cluster).map_or(cluster.line, |options| options.line_at(&["explicit_http_config"]))
+pub fn protocol_span(cluster: &Node) -> Span {
+    http_options(cluster).map_or(cluster.span(), |options| options.span_at(&["explicit_http_config"]))
 }
 
 /// A cluster's `HttpProtocolOptions`.

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::collections::HashMap;
 
 use idempotency::config::{Config, HostPattern, Mode, Rule};
+use idempotency_manifest::Span;
 
 use super::automaton::TooComplex;
 use super::path_set::{PathSet, Shared};
@@ -43,7 +44,7 @@ impl Overlap {
         &self,
         report: &mut Report,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {

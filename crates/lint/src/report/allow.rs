@@ -65,7 +65,7 @@ pub fn allowed_warnings(file: &File, written: &Plugin, json: &[u8]) -> Vec<Strin
     let Ok((config, mut warnings)) = load_with_warnings(json) else { return Vec::new() };
     let mut allowances = Allowance::in_comments(&file.bytes);
     warnings.retain(|warning| {
-        let finding = Finding::of_loader(warning, &config, (&warning.path, written.line_at(&warning.path)));
+        let finding = Finding::of_loader(warning, &config, (&warning.path, written.span_at(&warning.path)));
         allowances.iter_mut().any(|allowance| allowance.covers(&file.name, &finding))
     });
     warnings.iter().map(ToString::to_string).collect()
@@ -79,7 +79,7 @@ fn is_setting(name: &str, settings: &[Setting]) -> bool {
 fn is_at(place: &str, file: &str, finding: &Finding) -> bool {
     let splits =
         place.match_indices(':').filter_map(|(at, _)| Some((place.get(..at)?, place.get(at + 1..)?)));
-    let is_line = |part: &str| part.parse().is_ok_and(|line| finding.line == Some(line));
+    let is_line = |part: &str| part.parse().is_ok_and(|line| finding.span.known_line() == Some(line));
     is_file(place, file) || is_part(place, finding) || { splits }
         .any(|(name, part)| is_file(name, file) && (is_line(part) || is_part(part, finding)))
 }

@@ -7,8 +7,8 @@ pub mod print;
 use std::collections::{BTreeSet, HashSet};
 
 use idempotency::config::{Config, ConfigWarning};
-use idempotency_manifest::Manifest;
-use serde::Serialize;
+use idempotency_manifest::{Manifest, Span};
+use serde::{Serialize, Serializer};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -26,7 +26,8 @@ pub struct Finding {
     /// A stable identifier for filtering and suppression.
     pub code: &'static str,
     pub path: String,
-    pub line: Option<usize>,
+    #[serde(rename = "line", serialize_with = "serialize_line")]
+    pub span: Span,
     pub message: String,
     pub advice: String,
     /// The Kubernetes resource that has the line.
@@ -47,16 +48,16 @@ impl Finding {
     pub fn new(
         severity: Severity,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: String,
         advice: String,
     ) -> Self {
-        let (path, line) = (at.0.to_owned(), (at.1 > 0).then_some(at.1));
-        Self { severity, code, path, line, message, advice, resource: None, rule: None }
+        let (path, span) = (at.0.to_owned(), at.1);
+        Self { severity, code, path, span, message, advice, resource: None, rule: None }
     }
 
     /// A warning of the filter's loader about this configuration.
-    pub fn of_loader(warning: &ConfigWarning, config: &Config, at: (&str, usize)) -> Self {
+    pub fn of_loader(warning: &ConfigWarning, config: &Config, at: (&str, Span)) -> Self {
         let index = warning.path.strip_prefix("rules[").and_then(|rest| rest.split(']').next());
         let rule = index.and_then(|index| config.rules.get(index.parse::<usize>().ok()?));
         let finding = Self::new(Severity::Warning, "config", at, warning.message.clone(), String::new());
@@ -67,6 +68,10 @@ impl Finding {
     pub fn identity(&self) -> (&'static str, String, String) {
         (self.code, self.path.clone(), self.message.clone())
     }
+}
+
+fn serialize_line<S: Serializer>(span: &Span, serializer: S) -> Result<S::Ok, S::Error> {
+    span.known_line().serialize(serializer)
 }
 
 /// The findings of one group of files, with the paths and lines of its manifest.
@@ -97,7 +102,7 @@ impl Report {
         &mut self,
         severity: Severity,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {
@@ -114,7 +119,7 @@ impl Report {
     pub fn error(
         &mut self,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {
@@ -124,7 +129,7 @@ impl Report {
     pub fn warn(
         &mut self,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {
@@ -134,7 +139,7 @@ impl Report {
     pub fn note(
         &mut self,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {
@@ -151,7 +156,7 @@ impl Report {
         &mut self,
         manifest: &Manifest,
         code: &'static str,
-        at: (&str, usize),
+        at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use idempotency_manifest::{File, Group, Placed, Set, namespace};
+use idempotency_manifest::{File, Group, Placed, Set, Span, namespace};
 
 use super::allow::Allowance;
 use super::{Finding, Found, Report, Resource, Severity};
@@ -55,7 +55,8 @@ impl Outcome {
         }
         for (file, cause) in &set.unreadable {
             let message = format!("it can't be read, so it is not checked: {cause}");
-            let finding = Finding::new(Severity::Warning, "unread-file", ("", 0), message, String::new());
+            let finding =
+                Finding::new(Severity::Warning, "unread-file", ("", Span::NONE), message, String::new());
             outcome.edit(*file, |file| file.findings.push(finding));
             outcome.unchecked.insert("files that can't be read".to_owned());
         }
@@ -81,10 +82,10 @@ impl Outcome {
 
     /// An instance in an xDS file counts for the file that refers to it, and a filter also for its own.
     fn take_instances(&mut self, set: &Set, index: usize, group: &Group, filters: Vec<Found>) {
-        let home = |path: &str| Some(group.holder(path, 0)).filter(|file| set.is_home(index, *file));
+        let home = |path: &str| Some(group.holder(path, Span::NONE)).filter(|file| set.is_home(index, *file));
         for found in filters {
             let Some(file) = home(&found.path) else { continue };
-            let origin = group.origin(&found.path, 0);
+            let origin = group.origin(&found.path, Span::NONE);
             let Some(FileOutcome { filters: own, .. }) = self.files.get_mut(origin.file) else { continue };
             if origin.file == file || own.iter().all(|known| known.path != origin.path) {
                 own.push(Found { path: origin.path.to_owned(), ..found.clone() });
@@ -103,23 +104,24 @@ impl Outcome {
 
     fn take_findings(&mut self, set: &Set, group: &Group, findings: Vec<Finding>) {
         let mut resources: Vec<&Placed> = group.manifest.resources.iter().collect();
-        resources.sort_by_key(|resource| resource.node.line);
+        resources.sort_by_key(|resource| resource.node.span());
         let referred = group.referred.iter().filter_map(|referred| File::read(&referred.path).ok());
         let of_referred: Vec<u8> = referred.flat_map(|file| [file.bytes, vec![b'\n']].concat()).collect();
         let mut comments = HashMap::new();
         for mut finding in findings {
-            let line = finding.line.unwrap_or_default();
-            let holder = group.holder(&finding.path, line);
-            let before = resources.partition_point(|resource| resource.node.line <= line);
+            let span = finding.span;
+            let holder = group.holder(&finding.path, span);
+            let before = resources.partition_point(|resource| resource.node.span() <= span);
             finding.resource =
                 before.checked_sub(1).and_then(|it| resources.get(it)).map(|resource| Resource {
                     kind: resource.kind().to_owned(),
                     namespace: namespace(resource).to_owned(),
                     name: resource.identity().0.to_owned(),
                 });
-            let origin = group.origin(&finding.path, line);
+            let origin = group.origin(&finding.path, span);
             let Some(file) = self.files.get_mut(origin.file) else { continue };
-            (finding.line, finding.path) = ((origin.line > 0).then_some(origin.line), origin.path.to_owned());
+            finding.span = Span { file: Some(origin.file), line: origin.line };
+            finding.path = origin.path.to_owned();
             let comments = comments.entry(holder).or_insert_with(|| {
                 let texts = set.files.get(holder).map(|file| &file.bytes).into_iter().chain([&of_referred]);
                 texts.flat_map(|text| Allowance::in_comments(text)).collect::<Vec<_>>()
@@ -156,9 +158,11 @@ fn one_for_each_line(findings: Vec<Finding>) -> Vec<Finding> {
     for finding in findings {
         // A doubt about the route follows the semicolon.
         let fault = finding.message.split("; ").next().unwrap_or_default().to_owned();
-        let place =
-            *places.entry((finding.code, finding.line, fault, finding.advice.clone())).or_insert(kept.len());
-        match kept.get_mut(place).filter(|_| finding.line.is_some() && finding.code != "config") {
+        let place = *places
+            .entry((finding.code, finding.span.line, fault, finding.advice.clone()))
+            .or_insert(kept.len());
+        match kept.get_mut(place).filter(|_| finding.span.known_line().is_some() && finding.code != "config")
+        {
             Some((_, others)) => *others += 1,
             None => kept.push((finding, 0)),
         }

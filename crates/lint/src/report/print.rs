@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anstyle::Style;
-use idempotency_manifest::Set;
+use idempotency_manifest::{Set, Span};
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};
@@ -73,7 +73,8 @@ fn checked(set: &Set, outcome: &Outcome) -> Vec<String> {
     for (index, group) in set.groups.iter().enumerate() {
         let it = &group.manifest;
         for (sum, all) in parts.iter_mut().zip([&it.resources, &it.listeners, &it.routes, &it.clusters]) {
-            *sum += all.iter().filter(|part| set.is_home(index, group.holder(&part.path, 0))).count();
+            *sum +=
+                all.iter().filter(|part| set.is_home(index, group.holder(&part.path, Span::NONE))).count();
         }
     }
     let readers = outcome.files.iter().map(|file| file.body_readers).sum();
@@ -103,13 +104,13 @@ fn file_to_text(report: &FileOutcome, strict: bool, styles: &Styles) -> String {
         "{strong}{file}{strong:#}: found {}{named}{readers}",
         count(report.filters.len(), "filter")
     );
-    for Finding { severity, code, path, line, message, advice, .. } in &report.findings {
+    for Finding { severity, code, path, span, message, advice, .. } in &report.findings {
         let (style, word) = match severity {
             Severity::Error => (error, "error"),
             Severity::Warning => (warning, "warning"),
             Severity::Note => (strong, "note"),
         };
-        let line = line.map(|line| format!("line {line}, ")).unwrap_or_default();
+        let line = span.known_line().map(|line| format!("line {line}, ")).unwrap_or_default();
         let path = if path.is_empty() { "the file" } else { path.trim_end_matches(": ") };
         let _ = writeln!(text, "{style}{word}[{code}]{style:#} {dim}{line}{dim:#}{path}: {message}");
         if !advice.is_empty() {

@@ -7,6 +7,7 @@ use crate::filter::{Filter, Host, names_us};
 use crate::node::{Node, Value};
 use crate::placed::Placed;
 use crate::plugin::{Plugin, is_ours};
+use crate::span::Span;
 
 impl Manifest {
     pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, around: &Around<'n>) {
@@ -23,7 +24,7 @@ impl Manifest {
                     self.clusters.push(placed());
                 }
                 if let Some(operation) = node.at(&["patch", "operation"]) {
-                    around.insertion = Some((operation.text().unwrap_or_default(), operation.line));
+                    around.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
                 }
                 if node.get("virtual_hosts").is_some() || node.text_of("applyTo").is_some_and(is_route_patch)
                 {
@@ -93,13 +94,13 @@ pub(super) struct Around<'n> {
     listener: Option<Rc<Placed>>,
     chain: Option<usize>,
     place: Option<usize>,
-    insertion: Option<(&'n str, usize)>,
+    insertion: Option<(&'n str, Span)>,
     matcher: Option<&'n Node>,
 }
 
 impl Around<'_> {
-    fn insertion(&self) -> Option<(String, usize)> {
-        self.insertion.map(|(operation, line)| (operation.to_owned(), line))
+    fn insertion(&self) -> Option<(String, Span)> {
+        self.insertion.map(|(operation, span)| (operation.to_owned(), span))
     }
 }
 
@@ -132,7 +133,7 @@ fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around<'_
     let settings = settings?;
     let native = settings.get("filter_config");
     let plugin = native.or_else(|| settings.get("configuration")).and_then(plugin_in);
-    let plugin = plugin.unwrap_or_else(|| Plugin::tree(None, settings.line));
+    let plugin = plugin.unwrap_or_else(|| Plugin::tree(None, settings.span()));
     if !is_ours(&plugin.json) && !names_us(settings) {
         return None;
     }
@@ -156,7 +157,7 @@ fn plugin_in(configuration: &Node) -> Option<Plugin> {
         "StringValue" => typed.get("value").map(Plugin::text),
         "Struct" => {
             let value = typed.get("value").unwrap_or(typed);
-            Some(Plugin::tree(Some(value), value.line))
+            Some(Plugin::tree(Some(value), value.span()))
         }
         _ => None,
     }

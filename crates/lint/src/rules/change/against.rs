@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
-use idempotency_manifest::{Filter, Host, InputError, Manifest, Set};
+use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 
 use super::{Change, Kind, Surroundings, Version};
 use crate::report::{Finding, Report, Severity};
@@ -47,7 +47,7 @@ pub fn check(new: &Set, old: &Set, reports: &mut [Report]) {
         let Some(report) = reports.get_mut(it.group) else { continue };
         report.warn(
             "not-compared",
-            (&it.filter.path, it.filter.plugin.line_at("")),
+            (&it.filter.path, it.filter.plugin.span_at("")),
             format!("{} has no partner in the files of --against", it.title()),
             "if it replaces a filter, give it that filter's name, or compare the two alone",
         );
@@ -56,7 +56,7 @@ pub fn check(new: &Set, old: &Set, reports: &mut [Report]) {
         let Some(report) = reports.first_mut() else { continue };
         report.warn(
             "not-compared",
-            ("", 0),
+            ("", Span::NONE),
             format!("{} has no partner: if it is removed, retries of its requests run again", it.title()),
             "add the file that has it now, or compare it alone with the filter that replaces it",
         );
@@ -169,7 +169,7 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
     let Some(before) = &old.config else {
         report.warn(
             "not-compared",
-            (path, plugin.line_at("")),
+            (path, plugin.span_at("")),
             format!("{} is invalid, so nothing is compared with it", old.title()),
             "give --against the configuration that is running",
         );
@@ -182,9 +182,9 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
     for Change { kind, is_certain, rule, setting, message, advice, example } in changes {
         // Some changes of the store are outside the configuration.
         let setting = if kind == Kind::Store && !setting.starts_with("store") { "store" } else { setting };
-        let (place, line) = match rule {
-            Some(rule) => (format!("rules[{rule}].{setting}"), plugin.setting_line(rule, setting)),
-            None => (setting.to_owned(), plugin.line_at(setting)),
+        let (place, span) = match rule {
+            Some(rule) => (format!("rules[{rule}].{setting}"), plugin.setting_span(rule, setting)),
+            None => (setting.to_owned(), plugin.span_at(setting)),
         };
         let place = if path.is_empty() { place } else { format!("{path}: {place}") };
         let message = match example {
@@ -193,7 +193,7 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
         };
         let severity = if is_certain { Severity::Error } else { Severity::Warning };
         let rule = rule.and_then(|index| after.rules.get(index)).map(|rule| rule.name.clone());
-        report.push(Finding { rule, ..Finding::new(severity, code(kind), (&place, line), message, advice) });
+        report.push(Finding { rule, ..Finding::new(severity, code(kind), (&place, span), message, advice) });
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_manifest::{Filter, Group, Manifest, Node, Set};
+use idempotency_manifest::{Filter, Group, Manifest, Node, Set, Span};
 
 use crate::report::Report;
 
@@ -12,15 +12,15 @@ const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";
 /// A missing module is only a note unless `is_required`, because the path is often that of a container.
 pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
     for instance in group.manifest.instances().filter(|instance| !instance.settings.is_null()) {
-        let Some((module, line)) = local_path(&group.manifest, instance) else {
+        let Some((module, span)) = local_path(&group.manifest, instance) else {
             report.unchecked("remote or inline code");
             continue;
         };
-        if set.files.get(group.holder(&instance.path, line)).and_then(|file| file.beside(&module)).is_some() {
+        if set.files.get(group.holder(&instance.path, span)).and_then(|file| file.beside(&module)).is_some() {
             continue;
         }
         let (at, message) =
-            ((instance.path.as_str(), line), format!("the module {module} does not exist here"));
+            ((instance.path.as_str(), span), format!("the module {module} does not exist here"));
         if is_required {
             report.error("module-path", at, message, "correct the path, or put the module there");
         } else {
@@ -31,7 +31,7 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
 }
 
 /// The path of the module, and the line that gives it.
-fn local_path(manifest: &Manifest, instance: &Filter) -> Option<(String, usize)> {
+fn local_path(manifest: &Manifest, instance: &Filter) -> Option<(String, Span)> {
     let settings = &instance.settings;
     let of_gateway = || {
         let proxies = manifest.of_kind("EnvoyProxy").filter(|_| instance.is_native);
@@ -43,15 +43,15 @@ fn local_path(manifest: &Manifest, instance: &Filter) -> Option<(String, usize)>
         .at(&["vm_config", "code", "local", "filename"])
         .or_else(|| settings.at(&["dynamic_module_config", "module", "local", "filename"]))
         .or_else(of_gateway);
-    let read = |node: &Node| Some((node.text()?.to_owned(), node.line));
+    let read = |node: &Node| Some((node.text()?.to_owned(), node.span()));
     if let Some(file) = file {
         return read(file);
     }
-    if let Some((url, line)) = settings.get("url").and_then(read) {
-        return Some((url.strip_prefix("file://")?.to_owned(), line));
+    if let Some((url, span)) = settings.get("url").and_then(read) {
+        return Some((url.strip_prefix("file://")?.to_owned(), span));
     }
     let native = settings.get("dynamic_module_config").filter(|native| native.get("module").is_none())?;
-    let (name, line) = read(native.get("name")?)?;
+    let (name, span) = read(native.get("name")?)?;
     let folder = std::env::var_os(SEARCH_PATH).unwrap_or_default();
-    Some((Path::new(&folder).join(format!("lib{name}.so")).display().to_string(), line))
+    Some((Path::new(&folder).join(format!("lib{name}.so")).display().to_string(), span))
 }

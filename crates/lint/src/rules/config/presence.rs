@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use idempotency_manifest::{Filter, Group, Host, Manifest, Set, namespace};
+use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
 
 use crate::report::Report;
 
@@ -28,10 +28,15 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
         let path = group.prefix_of(*file);
         if is_elsewhere {
             let message = "none of the filters applies to this file, so what it serves may be unprotected";
-            report.warn("no-filter", (path, 0), message, ADVICE);
+            report.warn("no-filter", (path, Span::NONE), message, ADVICE);
             report.unchecked("files that no filter applies to");
         } else {
-            report.error("no-filter", (path, 0), "there is no idempotency filter in this file", ADVICE);
+            report.error(
+                "no-filter",
+                (path, Span::NONE),
+                "there is no idempotency filter in this file",
+                ADVICE,
+            );
         }
     }
 }
@@ -52,7 +57,7 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
         if is_of_mesh && (meant.is_some() || is_malformed) {
             report.error(
                 "unknown-kind",
-                (&resource.path, resource.node.line_at(&["kind"])),
+                (&resource.path, resource.node.span_at(&["kind"])),
                 format!("there is no kind {kind}: Kubernetes refuses the resource, and it is not checked"),
                 meant
                     .map_or_else(|| "write it in ASCII letters".to_owned(), |it| format!("write kind: {it}")),
@@ -66,7 +71,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
     let mut first = HashMap::new();
     for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
         for resource in &group.manifest.resources {
-            let (name, file) = (resource.identity().0, group.holder(&resource.path, 0));
+            let (name, file) = (resource.identity().0, group.holder(&resource.path, Span::NONE));
             if name.is_empty() || !set.is_home(index, file) {
                 continue;
             }
@@ -82,7 +87,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
                 if other_group == index { "both are checked" } else { "each is checked with its own filter" };
             report.note(
                 "duplicate",
-                (&resource.path, resource.node.line_at(&["metadata", "name"])),
+                (&resource.path, resource.node.span_at(&["metadata", "name"])),
                 format!(
                     "the {} {name} is also in {other}, and a cluster keeps only one: {how}",
                     resource.kind()

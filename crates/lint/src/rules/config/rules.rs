@@ -20,9 +20,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     for (index, (rule, own)) in config.rules.iter().zip(&paths).enumerate() {
         let place = |member: &str| format!("rules[{index}]{member}");
         let mut warn = |code, member: &str, message: String, advice: &str| {
-            let (path, line) = (place(member), filter.plugin.line_at(&place(member)));
+            let (path, span) = (place(member), filter.plugin.span_at(&place(member)));
             let path = if filter.path.is_empty() { path } else { format!("{}: {path}", filter.path) };
-            report.warn(code, (&path, line), message, advice);
+            report.warn(code, (&path, span), message, advice);
         };
         for (at, method) in rule.matcher.methods.iter().enumerate().filter(|(_, method)| is_mistyped(method))
         {

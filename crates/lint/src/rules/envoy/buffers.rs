@@ -1,7 +1,7 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, operations};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span, operations};
 
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, entry_of};
@@ -44,22 +44,22 @@ pub fn check_chain(
                     let Some(room) = limit.integer().filter(|room| *room < largest) else { return };
                     let (overlap, rule) = route.find(&rules, |rule| rule.held_bytes() > room);
                     let largest = rule.map_or(largest, Rule::held_bytes);
-                    too_small(ROUTES, (room, largest), (&chain.path, limit.line), &overlap, report);
+                    too_small(ROUTES, (room, largest), (&chain.path, limit.span()), &overlap, report);
                 }
             }
         });
     }
-    let mut check = |room: u64, name: &str, at: (&str, usize)| {
+    let mut check = |room: u64, name: &str, at: (&str, Span)| {
         if room < largest {
             too_small(name, (room, largest), at, &overlap, report);
         }
     };
     if let Some(listener) = &chain.listener {
         let room = listener.node.get(BUFFER).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
-        check(room, BUFFER, (&listener.path, listener.node.line_at(&[BUFFER])));
+        check(room, BUFFER, (&listener.path, listener.node.span_at(&[BUFFER])));
     }
     if let Some(window) = chain.manager.at(&["http2_protocol_options", WINDOW]) {
-        check(window.integer().unwrap_or(u64::MAX), WINDOW, (&chain.path, window.line));
+        check(window.integer().unwrap_or(u64::MAX), WINDOW, (&chain.path, window.span()));
     }
 }
 
@@ -71,7 +71,7 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
     for (name, value, path) in &limits {
         let room = quantity(value).unwrap_or(u64::MAX);
         if room < largest {
-            too_small(name, (room, largest), (path, value.line), &Overlap::Yes, report);
+            too_small(name, (room, largest), (path, value.span()), &Overlap::Yes, report);
         }
     }
     let defaults = [
@@ -84,7 +84,7 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
     if let (Host::EnvoyGateway, Some((what, _, room))) = (filter.host, too_low) {
         report.warn(
             "buffer-limit",
-            (&filter.path, filter.settings.line),
+            (&filter.path, filter.settings.span()),
             format!(
                 "nothing in this file raises {what}: Envoy Gateway sets {room} bytes, and larger \
                  requests are refused before the filter can read them"
@@ -163,7 +163,7 @@ fn quantity(node: &Node) -> Option<u64> {
 fn too_small(
     name: &str,
     (room, largest): (u64, u64),
-    at: (&str, usize),
+    at: (&str, Span),
     overlap: &Overlap,
     report: &mut Report,
 ) {

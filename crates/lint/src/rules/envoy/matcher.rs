@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Node};
+use idempotency_manifest::{Filter, Node, Span};
 use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
@@ -24,7 +24,7 @@ const MOST_CONDITIONS: usize = 1_000;
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(conditions) else { return };
-    let at = (filter.path.as_str(), matcher.line);
+    let at = (filter.path.as_str(), matcher.span());
     let mut search = Search::new(matcher);
     for rule in config.active_rules() {
         let name = &rule.name;
@@ -55,13 +55,13 @@ pub fn conditions(extension: &Node) -> Option<&Node> {
 }
 
 /// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.
-pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(usize, Result<&'c str, TooComplex>)> {
+pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(Span, Result<&'c str, TooComplex>)> {
     let matcher = conditions(instance.matcher.as_ref()?)?;
     let mut search = Search::new(matcher);
     let rule = config
         .active_rules()
         .find_map(|rule| Some(search.skipped_request(rule).transpose()?.map(|_| rule.name.as_str())))?;
-    Some((matcher.line, rule))
+    Some((matcher.span(), rule))
 }
 
 /// Whether a matcher may skip a POST on the paths of a rule.

@@ -22,14 +22,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some(redis) = config.redis()
         && redis.server.is_none()
     {
-        let at = (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster"));
+        let at = (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster"));
         report.error("redis-url", at, NEEDS_URL, NEEDS_URL_ADVICE);
     }
     for (index, rule) in config.rules.iter().enumerate() {
         if let Some((setting, path)) = unreadable(rule) {
             report.error(
                 "native-attribute",
-                (&filter.path, filter.plugin.setting_line(index, setting)),
+                (&filter.path, filter.plugin.setting_span(index, setting)),
                 format!("the native module can't read {path} for {setting} of rule {}", rule.name),
                 "let the filter set_filter_state write it into filter state: docs/native.md shows how",
             );
@@ -39,11 +39,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let detached = config.rules_through_listener().next().is_some();
     let cluster = config.execute_cluster.as_deref().filter(|_| detached);
     if let Some(cluster) = cluster.and_then(|name| manifest.cluster(name))
-        && let Some((_, line)) = internal_target(&cluster.node)
+        && let Some((_, span)) = internal_target(&cluster.node)
     {
         report.error(
             "execute-socket",
-            (&cluster.path, line),
+            (&cluster.path, span),
             "the native module can't reach an internal listener: every detached request would be refused",
             "give the execution listener and this cluster the address of a socket; print both with `idempotency envoy-snippet`",
         );
@@ -66,7 +66,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     if !is_copied {
         report.error(
             "native-claims",
-            (&filter.path, filter.plugin.setting_line(index, "scope")),
+            (&filter.path, filter.plugin.setting_span(index, "scope")),
             format!("nothing writes the claims into the filter state {CLAIMS_STATE}: every covered request is refused with 400"),
             format!("put set_filter_state with {CLAIMS_FORMAT} between jwt_authn and this filter; {SEE}"),
         );
@@ -91,7 +91,7 @@ fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     for (path, node) in found {
         report.error(
             "remote-module",
-            (path, node.line),
+            (path, node.span()),
             "if the download of the module fails, Envoy leaves the filter out, and requests run unprotected",
             format!("give Envoy the module as a file; {SEE}"),
         );

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Span};
 
 use crate::paths::overlap::Overlap;
 use crate::report::Report;
@@ -29,7 +29,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let kinds = chain.kinds();
     let (before, rest) = kinds.split_at_checked(place).unwrap_or((&kinds, &[]));
     let after = rest.get(1..).unwrap_or_default();
-    let at = (filter.path.as_str(), chain.manager.list("http_filters").get(place).map_or(0, |own| own.line));
+    let at = (
+        filter.path.as_str(),
+        chain.manager.list("http_filters").get(place).map_or(Span::NONE, |own| own.span()),
+    );
     if before.iter().any(|(kind, _)| kind == "Router") {
         report.error(
             "filter-order",
@@ -38,36 +41,36 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put it before the router",
         );
     }
-    for (kind, line) in after.iter().filter(|(kind, _)| GATES.contains(&kind.as_str())) {
+    for (kind, span) in after.iter().filter(|(kind, _)| GATES.contains(&kind.as_str())) {
         report.error(
             "filter-order",
-            (&chain.path, *line),
+            (&chain.path, *span),
             format!("{kind} is behind the filter: a client whose access was revoked still gets replays"),
             "put authentication and authorization before the idempotency filter",
         );
     }
-    for (kind, line) in after.iter().filter(|(kind, _)| kind == "Compressor") {
+    for (kind, span) in after.iter().filter(|(kind, _)| kind == "Compressor") {
         report.warn(
             "filter-order",
-            (&chain.path, *line),
+            (&chain.path, *span),
             format!(
                 "{kind} is behind the filter: every client gets a replay in the encoding of the first one"
             ),
             "put the compressor before the idempotency filter",
         );
     }
-    for (kind, line) in after.iter().filter(|(kind, _)| kind == "Cors" || kind == "CorsPolicy") {
+    for (kind, span) in after.iter().filter(|(kind, _)| kind == "Cors" || kind == "CorsPolicy") {
         report.warn(
             "filter-order",
-            (&chain.path, *line),
+            (&chain.path, *span),
             format!("{kind} is behind the filter: refusals and replays have no CORS headers, and a browser can't read them"),
             "put CORS before the idempotency filter",
         );
     }
-    for (kind, line) in before.iter().filter(|(kind, _)| RATE_LIMITS.contains(&kind.as_str())) {
+    for (kind, span) in before.iter().filter(|(kind, _)| RATE_LIMITS.contains(&kind.as_str())) {
         report.warn(
             "filter-order",
-            (&chain.path, *line),
+            (&chain.path, *span),
             format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
             "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
         );
@@ -77,14 +80,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 fn check_insertion(filter: &Filter, report: &mut Report) {
     let phase = filter.settings.get("phase").filter(|phase| matches!(phase.text(), Some("AUTHN" | "AUTHZ")));
-    let phase = phase.filter(|_| filter.host == Host::Istio).map(|phase| phase.line);
+    let phase = phase.filter(|_| filter.host == Host::Istio).map(|phase| phase.span());
     let first = filter.insertion.as_ref().filter(|(operation, _)| operation == "INSERT_FIRST");
-    if let Some(line) = phase.or(first.map(|(_, line)| *line))
+    if let Some(span) = phase.or(first.map(|(_, span)| *span))
         && filter.chain.is_none()
     {
         report.error(
             "filter-order",
-            (&filter.path, line),
+            (&filter.path, span),
             "the filter is in front of authentication and authorization: a client whose access was revoked still gets replays",
             "insert it before the router (INSERT_BEFORE with subFilter envoy.filters.http.router), or with phase: STATS",
         );
@@ -94,7 +97,7 @@ fn check_insertion(filter: &Filter, report: &mut Report) {
 /// A scope with a JWT claim needs a filter that verifies the token.
 fn check_scope_sources(
     chain: &Chain,
-    before: &[(String, usize)],
+    before: &[(String, Span)],
     filter: &Filter,
     config: &Config,
     report: &mut Report,
@@ -104,7 +107,7 @@ fn check_scope_sources(
         return;
     }
     let index = config.rules.iter().position(|rule| metadata_keys(rule).next().is_some()).unwrap_or_default();
-    let at = (filter.path.as_str(), filter.plugin.setting_line(index, "scope"));
+    let at = (filter.path.as_str(), filter.plugin.setting_span(index, "scope"));
     let mut earlier = chain.manager.list("http_filters").iter().take(before.len());
     let is_hidden = |entry: &Node| {
         let has = |kind: &str| entry.any(&|node| node.has_type(kind));
@@ -159,7 +162,7 @@ pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
             if filter.chain.is_some() && same_chain && one.key_prefix == two.key_prefix {
                 report.error(
                     "same-prefix",
-                    (&filter.path, filter.plugin.line_at("store.redis.key_prefix")),
+                    (&filter.path, filter.plugin.span_at("store.redis.key_prefix")),
                     format!(
                         "two filters in one chain share the key prefix \"{}\": the second finds the claim of the first, and \
                          every request is refused with 409",

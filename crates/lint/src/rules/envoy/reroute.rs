@@ -1,7 +1,7 @@
 //! Finds filters that change the route, so that a request takes another than the one that it was judged by.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Chain, Filter, Manifest, Node};
+use idempotency_manifest::{Chain, Filter, Manifest, Node, Span};
 
 use crate::paths::route_table::{self, is_enabled, is_off};
 use crate::report::Report;
@@ -36,10 +36,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if !is_used || !config.route_metadata {
         return;
     }
-    for (kind, line) in unnoticed(manifest, filter, chain, place) {
+    for (kind, span) in unnoticed(manifest, filter, chain, place) {
         report.error(
             "route-stale",
-            (&chain.path, line),
+            (&chain.path, span),
             format!(
                 "{kind} can change the route, and the Wasm module would still see the metadata of the first one: a \
                  request can run unprotected, or under another rule"
@@ -80,7 +80,7 @@ fn check_exits(manifest: &Manifest, filter: &Filter, config: &Config, report: &m
         if let Some((_, (_, (kind, _)))) = found.filter(|_| is_chosen) {
             report.warn(
                 "route-stale",
-                (&table.path, node.line),
+                (&table.path, node.span()),
                 format!(
                     "a client can select this route, which has no protection, and {kind} can then move its request to another: \
                      it runs there unprotected"
@@ -96,7 +96,7 @@ fn check_exits(manifest: &Manifest, filter: &Filter, config: &Config, report: &m
 ///
 /// Envoy chooses the route anew only when a filter asks for it, and only the native module can ask. A matcher and
 /// `HeaderMutation` do too, to find their settings for the route.
-pub fn unnoticed(manifest: &Manifest, filter: &Filter, chain: &Chain, place: usize) -> Vec<(String, usize)> {
+pub fn unnoticed(manifest: &Manifest, filter: &Filter, chain: &Chain, place: usize) -> Vec<(String, Span)> {
     if filter.is_native || filter.matcher.is_some() {
         return Vec::new();
     }

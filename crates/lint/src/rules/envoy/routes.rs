@@ -90,7 +90,7 @@ impl Check<'_> {
         if metadata(route).is_some() && !self.config.route_metadata {
             report.error(
                 "route-rule",
-                (path, route.line_at(&["metadata", "filter_metadata", "idempotency"])),
+                (path, route.span_at(&["metadata", "filter_metadata", "idempotency"])),
                 "the filter ignores this route's metadata, because route_metadata is false",
                 "remove route_metadata from the filter's configuration",
             );
@@ -100,7 +100,7 @@ impl Check<'_> {
         {
             report.error(
                 "route-rule",
-                (path, route.line_at(&["metadata", "filter_metadata", "idempotency", "rule"])),
+                (path, route.span_at(&["metadata", "filter_metadata", "idempotency", "rule"])),
                 format!(
                     "the route names the rule {name}, which does not exist: its requests are refused with 500"
                 ),
@@ -121,14 +121,14 @@ impl Check<'_> {
             overlap.report(
                 report,
                 "hedging",
-                (path, hedge.line),
+                (path, hedge.span()),
                 "hedging sends a second request while the first still runs: both execute under one claim",
                 "take hedge_policy out of covered routes",
             );
         }
         let mut mirrors = levels.iter().filter_map(|level| level.get("request_mirror_policies"));
         if let Some(mirrors) = mirrors.find(|mirrors| !mirrors.items().is_empty()) {
-            mirrored(path, mirrors.line, report);
+            mirrored(path, mirrors.span(), report);
         }
     }
 
@@ -146,7 +146,7 @@ impl Check<'_> {
                 "idle-connections",
                 (
                     &cluster.path,
-                    options.map_or(cluster.node.line, |it| it.line_at(&["common_http_protocol_options"])),
+                    options.map_or(cluster.node.span(), |it| it.span_at(&["common_http_protocol_options"])),
                 ),
                 format!(
                     "Envoy keeps idle connections to {name} for an hour: if the service closes one as a request arrives, it is \
@@ -158,7 +158,7 @@ impl Check<'_> {
     }
 
     fn retries(&self, policy: &Node, path: &str, overlap: &Overlap, report: &mut Report) {
-        let at = (path, policy.line_at(&["retry_on"]));
+        let at = (path, policy.span_at(&["retry_on"]));
         let retry_on = policy.text_of("retry_on").unwrap_or_default();
         let unsafe_ones: Vec<&str> = retry_on
             .split(',')
@@ -180,7 +180,7 @@ impl Check<'_> {
         } else if let Some(rule) = self.distrusting.filter(|_| retries && !retry_on.is_empty()) {
             report.warn(
             "trust-route-retries",
-            (&self.filter.path, self.filter.plugin.setting_line(rule, "trust_route_retries")),
+            (&self.filter.path, self.filter.plugin.setting_span(rule, "trust_route_retries")),
             "these retries are safe, but a rule does not trust them: a failure after more than one attempt is retained although nothing ran",
             "set trust_route_retries: true, and keep retry_on as it is",
         );
@@ -188,7 +188,7 @@ impl Check<'_> {
         if retries && policy.get("per_try_timeout").is_some() {
             report.warn(
             "route-retries",
-            (path, policy.line_at(&["per_try_timeout"])),
+            (path, policy.span_at(&["per_try_timeout"])),
             "per_try_timeout gives up a try that may be executing; with retries of resets or hedging it is run again",
             "take per_try_timeout out of covered routes",
         );

@@ -45,7 +45,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         if !is_set {
             report.warn(
                 "path-normalization",
-                (&chain.path, chain.manager.line_at(&[setting])),
+                (&chain.path, chain.manager.span_at(&[setting])),
                 format!("{setting} is not set: one path has several spellings, and a request can reach another route than the one meant"),
                 format!("set {setting}: {value}"),
             );
@@ -68,7 +68,7 @@ fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
         if !filters.is_empty() && filters.iter().all(|other| other.text_of("name") != name) {
             report.warn(
                 "upgrade-filters",
-                (&chain.path, upgrade.line_at(&["filters"])),
+                (&chain.path, upgrade.span_at(&["filters"])),
                 "the filters of this upgrade lack this filter: a POST with an Upgrade header reaches the service without a claim",
                 "remove filters, or add this filter to them",
             );
@@ -92,13 +92,13 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
     }
     let misspelt =
         filter.settings.members().iter().find(|(name, _)| !did_you_mean(name, [SETTING]).is_empty());
-    let line = match misspelt {
-        Some((_, setting)) => setting.line,
+    let span = match misspelt {
+        Some((_, setting)) => setting.span(),
         // Istio does not expose this setting, so the configuration must change.
-        None if filter.host == Host::Istio => filter.plugin.line_at("body_from"),
-        None => filter.settings.line_at(&[SETTING]),
+        None if filter.host == Host::Istio => filter.plugin.span_at("body_from"),
+        None => filter.settings.span_at(&[SETTING]),
     };
-    let at = (filter.path.as_str(), line);
+    let at = (filter.path.as_str(), span);
     match filter.host {
         Host::None => {}
         Host::Envoy => report.error(
@@ -130,7 +130,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     let policy = settings.text_of(name);
     let is_open = policy == Some("FAIL_OPEN") || settings.flag("fail_open");
     let name = if settings.flag("fail_open") { "fail_open" } else { name };
-    let at = (filter.path.as_str(), settings.line_at(&[name]));
+    let at = (filter.path.as_str(), settings.span_at(&[name]));
     let is_policy = filter.host == Host::EnvoyGateway;
     // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
     let can_reload = !(is_policy && is_pair) || manifest.of_kind("EnvoyPatchPolicy").next().is_some();
@@ -179,7 +179,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
         if !known.contains(&name) {
             report.error(
                 "environment",
-                (&filter.path, filter.settings.line_at(path)),
+                (&filter.path, filter.settings.span_at(path)),
                 format!(
                     "the VM has no environment variable {name}, so the filter does not load{}",
                     did_you_mean(name, known.iter().copied())
@@ -210,7 +210,7 @@ fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     if !optional.is_empty() && is_detached {
         report.warn(
             "capabilities",
-            (&filter.path, allowed.line),
+            (&filter.path, allowed.span()),
             format!(
                 "without {}, a configuration update ends the detached executions whose clients have left",
                 optional.join(", ")
@@ -221,7 +221,7 @@ fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     if !missing.is_empty() {
         report.error(
             "capabilities",
-            (&filter.path, allowed.line),
+            (&filter.path, allowed.span()),
             format!("Envoy keeps the module from calling {}", missing.join(", ")),
             "add them to allowed_capabilities: envoy/least-privilege.yaml has the whole list",
         );

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Node, Placed};
+use idempotency_manifest::{Filter, Node, Placed, Span};
 
 use super::attachment::Attachment;
 use crate::report::Report;
@@ -163,7 +163,7 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
         && let Some(merging) = Merging::guess(index)
         && let Some(other) = index.of_kind("EnvoyProxy").find(|it| !merges(it))
     {
-        report_ignored(merging, (&other.path, other.node.line), report);
+        report_ignored(merging, (&other.path, other.node.span()), report);
     }
     for gateway in gateways {
         let Some(reference) = own_reference(gateway) else { continue };
@@ -173,12 +173,12 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
         let own = named(index, reference, gateway.identity().1);
         let is_other = |it: &Merging<'m>| own.is_none_or(|own| !std::ptr::eq(own, it.proxy));
         if let Some(merging) = Merging::of(index, gateway).filter(is_other) {
-            report_ignored(merging, (&gateway.path, reference.line), report);
+            report_ignored(merging, (&gateway.path, reference.span()), report);
         }
     }
 }
 
-fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: (&str, usize), report: &mut Report) {
+fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: (&str, Span), report: &mut Report) {
     judge(
         report,
         doubt,
@@ -200,7 +200,7 @@ fn check_order(
     let order = settings.get(&["filterOrder"]);
     let entries = order.map_or(&[][..], |(_, order)| order.items());
     let here =
-        order.map_or((filter.path.as_str(), filter.settings.line), |(proxy, it)| (&proxy.path, it.line));
+        order.map_or((filter.path.as_str(), filter.settings.span()), |(proxy, it)| (&proxy.path, it.span()));
     let used = gates.iter().filter(|(_, usage)| usage.is_some()).map(|(kind, _)| *kind);
     for &(gate, usage) in gates {
         let fewest: BTreeSet<&str> = used.clone().chain([own, gate, "router"]).collect();
@@ -282,7 +282,7 @@ fn check_cluster(
     {
         report.error(
             "redis-cluster",
-            (&filter.path, filter.plugin.line_at("store.redis.cluster")),
+            (&filter.path, filter.plugin.span_at("store.redis.cluster")),
             format!("the cluster {} is in {}, which the filter's Gateway doesn't use: the store is never available", redis.cluster, title(proxy)),
             if settings.proxies.iter().any(merges) {
                 "move the cluster into the EnvoyProxy that has mergeGateways"

@@ -65,7 +65,7 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
                 report,
                 doubt,
                 CODE,
-                (&listener.gateway.path, listener.node.line),
+                (&listener.gateway.path, listener.node.span()),
                 format!(
                     "the listener {} of {} has the filter, and no patch sets its {}: covered requests may be refused there",
                     listener.name(),

@@ -103,7 +103,7 @@ fn check_status(policy: &Placed, report: &mut Report) {
                 format!("Envoy Gateway has not accepted the policy ({reason}), so the filter doesn't run");
             report.error(
                 "not-inserted",
-                (&policy.path, condition.line),
+                (&policy.path, condition.span()),
                 message,
                 "read the message of this condition",
             );

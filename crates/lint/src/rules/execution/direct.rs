@@ -1,7 +1,7 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Span};
 
 use crate::model::lookup::http_options;
 use crate::paths::overlap::{Overlap, RuleSet};
@@ -48,7 +48,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(index) = config.rules.iter().position(|rule| rule.is_direct && rule.mode != Mode::Off) else {
         return;
     };
-    let at = (filter.path.as_str(), filter.plugin.setting_line(index, "execution"));
+    let at = (filter.path.as_str(), filter.plugin.setting_span(index, "execution"));
     if filter.is_native {
         report.warn(
             "direct-caller",
@@ -60,7 +60,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some(prefix) = &manifest.header_prefix {
         report.error(
             "direct-prefix",
-            (&prefix.path, prefix.node.line),
+            (&prefix.path, prefix.node.span()),
             "with a header_prefix, the filter recognises neither the service's responses nor the headers that ask for retries",
             "remove it, or use another execution",
         );
@@ -107,10 +107,10 @@ struct Check<'a> {
 
 impl Check<'_> {
     fn later_filters(&mut self, chain: &Chain, place: usize) {
-        for (kind, line) in chain.kinds().iter().skip(place + 1).filter(|(kind, _)| !is_router(kind)) {
+        for (kind, span) in chain.kinds().iter().skip(place + 1).filter(|(kind, _)| !is_router(kind)) {
             self.report.error(
                 "direct-filters",
-                (&chain.path, *line),
+                (&chain.path, *span),
                 format!("{kind} is behind the filter: a direct execution reaches the service without passing it"),
                 "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener",
             );
@@ -122,10 +122,10 @@ impl Check<'_> {
     }
 
     fn earlier_filters(&mut self, filter: &Filter, chain: &Chain, place: usize) {
-        for (kind, line) in reroute::unnoticed(self.manifest, filter, chain, place) {
+        for (kind, span) in reroute::unnoticed(self.manifest, filter, chain, place) {
             self.report.error(
                 "direct-route",
-                (&chain.path, line),
+                (&chain.path, span),
                 format!("{kind} can change the route, and the Wasm module would still see the cluster of the first one"),
                 reroute::REMEDY,
             );
@@ -134,7 +134,7 @@ impl Check<'_> {
             if earlier.any(&|node| node.has_type(".StatefulSession")) {
                 self.report.error(
                     "direct-skips",
-                    (&chain.path, earlier.line),
+                    (&chain.path, earlier.span()),
                     "a direct execution skips the host that stateful_session chooses",
                     "remove it, or use \"execution\": \"detached\" with it in the execution listener",
                 );
@@ -163,7 +163,7 @@ impl Check<'_> {
             if let Some(matcher) = host.get("matcher") {
                 self.report.warn(
                     "direct-unchecked",
-                    (&path, matcher.line),
+                    (&path, matcher.span()),
                     "the routes of a matcher are not fully checked for what detached_direct skips",
                     "check them against docs/detached.md#direct-execution",
                 );
@@ -192,27 +192,27 @@ impl Check<'_> {
         let Some(cluster) = self.manifest.cluster(name) else {
             self.report.warn(
                 "direct-unchecked",
-                (path, node.line_at(&[setting])),
+                (path, node.span_at(&[setting])),
                 format!("the cluster {name} is not in this file: a retry_policy there would run a request again, and its service gets x-envoy-internal: true unless it removes that"),
                 REMOVE_INTERNAL,
             );
             return;
         };
-        if let Some((choice, line)) = host_choice(&cluster.node) {
+        if let Some((choice, span)) = host_choice(&cluster.node) {
             self.overlap.report(
                 self.report,
                 "direct-target",
-                (&cluster.path, line),
+                (&cluster.path, span),
                 format!("{name} takes its host from the request ({choice}): a direct execution fails, or goes where the client says"),
                 "use another kind of cluster, or another execution",
             );
         }
         self.skipped(&cluster.node, &["lb_subset_config"], &cluster.path);
-        if let Some(line) = proxy_protocol(&cluster.node) {
+        if let Some(span) = proxy_protocol(&cluster.node) {
             self.overlap.report(
                 self.report,
                 "direct-caller",
-                (&cluster.path, line),
+                (&cluster.path, span),
                 format!("{name} sends the PROXY protocol, and a direct execution has no client's connection: the service is not told the caller's address"),
                 "use the execution \"inline\", or let the service read the caller from a header",
             );
@@ -221,7 +221,7 @@ impl Check<'_> {
             self.overlap.report(
                 self.report,
                 "direct-caller",
-                (&cluster.path, cluster.node.line),
+                (&cluster.path, cluster.node.span()),
                 format!("Envoy adds x-envoy-internal: true to a direct execution, so the service of {name} takes every client for an internal one"),
                 REMOVE_INTERNAL,
             );
@@ -229,11 +229,11 @@ impl Check<'_> {
     }
 
     fn chosen_cluster(&mut self, node: &Node, path: &str) {
-        for (name, line) in given(node, &CLUSTER_CHOICES) {
+        for (name, span) in given(node, &CLUSTER_CHOICES) {
             self.overlap.report(
                 self.report,
                 "direct-target",
-                (path, line),
+                (path, span),
                 format!("with {name}, a client can choose the cluster of a direct execution"),
                 "name the cluster in the route",
             );
@@ -241,10 +241,10 @@ impl Check<'_> {
     }
 
     fn skipped(&mut self, node: &Node, settings: &[&str], path: &str) {
-        given(node, settings).for_each(|(name, line)| self.skip(name, (path, line)));
+        given(node, settings).for_each(|(name, span)| self.skip(name, (path, span)));
     }
 
-    fn skip(&mut self, what: &str, at: (&str, usize)) {
+    fn skip(&mut self, what: &str, at: (&str, Span)) {
         self.overlap.report(
             self.report,
             "direct-skips",
@@ -301,7 +301,7 @@ impl Check<'_> {
                 if ["URLRewrite", "RequestHeaderModifier", "ResponseHeaderModifier", "ExtensionRef"]
                     .contains(&kind)
                 {
-                    self.skip(kind, (&path, filter.line));
+                    self.skip(kind, (&path, filter.span()));
                 }
             }
         }
@@ -309,12 +309,12 @@ impl Check<'_> {
 }
 
 /// Returns those of the settings that are switched on, with their lines.
-fn given<'a>(node: &'a Node, settings: &'a [&str]) -> impl Iterator<Item = (&'a str, usize)> {
+fn given<'a>(node: &'a Node, settings: &'a [&str]) -> impl Iterator<Item = (&'a str, Span)> {
     let is_on = |value: &&Node| {
         let value = value.to_json();
         !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
     };
-    settings.iter().filter_map(move |name| Some((*name, node.get(name).filter(is_on)?.line)))
+    settings.iter().filter_map(move |name| Some((*name, node.get(name).filter(is_on)?.span())))
 }
 
 fn is_router(kind: &str) -> bool {
@@ -326,20 +326,20 @@ fn settings_of(filter: &Node) -> Option<&Node> {
 }
 
 /// The line of a cluster's transport socket that sends the PROXY protocol.
-fn proxy_protocol(cluster: &Node) -> Option<usize> {
+fn proxy_protocol(cluster: &Node) -> Option<Span> {
     let mut sockets =
         ["transport_socket", "transport_socket_matches"].iter().filter_map(|name| cluster.get(name));
     sockets
         .find(|socket| socket.any(&|node| node.has_type(".ProxyProtocolUpstreamTransport")))
-        .map(|socket| socket.line)
+        .map(|socket| socket.span())
 }
 
 /// Finds the setting by which a cluster takes its host from the request, and its line.
-fn host_choice(cluster: &Node) -> Option<(&'static str, usize)> {
+fn host_choice(cluster: &Node) -> Option<(&'static str, Span)> {
     ["type", "lb_policy", "cluster_type", "load_balancing_policy"].into_iter().find_map(|setting| {
         let value = cluster.get(setting)?;
         let text = value.to_json().to_string().to_ascii_lowercase();
-        HOST_CHOICES.into_iter().find(|choice| text.contains(choice)).map(|choice| (choice, value.line))
+        HOST_CHOICES.into_iter().find(|choice| text.contains(choice)).map(|choice| (choice, value.span()))
     })
 }
 

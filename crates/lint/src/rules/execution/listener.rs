@@ -6,7 +6,7 @@ use envoy_configuration::ROUTE_SECONDS;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
-use crate::model::lookup::{did_you_mean, endpoint_addresses, http_options, internal_target, protocol_line};
+use crate::model::lookup::{did_you_mean, endpoint_addresses, http_options, internal_target, protocol_span};
 use crate::paths::overlap::RuleSet;
 use crate::paths::route_table;
 use crate::report::Report;
@@ -42,7 +42,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let longest = config.rules_through_listener().filter_map(Rule::execute_timeout).max();
     let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else { return };
     let longest = ("execute_timeout", longest);
-    let here = (filter.path.as_str(), filter.plugin.line_at("execute_cluster"));
+    let here = (filter.path.as_str(), filter.plugin.span_at("execute_cluster"));
     let Some(cluster) = manifest.cluster(name) else {
         let meant = did_you_mean(name, manifest.clusters.iter().map(Placed::name));
         let message = format!("execute_cluster names {name}, and there is no cluster of that name{meant}");
@@ -51,7 +51,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     check_cluster(name, cluster, report);
     let Some(listener) = listener_behind(manifest, name, cluster, report) else { return };
-    let at = (listener.path.as_str(), listener.node.line);
+    let at = (listener.path.as_str(), listener.node.span());
     let Some(chain) = manifest.chain_of(listener) else {
         let message = format!("{} has no HTTP connection manager", listener.name());
         report.error("execute-listener", at, message, SEE);
@@ -84,8 +84,8 @@ fn listener_behind<'a>(
     cluster: &Placed,
     report: &mut Report,
 ) -> Option<&'a Placed> {
-    let (at, found, what) = if let Some((target, line)) = internal_target(&cluster.node) {
-        let at = (cluster.path.as_str(), line);
+    let (at, found, what) = if let Some((target, span)) = internal_target(&cluster.node) {
+        let at = (cluster.path.as_str(), span);
         link::check_extension(manifest, at, report);
         let meant = did_you_mean(target, manifest.listeners.iter().map(Placed::name));
         (
@@ -97,7 +97,7 @@ fn listener_behind<'a>(
         let address = endpoint_addresses(&cluster.node).find_map(address_of);
         let is_it = |listener: &&Placed| listener.node.get("address").and_then(address_of) == address;
         let found = manifest.listeners.iter().find(is_it).filter(|_| address.is_some());
-        ((cluster.path.as_str(), cluster.node.line), found, "no listener of this file".to_owned())
+        ((cluster.path.as_str(), cluster.node.span()), found, "no listener of this file".to_owned())
     };
     if found.is_none() {
         report.missing(manifest, "execute-listener", at, format!("{name} leads to {what}"), SEE);
@@ -125,7 +125,7 @@ fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
         overlap.report(
             report,
             "execute-timeout",
-            (&table.path, action.line_at(&["timeout"])),
+            (&table.path, action.span_at(&["timeout"])),
             format!(
                 "the route's timeout of {timeout} s is not below the execute_timeout of {limit}: the filter gives \
                  up while the service may still work, and can't tell how it ended"
@@ -138,11 +138,11 @@ fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
 fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {
     let cluster = &placed.node;
     let options = http_options(cluster);
-    let retries = options.and_then(|options| options.get("retry_policy")).map(|policy| policy.line);
+    let retries = options.and_then(|options| options.get("retry_policy")).map(|policy| policy.span());
     if retries.is_some() || cluster.get("retry_policy").is_some() {
         report.error(
             "execute-retries",
-            (&placed.path, retries.unwrap_or(cluster.line)),
+            (&placed.path, retries.unwrap_or(cluster.span())),
             format!("{name} has a retry_policy: the callout itself would run a request again"),
             "remove it: retries belong in the routes of the execution listener",
         );
@@ -151,7 +151,7 @@ fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {
     if !options.is_some_and(http2) && cluster.get("http2_protocol_options").is_none() {
         report.warn(
             "execute-http2",
-            (&placed.path, protocol_line(cluster)),
+            (&placed.path, protocol_span(cluster)),
             format!(
                 "{name} speaks HTTP/1.1: a truncated response is detected only when its connection has closed"
             ),
@@ -161,7 +161,7 @@ fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {
     if cluster.at(&["circuit_breakers", "thresholds"]).is_none() {
         report.warn(
             "execute-circuit-breakers",
-            (&placed.path, cluster.line_at(&["circuit_breakers"])),
+            (&placed.path, cluster.span_at(&["circuit_breakers"])),
             format!("{name} has Envoy's default circuit breakers, which are too low for requests that wait as long as the service works"),
             "raise max_connections, max_pending_requests and max_requests; limits.detached_bytes bounds what runs",
         );
@@ -176,7 +176,7 @@ fn check_chain(manifest: &Manifest, chain: &Chain, report: &mut Report) {
     if let Some(looping) = looping {
         report.error(
             "execute-loop",
-            (&chain.path, looping.line),
+            (&chain.path, looping.span()),
             "the execution listener has the idempotency filter in its chain: detached requests are refused before they run",
             "remove it there",
         );
@@ -197,10 +197,10 @@ fn check_chain(manifest: &Manifest, chain: &Chain, report: &mut Report) {
             let headers = mutations.iter().filter_map(|mutation| mutation.at(&["append", "header", "key"]));
             let named =
                 |header: &&Node| header.text().is_some_and(|text| !did_you_mean(text, [name]).is_empty());
-            let line = headers.clone().find(named).or(first).map_or(chain.manager.line, |node| node.line);
+            let span = headers.clone().find(named).or(first).map_or(chain.manager.span(), |node| node.span());
             report.error(
                 "execute-report",
-                (&chain.path, line),
+                (&chain.path, span),
                 format!(
                     "the first filter of the execution listener does not set {name}: the filter can't tell how an execution ended, and every \
                      answer counts as unknown"
@@ -217,7 +217,7 @@ fn check_idle(chain: &Chain, (name, longest): (&str, Duration), what: &str, repo
     if idle > 0.0 && idle <= longest.as_secs_f64() {
         report.error(
             "stream-idle-timeout",
-            (&chain.path, chain.manager.line_at(&["stream_idle_timeout"])),
+            (&chain.path, chain.manager.span_at(&["stream_idle_timeout"])),
             format!(
                 "stream_idle_timeout of {idle} s is not above the {name} of {} s: {what}",
                 longest.as_secs_f64()
@@ -234,7 +234,7 @@ fn check_same_routes(main: &Chain, execution: &Chain, report: &mut Report) {
     {
         report.warn(
             "execute-routes",
-            (&execution.path, execution.manager.line_at(&["route_config", "virtual_hosts"])),
+            (&execution.path, execution.manager.span_at(&["route_config", "virtual_hosts"])),
             "the execution listener's routes are not those of the main listener: a detached request may go elsewhere than an inline one",
             "use one table for both (a YAML alias, or RDS)",
         );

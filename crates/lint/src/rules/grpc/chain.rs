@@ -23,13 +23,13 @@ pub fn fault(
     let (filter, behind) = rest.split_first()?;
     let Some((distance, entry)) = behind.iter().enumerate().find(|(_, entry)| lua::is_in(entry)) else {
         let fault = match before.iter().find(|entry| lua::is_in(entry)) {
-            Some(entry) => Fault::in_front((&chain.path, entry.line)),
-            None => Fault::missing((&chain.path, filter.line)),
+            Some(entry) => Fault::in_front((&chain.path, entry.span())),
+            None => Fault::missing((&chain.path, filter.span())),
         };
         return Some(fault.unless(hiding_place(manifest, chain, behind)));
     };
     if distance > 0 {
-        return Some(Fault::apart((&chain.path, entry.line)));
+        return Some(Fault::apart((&chain.path, entry.span())));
     }
     disabled(manifest, chain, (filter, entry), config, rules).or_else(|| skipped(chain, entry, config, rules))
 }
@@ -75,7 +75,7 @@ fn disabled(
 ) -> Option<Fault> {
     const CAUSE: &str = "the Lua filter for gRPC replays is disabled for covered calls";
     let Some(table) = manifest.routes_of(chain) else {
-        let fault = Fault::new((&chain.path, entry.line_at(&["disabled"])), CAUSE);
+        let fault = Fault::new((&chain.path, entry.span_at(&["disabled"])), CAUSE);
         return entry
             .flag("disabled")
             .then(|| fault.unless(Some("routes that are not in the file may enable it")));
@@ -85,8 +85,8 @@ fn disabled(
         if !route.runs(Some(filter)) || is_enabled(entry, &route.levels) {
             return;
         }
-        let line = setting_for(entry, &route.levels).map_or(route.node().line, |setting| setting.line);
-        let fault = Fault::new((&format!("{}{}", table.path, route.path), line), CAUSE);
+        let span = setting_for(entry, &route.levels).map_or(route.node().span(), |setting| setting.span());
+        let fault = Fault::new((&format!("{}{}", table.path, route.path), span), CAUSE);
         match route.overlap(&rules) {
             Overlap::No => {}
             Overlap::Maybe(why) => faults.push(fault.unless(Some(&why))),
@@ -111,5 +111,5 @@ fn skipped(chain: &Chain, entry: &Node, config: &Config, rules: Rules<'_>) -> Op
     let doubt = (!is_read || conditions.any(&asks_more))
         .then_some("the matcher is too complex, or asks for more than method and path");
     let cause = "a matcher skips the Lua filter for gRPC replays for covered calls";
-    Some(Fault::new((&chain.path, conditions.line), cause).unless(doubt))
+    Some(Fault::new((&chain.path, conditions.span()), cause).unless(doubt))
 }

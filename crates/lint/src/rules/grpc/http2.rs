@@ -3,7 +3,7 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Manifest, Node, Placed};
 
-use crate::model::lookup::{http_options, protocol_line};
+use crate::model::lookup::{http_options, protocol_span};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::report::Report;
@@ -65,7 +65,7 @@ pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report
 
 fn warn_or_fail(cluster: &Placed, overlap: &Overlap, report: &mut Report) {
     let message = format!("{} speaks HTTP/1.1, so the gRPC calls that go there fail", cluster.name());
-    overlap.report(report, CODE, (&cluster.path, protocol_line(&cluster.node)), message, ADVICE);
+    overlap.report(report, CODE, (&cluster.path, protocol_span(&cluster.node)), message, ADVICE);
 }
 
 fn follows_client(cluster: &Node) -> bool {

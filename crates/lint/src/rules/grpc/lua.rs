@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
-use idempotency_manifest::{Filter, Node};
+use idempotency_manifest::{Filter, Node, Span};
 
 use crate::report::Report;
 
@@ -15,7 +15,7 @@ pub type Rules<'a> = &'a dyn Fn(&Rule) -> bool;
 /// Why calls don't pass the Lua filter.
 pub struct Fault {
     pub path: String,
-    pub line: usize,
+    pub span: Span,
     pub cause: String,
     /// Why the files don't prove it.
     pub doubt: Option<String>,
@@ -24,19 +24,19 @@ pub struct Fault {
 }
 
 impl Fault {
-    pub fn new((path, line): (&str, usize), cause: &str) -> Self {
-        Self { path: path.to_owned(), line, cause: cause.to_owned(), doubt: None, danger: None }
+    pub fn new((path, span): (&str, Span), cause: &str) -> Self {
+        Self { path: path.to_owned(), span, cause: cause.to_owned(), doubt: None, danger: None }
     }
 
-    pub fn missing(at: (&str, usize)) -> Self {
+    pub fn missing(at: (&str, Span)) -> Self {
         Self::new(at, "no Lua filter for gRPC replays is behind the filter")
     }
 
-    pub fn in_front(at: (&str, usize)) -> Self {
+    pub fn in_front(at: (&str, Span)) -> Self {
         Self::new(at, "the Lua filter for gRPC replays is in front of the filter")
     }
 
-    pub fn apart(at: (&str, usize)) -> Self {
+    pub fn apart(at: (&str, Span)) -> Self {
         let danger =
             Some("if a filter between the two holds a response's body, a large replay can crash Envoy");
         Self { danger, ..Self::new(at, "the Lua filter for gRPC replays is not right behind the filter") }
@@ -99,8 +99,8 @@ pub fn check(
         if filter.is_native || !config.active_rules().any(needs_it) {
             continue;
         }
-        let Some(Fault { path, line, cause, doubt, danger }) = find(&needs_it) else { continue };
-        let (at, message) = ((path.as_str(), line), format!("{cause}: {}", danger.unwrap_or(effect)));
+        let Some(Fault { path, span, cause, doubt, danger }) = find(&needs_it) else { continue };
+        let (at, message) = ((path.as_str(), span), format!("{cause}: {}", danger.unwrap_or(effect)));
         return match doubt {
             Some(doubt) => report.warn(CODE, at, format!("{message}; can't tell: {doubt}"), ADVICE),
             None if is_detached || danger.is_some() => report.error(CODE, at, message, ADVICE),

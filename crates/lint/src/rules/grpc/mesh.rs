@@ -28,7 +28,7 @@ pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
             }
         }
     }
-    let missing = || Fault::missing((&filter.path, filter.settings.line)).unless(Some(ELSEWHERE));
+    let missing = || Fault::missing((&filter.path, filter.settings.span())).unless(Some(ELSEWHERE));
     Some(faults.into_iter().max_by_key(|fault| fault.doubt.is_some()).unwrap_or_else(missing))
 }
 
@@ -46,14 +46,14 @@ pub fn check_envoy_gateway(
                 true => "another resource has its code",
                 false => ELSEWHERE,
             };
-            return Some(Fault::missing((&filter.path, filter.settings.line)).unless(Some(doubt)));
+            return Some(Fault::missing((&filter.path, filter.settings.span())).unless(Some(doubt)));
         };
-        (!is_behind).then(|| Fault::in_front((&policy.path, entry.line)).unless(doubt))
+        (!is_behind).then(|| Fault::in_front((&policy.path, entry.span())).unless(doubt))
     });
 }
 
 fn of_extension(extension: &Placed, own: &Placed, filter: &Filter) -> Option<Fault> {
-    let at = (extension.path.as_str(), extension.node.line_at(&["spec", "priority"]));
+    let at = (extension.path.as_str(), extension.node.span_at(&["spec", "priority"]));
     let unknown = |doubt| Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(doubt)));
     if filter.host != Host::Istio {
         return unknown("the two are not loaded in the same way");
@@ -69,7 +69,7 @@ fn of_extension(extension: &Placed, own: &Placed, filter: &Filter) -> Option<Fau
 }
 
 fn of_patch((resource, patch): (&Placed, &Node), own: &Placed, filter: &Filter) -> Option<Fault> {
-    let at = (resource.path.as_str(), patch.line_at(&["patch", "operation"]));
+    let at = (resource.path.as_str(), patch.span_at(&["patch", "operation"]));
     let anchor =
         patch.at(&["match", "listener", "filterChain", "filter", "subFilter", "name"]).and_then(Node::text);
     let names_filter = anchor.is_some_and(|anchor| is_name_of(anchor, own, filter));

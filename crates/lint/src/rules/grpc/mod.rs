@@ -34,11 +34,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 fn check_translators(chain: &Chain, own: usize, report: &mut Report) {
-    for (place, (kind, line)) in chain.kinds().into_iter().enumerate() {
+    for (place, (kind, span)) in chain.kinds().into_iter().enumerate() {
         if kind == "GrpcJsonTranscoder" && place < own {
             report.warn(
                 "grpc-transcoder",
-                (&chain.path, line),
+                (&chain.path, span),
                 "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule for the \
                  API's own paths protects nothing",
                 "put the transcoder behind the idempotency filter",
@@ -46,7 +46,7 @@ fn check_translators(chain: &Chain, own: usize, report: &mut Report) {
         } else if kind == "GrpcWeb" && place > own {
             report.warn(
                 "grpc-web",
-                (&chain.path, line),
+                (&chain.path, span),
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
                 "put grpc_web before the idempotency filter",
             );

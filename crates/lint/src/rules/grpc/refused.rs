@@ -58,7 +58,7 @@ pub fn check(chain: &Chain, own: usize, config: &Config, report: &mut Report) {
                 "the chain has {name}, and rule {} refuses every gRPC call that it covers",
                 rule.name
             );
-            report.warn(code, (&chain.path, entry.line), message, ADVICE);
+            report.warn(code, (&chain.path, entry.span()), message, ADVICE);
         }
     }
 }

@@ -117,7 +117,7 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
         for context in contexts.filter(|context| context.text() == Some("WAYPOINT")) {
             report.error(
                 "patch-target",
-                (&resource.path, context.line),
+                (&resource.path, context.span()),
                 "the patch changes nothing: Istio accepts context: WAYPOINT, and applies no such patch",
                 "load the module with WasmPlugins or TrafficExtensions, whose targetRefs name the waypoint",
             );

@@ -1,6 +1,6 @@
 //! Finds resources of Istio that select no proxy, or none of its listeners. Istio accepts them, and says nothing.
 
-use idempotency_manifest::{Filter, Host, Node, Placed};
+use idempotency_manifest::{Filter, Host, Node, Placed, Span};
 
 use super::proxies::{Proxies, Proxy, gateway_name, of_workload, reaches};
 use super::waypoint::check_ports;
@@ -21,12 +21,13 @@ pub fn check_mode(instance: &Filter, proxies: &Proxies<'_, '_>, report: &mut Rep
         return check_context(proxies, report);
     }
     if instance.settings.text_of("type") == Some("NETWORK") {
-        let at = (instance.path.as_str(), instance.settings.line_at(&["type"]));
+        let at = (instance.path.as_str(), instance.settings.span_at(&["type"]));
         let message = "with type: NETWORK, the module is in no chain of HTTP filters";
         report.error(CODE, at, message, "set type: HTTP");
     }
     let (selection, entries) = (&proxies.selection, proxies.resource.node.list_at(&["spec", "match"]));
-    let at = |name| (instance.path.as_str(), entries.first().map_or(0, |entry| entry.line_at(&[name])));
+    let at =
+        |name| (instance.path.as_str(), entries.first().map_or(Span::NONE, |entry| entry.span_at(&[name])));
     let never = |proxy, counted, mode| {
         format!(
             "Istio counts a {proxy} as {counted}, so with mode: {mode} it never inserts the module, and {UNPROTECTED}"
@@ -72,7 +73,12 @@ fn check_context(proxies: &Proxies<'_, '_>, report: &mut Report) {
         let message = format!(
             "a {proxy} has no listener of this context: the filter is never inserted, and {UNPROTECTED}"
         );
-        report.error(CODE, (&proxies.resource.path, context.line), message, format!("set context: {wanted}"));
+        report.error(
+            CODE,
+            (&proxies.resource.path, context.span()),
+            message,
+            format!("set context: {wanted}"),
+        );
     }
 }
 
@@ -280,6 +286,6 @@ fn check_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut
     check_ports(&index.of_kind("Service").filter(is_its).collect::<Vec<_>>(), report);
 }
 
-fn selector_at(resource: &Placed) -> (&str, usize) {
+fn selector_at(resource: &Placed) -> (&str, Span) {
     at(resource, &["spec", if resource.kind() == "EnvoyFilter" { "workloadSelector" } else { "selector" }])
 }

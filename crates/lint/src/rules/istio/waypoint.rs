@@ -173,7 +173,7 @@ fn check_cluster(
     if !index.of_kind("EnvoyFilter").any(annotates) && !others.any(|it| it.node.any(&names_store)) {
         report.warn(
             "redis-cluster",
-            (&filter.path, filter.plugin.line_at("store.redis.cluster")),
+            (&filter.path, filter.plugin.span_at("store.redis.cluster")),
             format!(
                 "nothing in these files gives the waypoint {name} a cluster for {host}: unless a route or an extension provider \
                  elsewhere names it, the store is never available"

@@ -75,7 +75,7 @@ fn check(
     };
     report.warn(
         "rollout",
-        (&filter.path, filter.plugin.setting_line(index, "on_abandoned")),
+        (&filter.path, filter.plugin.setting_span(index, "on_abandoned")),
         format!("{cause}: if a rollout cuts off a request, rule {} lets its retry run again", rule.name),
         format!("set on_abandoned: retain, or set {setting} above the longest request{embedded}"),
     );

@@ -23,7 +23,7 @@ pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, repor
         {
             continue;
         }
-        let at = (filter.path.as_str(), filter.plugin.line_at(&format!("rules[{index}].match.hosts")));
+        let at = (filter.path.as_str(), filter.plugin.span_at(&format!("rules[{index}].match.hosts")));
         let (cause, advice) = match with_port.filter(|_| !accepts_any_host) {
             Some(host) => (
                 format!("the mesh routes without regard to the port of {host}"),

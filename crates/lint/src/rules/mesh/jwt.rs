@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::Filter;
+use idempotency_manifest::{Filter, Span};
 
 use super::index::Index;
 use super::verdict::judge;
@@ -84,13 +84,13 @@ fn providers<'m>(neighbour: &Neighbour<'m>) -> impl Iterator<Item = &'m str> + u
 }
 
 /// Each `metadata_key` of the scopes, and its first place.
-fn keys<'c>((filter, config): (&'c Filter, &'c Config)) -> BTreeMap<&'c str, (&'c str, usize)> {
+fn keys<'c>((filter, config): (&'c Filter, &'c Config)) -> BTreeMap<&'c str, (&'c str, Span)> {
     let mut found = BTreeMap::new();
     for (index, rule) in config.rules.iter().enumerate().filter(|(_, rule)| rule.mode != Mode::Off) {
         for key in metadata_keys(rule) {
             found
                 .entry(key)
-                .or_insert_with(|| (filter.path.as_str(), filter.plugin.setting_line(index, "scope")));
+                .or_insert_with(|| (filter.path.as_str(), filter.plugin.setting_span(index, "scope")));
         }
     }
     found

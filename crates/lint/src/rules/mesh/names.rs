@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
 use idempotency::config::RedisConfig;
-use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, backend_prefix, filter_name, namespace};
+use idempotency_manifest::{
+    Filter, Host, Manifest, Node, Placed, Span, backend_prefix, filter_name, namespace,
+};
 
 use crate::report::Report;
 
@@ -26,7 +28,7 @@ pub fn check_cluster(
     manifest: &Manifest,
     filter: &Filter,
     redis: &RedisConfig,
-    at: (&str, usize),
+    at: (&str, Span),
     report: &mut Report,
 ) -> bool {
     let is_istio = filter.host == Host::Istio
@@ -69,7 +71,7 @@ pub fn backend_service<'m>(manifest: &'m Manifest, cluster: &str) -> Option<(&'m
 }
 
 /// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns `false` if it names no backend in this file.
-fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, usize), report: &mut Report) -> bool {
+fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, Span), report: &mut Report) -> bool {
     let (backends, named) = (backends(manifest), redis.cluster.as_str());
     let is_alias = backends.iter().any(|backend| backend.node.text_of("name") == Some(named));
     if backends.is_empty() || !(is_alias || named.starts_with("envoyextensionpolicy/")) {
@@ -154,7 +156,7 @@ fn check_patches(names: &BTreeSet<String>, patch: &Placed, report: &mut Report) 
             let more = if names.len() > MOST_NAMED { " and others" } else { "" };
             report.error(
                 "patch-target",
-                (&patch.path, node.line),
+                (&patch.path, node.span()),
                 format!(
                     "the patch changes nothing: there is no filter {named}, only {}{more}",
                     some.join(", ")
@@ -170,7 +172,7 @@ fn check_patches(names: &BTreeSet<String>, patch: &Placed, report: &mut Report) 
         {
             report.error(
                 "patch-target",
-                (&patch.path, node.line),
+                (&patch.path, node.span()),
                 format!(
                     "the patch changes nothing: {name} is not a listener of the Gateway {gateway} in {namespace}"
                 ),

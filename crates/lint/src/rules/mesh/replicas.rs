@@ -107,7 +107,7 @@ fn report_several(several: Option<Several>, (filter, config): (&Filter, &Config)
             report,
             doubt,
             "store-per-pod",
-            (&filter.path, filter.plugin.line_at("store")),
+            (&filter.path, filter.plugin.span_at("store")),
             format!(
                 "{cause}, and each pod has its own embedded store: a retry that reaches another pod runs again"
             ),

@@ -1,6 +1,6 @@
 //! Judges the retries and mirrors in the route resources of Istio and Envoy Gateway.
 
-use idempotency_manifest::{Node, Placed};
+use idempotency_manifest::{Node, Placed, Span};
 
 use crate::report::Report;
 
@@ -18,22 +18,22 @@ pub struct Fault {
     pub is_error: bool,
     pub code: &'static str,
     pub path: String,
-    pub line: usize,
+    pub span: Span,
     pub message: String,
     pub advice: &'static str,
 }
 
 impl Fault {
-    fn error((path, line): (&str, usize), message: impl Into<String>, advice: &'static str) -> Self {
-        Self { is_error: true, code: CODE, path: path.to_owned(), line, message: message.into(), advice }
+    fn error((path, span): (&str, Span), message: impl Into<String>, advice: &'static str) -> Self {
+        Self { is_error: true, code: CODE, path: path.to_owned(), span, message: message.into(), advice }
     }
 
-    fn warning(at: (&str, usize), message: impl Into<String>, advice: &'static str) -> Self {
+    fn warning(at: (&str, Span), message: impl Into<String>, advice: &'static str) -> Self {
         Self { is_error: false, ..Self::error(at, message, advice) }
     }
 
     fn mirror(path: &str, mirror: &Node) -> Self {
-        Self { code: "mirroring", ..Self::warning((path, mirror.line), MIRRORED, MIRROR_ADVICE) }
+        Self { code: "mirroring", ..Self::warning((path, mirror.span()), MIRRORED, MIRROR_ADVICE) }
     }
 }
 
@@ -43,7 +43,7 @@ pub fn of_virtual_service(route: &Node, path: &str) -> Vec<Fault> {
     let retries = route.get("retries").filter(|retries| !retries.is_null());
     let attempts = |retries: &Node| retries.get("attempts").and_then(Node::integer).unwrap_or(0);
     let is_on = route.get("route").is_some() && retries.is_none_or(|retries| attempts(retries) > 0);
-    let at = (path, route.line_at(&["retries", "retryOn"]));
+    let at = (path, route.span_at(&["retries", "retryOn"]));
     // A single status code is a number in YAML.
     let list = retries.and_then(|retries| retries.get("retryOn"));
     let list =
@@ -66,7 +66,8 @@ pub fn of_http_rule(rule: &Node, path: &str) -> Vec<Fault> {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
     let mirror = rule.list("filters").iter().find(|filter| filter.text_of("type") == Some("RequestMirror"));
     let retry = rule.get("retry").filter(|retry| !is_zero(retry, "attempts"));
-    let retry = retry.map(|retry| Fault::error((&format!("{path}.retry"), retry.line), MAY_HAVE_RUN, ADVICE));
+    let retry =
+        retry.map(|retry| Fault::error((&format!("{path}.retry"), retry.span()), MAY_HAVE_RUN, ADVICE));
     mirror.map(|mirror| Fault::mirror(path, mirror)).into_iter().chain(retry).collect()
 }
 
@@ -75,7 +76,7 @@ pub fn of_traffic_policy(policy: &Placed) -> Vec<Fault> {
         return Vec::new();
     };
     let path = format!("{}spec.retry", policy.path);
-    let at = (path.as_str(), retry.line);
+    let at = (path.as_str(), retry.span());
     // Envoy Gateway drops a `retryOn` that has neither list.
     let has_list = |retry_on: &&Node| {
         ["triggers", "httpStatusCodes"]
@@ -100,8 +101,8 @@ pub fn of_traffic_policy(policy: &Placed) -> Vec<Fault> {
     }
 }
 
-pub fn mirrored(path: &str, line: usize, report: &mut Report) {
-    report.warn("mirroring", (path, line), MIRRORED, MIRROR_ADVICE);
+pub fn mirrored(path: &str, span: Span, report: &mut Report) {
+    report.warn("mirroring", (path, span), MIRRORED, MIRROR_ADVICE);
 }
 
 fn is_zero(retry: &Node, count: &str) -> bool {

@@ -149,7 +149,7 @@ impl<'m> Walk<'_, 'm> {
             self.check_hosts((route, "hostnames"), &matches, report);
             if let Some(refusing) = matches.iter().find_map(|it| refused::rule_of(refusing, it)) {
                 let message = format!("rule {} refuses the gRPC calls of {}", refusing.name, title(route));
-                report.warn("grpc-refused", (&route.path, rule.line), message, refused::ADVICE);
+                report.warn("grpc-refused", (&route.path, rule.span()), message, refused::ADVICE);
             }
         }
     }
@@ -278,11 +278,11 @@ fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, repor
         Overlap::Maybe(why) => Some(why.as_str()),
         Overlap::Yes => None,
     };
-    for Fault { is_error, code, path, line, message, advice } in faults {
+    for Fault { is_error, code, path, span, message, advice } in faults {
         if is_error {
-            judge(report, doubt, code, (&path, line), message, advice);
+            judge(report, doubt, code, (&path, span), message, advice);
         } else if !is_shadowed {
-            report.warn(code, (&path, line), message, advice);
+            report.warn(code, (&path, span), message, advice);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reports a fault as an error if the files prove it, and otherwise as a warning that says why they don't.
 
-use idempotency_manifest::Placed;
+use idempotency_manifest::{Placed, Span};
 
 use crate::report::Report;
 
@@ -8,7 +8,7 @@ pub fn judge(
     report: &mut Report,
     doubt: Option<&str>,
     code: &'static str,
-    at: (&str, usize),
+    at: (&str, Span),
     message: impl Into<String>,
     advice: impl Into<String>,
 ) {
@@ -19,8 +19,8 @@ pub fn judge(
 }
 
 /// The place of a setting, or of its closest ancestor.
-pub fn at<'m>(resource: &'m Placed, names: &[&str]) -> (&'m str, usize) {
-    (&resource.path, resource.node.line_at(names))
+pub fn at<'m>(resource: &'m Placed, names: &[&str]) -> (&'m str, Span) {
+    (&resource.path, resource.node.span_at(names))
 }
 
 /// Such as `the Service pay`.

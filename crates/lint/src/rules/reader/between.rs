@@ -1,6 +1,6 @@
 //! Knows what each kind of filter does to a request on its way from the reader to the idempotency filter.
 
-use idempotency_manifest::Node;
+use idempotency_manifest::{Node, Span};
 
 use crate::report::Report;
 
@@ -9,7 +9,7 @@ pub struct Between {
     pub kind: String,
     pub effect: Effect,
     pub path: String,
-    pub line: usize,
+    pub span: Span,
 }
 
 /// From the worst to the best.
@@ -122,12 +122,12 @@ impl Between {
                 .map_or(Effect::Unknown, |(effect, _)| *effect),
             None => Effect::Unknown,
         };
-        Self { kind: package.unwrap_or(name).to_owned(), effect, path: path.to_owned(), line: entry.line }
+        Self { kind: package.unwrap_or(name).to_owned(), effect, path: path.to_owned(), span: entry.span() }
     }
 
     /// Another plugin of a mesh.
-    pub fn plugin(name: &str, path: &str, line: usize) -> Self {
-        Self { kind: format!("the plugin {name}"), effect: Effect::Unknown, path: path.to_owned(), line }
+    pub fn plugin(name: &str, path: &str, span: Span) -> Self {
+        Self { kind: format!("the plugin {name}"), effect: Effect::Unknown, path: path.to_owned(), span }
     }
 
     pub fn report(&self, report: &mut Report) {
@@ -136,7 +136,7 @@ impl Between {
         const OTHER_BODY: &str = "the filter would judge another body than the service gets";
         const TOO_LATE: &str =
             "the body passes the reader before the filter can ask for it, and the request is refused";
-        let at = (self.path.as_str(), self.line);
+        let at = (self.path.as_str(), self.span);
         let says = |what: &str| format!("{} is between the reader and the filter, and {what}", self.kind);
         match self.effect {
             Effect::ChangesBody => {

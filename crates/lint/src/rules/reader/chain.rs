@@ -21,22 +21,22 @@ pub fn standing(
     let entries = chain.manager.list("http_filters");
     let (readers, own) = (entries.get(readers_place)?, entries.get(place)?);
     if readers_place > place {
-        return Some(Standing::Behind(readers.line, "put the reader right before the filter"));
+        return Some(Standing::Behind(readers.span(), "put the reader right before the filter"));
     }
     let conditions = |it: &Filter| it.matcher.as_ref().and_then(matcher::conditions).map(Node::to_json);
     let skipped =
         if conditions(reader) == conditions(filter) { None } else { matcher::skips_rule(reader, config) };
-    if let Some((line, Ok(rule))) = skipped {
-        return Some(Standing::OtherTraffic(line, format!("its matcher may skip requests of rule {rule}")));
+    if let Some((span, Ok(rule))) = skipped {
+        return Some(Standing::OtherTraffic(span, format!("its matcher may skip requests of rule {rule}")));
     }
     let table = manifest.routes_of(chain);
     let routes = table.as_ref().map_or(vec![[&Node::NULL; 3]], |table| covered_routes(&table.node, config));
     let routes: Vec<_> = routes.into_iter().filter(|levels| is_enabled(own, levels)).collect();
     if let Some(levels) = routes.iter().find(|levels| !is_enabled(readers, levels)) {
-        let line =
-            setting_for(readers, levels).map_or(readers.line_at(&["disabled"]), |setting| setting.line);
+        let span =
+            setting_for(readers, levels).map_or(readers.span_at(&["disabled"]), |setting| setting.span());
         return Some(Standing::OtherTraffic(
-            line,
+            span,
             "it is disabled on a route that has the filter".to_owned(),
         ));
     }
@@ -50,7 +50,7 @@ pub fn standing(
         }
     });
     Some(match skipped {
-        Some((line, _)) => Standing::ComplexMatcher(line, between.collect()),
+        Some((span, _)) => Standing::ComplexMatcher(span, between.collect()),
         None => Standing::InFront(between.collect()),
     })
 }

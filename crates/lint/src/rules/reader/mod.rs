@@ -98,10 +98,10 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
     let path = reader.path.as_str();
     match standing {
         Standing::InFront(between) => between.iter().for_each(|other| other.report(report)),
-        Standing::ComplexMatcher(line, between) => {
+        Standing::ComplexMatcher(span, between) => {
             report.warn(
                 "reader-selection",
-                (path, *line),
+                (path, *span),
                 format!("the reader's matcher is too complex to check: if it skips requests of the filter, {REFUSED}"),
                 "give the reader the same matcher as the filter, or none",
             );
@@ -109,22 +109,22 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
         }
         Standing::Unknown(reason) => report.warn(
             "reader-order",
-            (path, reader.plugin.line_at("role")),
+            (path, reader.plugin.span_at("role")),
             format!("can't tell whether the reader is right in front of the filter: {reason}"),
             "validate the /config_dump of a running Envoy",
         ),
-        Standing::Behind(line, advice) => {
-            report.error("reader-order", (path, *line), format!("the reader is behind the filter: {REFUSED}"), *advice);
+        Standing::Behind(span, advice) => {
+            report.error("reader-order", (path, *span), format!("the reader is behind the filter: {REFUSED}"), *advice);
         }
-        Standing::Undefined(line, advice) => report.error(
+        Standing::Undefined(span, advice) => report.error(
             "reader-order",
-            (path, *line),
+            (path, *span),
             format!("nothing sets the order of the reader and the filter: if Istio puts the filter first, {REFUSED}"),
             *advice,
         ),
-        Standing::OtherTraffic(line, cause) => report.error(
+        Standing::OtherTraffic(span, cause) => report.error(
             "reader-selection",
-            (path, *line),
+            (path, *span),
             format!("the reader does not get all requests of the filter, because {cause}: there, {REFUSED}"),
             "let the reader select the same workloads and routes as the filter",
         ),
@@ -134,7 +134,7 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
 fn report_missing(manifest: &Manifest, Need { filter, place, .. }: &Need<'_>, report: &mut Report) {
     const CODE: &str = "reader-missing";
     const ADVICE: &str = "load the module once more right in front of the filter, with the configuration {\"role\": \"body_reader\"}";
-    let at = (filter.path.as_str(), filter.plugin.line_at("body_from"));
+    let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
     let doubt = match (place, filter.host) {
         (Some(place), _) => chain::doubt(manifest, *place),
         // A route gets the `wasm` list of one policy only.
@@ -164,7 +164,7 @@ fn report_unused(reader: &Filter, report: &mut Report) {
     let elsewhere = if is_whole { "" } else { "; the filter may be in another file" };
     report.warn(
         "reader-unused",
-        (&reader.path, reader.plugin.line_at("role")),
+        (&reader.path, reader.plugin.span_at("role")),
         format!("no filter uses this reader, which protects nothing by itself{elsewhere}"),
         "set body_from: reader in the filter behind it, or remove the reader",
     );

@@ -1,6 +1,6 @@
 //! Compares a reader and a filter that the patches of Istio's `EnvoyFilter`s insert.
 
-use idempotency_manifest::{Filter, Manifest, Node, Placed};
+use idempotency_manifest::{Filter, Manifest, Node, Placed, Span};
 
 use super::between::{Between, Effect};
 use super::plugins::other_workloads;
@@ -39,11 +39,11 @@ impl Patch<'_> {
     }
 
     /// The setting by which this patch misses chains that `other` reaches.
-    fn lacks(&self, other: &Self) -> Option<(&'static str, usize)> {
+    fn lacks(&self, other: &Self) -> Option<(&'static str, Span)> {
         LIMITS.iter().find_map(|path| {
             let own = self.node.at(path).filter(|own| own.text() != Some("ANY"))?;
             (other.node.at(path).map(Node::to_json) != Some(own.to_json()))
-                .then_some((*path.last()?, own.line))
+                .then_some((*path.last()?, own.span()))
         })
     }
 }
@@ -59,13 +59,13 @@ pub fn standing(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Standi
     if let Some(standing) = other_workloads(readers.resource, own.resource) {
         return standing;
     }
-    if let Some((setting, line)) = readers.lacks(own) {
-        return Standing::OtherTraffic(line, format!("their patches differ in {setting}"));
+    if let Some((setting, span)) = readers.lacks(own) {
+        return Standing::OtherTraffic(span, format!("their patches differ in {setting}"));
     }
-    let line = readers.node.line_at(&["patch", "operation"]);
+    let span = readers.node.span_at(&["patch", "operation"]);
     let priority = |patch: &Patch<'_>| patch.resource.priority().unwrap_or(0);
     if readers.resource.path != own.resource.path && priority(readers) == priority(own) {
-        return Standing::Undefined(line, ADVICE);
+        return Standing::Undefined(span, ADVICE);
     }
     let first = if readers.anchor == own.name() {
         own
@@ -98,9 +98,9 @@ pub fn standing(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Standi
             };
             Standing::InFront(between.map(judge).collect())
         }
-        (Some(_), Some(_)) => Standing::Behind(line, ADVICE),
+        (Some(_), Some(_)) => Standing::Behind(span, ADVICE),
         _ => {
-            Standing::OtherTraffic(line, "a patch names a filter that only a later patch inserts".to_owned())
+            Standing::OtherTraffic(span, "a patch names a filter that only a later patch inserts".to_owned())
         }
     }
 }

@@ -17,10 +17,10 @@ pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standi
         return standing;
     }
     let (first, last) = (position(reader), position(filter));
-    let line = reader.node.line_at(&["spec", if first.0 == last.0 { "priority" } else { "phase" }]);
+    let span = reader.node.span_at(&["spec", if first.0 == last.0 { "priority" } else { "phase" }]);
     match first.cmp(&last) {
-        Ordering::Greater => Standing::Behind(line, ADVICE),
-        Ordering::Equal => Standing::Undefined(line, ADVICE),
+        Ordering::Greater => Standing::Behind(span, ADVICE),
+        Ordering::Equal => Standing::Undefined(span, ADVICE),
         Ordering::Less => {
             let readers: BTreeSet<&str> = manifest
                 .readers
@@ -37,7 +37,7 @@ pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standi
                     Between::plugin(
                         other.identity().0,
                         &other.path,
-                        other.node.line_at(&["spec", "priority"]),
+                        other.node.span_at(&["spec", "priority"]),
                     )
                 });
             Standing::InFront(between.collect())
@@ -48,8 +48,8 @@ pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standi
 /// Finds the setting by which the reader's resource misses workloads or listeners of the filter's.
 pub fn other_workloads(reader: &Placed, filter: &Placed) -> Option<Standing> {
     let setting = Selection::of(reader).lacks(&Selection::of(filter))?;
-    let line = reader.node.line_at(&[if setting == "namespace" { "metadata" } else { "spec" }, setting]);
-    Some(Standing::OtherTraffic(line, format!("the two differ in {setting}")))
+    let span = reader.node.span_at(&[if setting == "namespace" { "metadata" } else { "spec" }, setting]);
+    Some(Standing::OtherTraffic(span, format!("the two differ in {setting}")))
 }
 
 /// Compares two `wasm` entries. A route gets the list of one `EnvoyExtensionPolicy` only.
@@ -58,14 +58,14 @@ pub fn of_envoy_gateway(
     (reader, readers_policy): (&Filter, &Placed),
     (filter, policy): (&Filter, &Placed),
 ) -> Standing {
-    let line = reader.settings.line;
+    let span = reader.settings.span();
     if readers_policy.path != policy.path {
         let cause = "it is in another EnvoyExtensionPolicy, and a route gets the wasm list of only one";
-        return Standing::OtherTraffic(line, cause.to_owned());
+        return Standing::OtherTraffic(span, cause.to_owned());
     }
     let (first, last) = (reader.index_in_policy().unwrap_or(0), filter.index_in_policy().unwrap_or(0));
     if first > last {
-        return Standing::Behind(line, "put the reader's entry of wasm before the filter's");
+        return Standing::Behind(span, "put the reader's entry of wasm before the filter's");
     }
     let is_reader = |index: usize| {
         manifest.readers.iter().any(|it| it.path == format!("{}spec.wasm[{index}]", policy.path))
@@ -73,7 +73,7 @@ pub fn of_envoy_gateway(
     let entries = policy.node.list_at(&["spec", "wasm"]).iter().enumerate().take(last).skip(first + 1);
     let between = entries.filter(|(index, _)| !is_reader(*index)).map(|(index, entry)| {
         let path = format!("{}spec.wasm[{index}]", policy.path);
-        Between::plugin(entry.text_of("name").unwrap_or("wasm"), &path, entry.line)
+        Between::plugin(entry.text_of("name").unwrap_or("wasm"), &path, entry.span())
     });
     Standing::InFront(between.collect())
 }

@@ -1,19 +1,21 @@
 //! How one reader stands to one filter.
 
+use idempotency_manifest::Span;
+
 use super::between::Between;
 
 pub enum Standing {
     InFront(Vec<Between>),
     /// In front, with a matcher on this line that is too complex to check.
-    ComplexMatcher(usize, Vec<Between>),
+    ComplexMatcher(Span, Vec<Between>),
     /// The file doesn't show it, for this reason.
     Unknown(&'static str),
     /// The line to change, and the remedy.
-    Behind(usize, &'static str),
+    Behind(Span, &'static str),
     /// The control plane may put either first. With the line to change, and the remedy.
-    Undefined(usize, &'static str),
+    Undefined(Span, &'static str),
     /// The filter gets requests that don't pass the reader. With the line to change, and the cause.
-    OtherTraffic(usize, String),
+    OtherTraffic(Span, String),
 }
 
 impl Standing {

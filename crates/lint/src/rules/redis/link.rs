@@ -2,7 +2,7 @@
 
 use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed};
+use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span};
 
 use crate::model::lookup::{
     did_you_mean, endpoint_addresses, http_options, internal_target, network_filters,
@@ -15,9 +15,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     if filter.host == Host::None || filter.is_native || redis.service.is_some() {
         return;
     }
-    let here = (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster"));
+    let here = (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster"));
     if redis.server.is_some() {
-        let here = (filter.path.as_str(), filter.plugin.line_at("store.redis.url"));
+        let here = (filter.path.as_str(), filter.plugin.span_at("store.redis.url"));
         report.error(
             "redis-url",
             here,
@@ -48,7 +48,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         }
         return;
     }
-    let Some((target, target_line)) = internal_target(&cluster.node) else {
+    let Some((target, target_span)) = internal_target(&cluster.node) else {
         if sends_tcp(&cluster.node) {
             // The stream goes directly to Redis.
             check_way(&cluster.path, &cluster.node, report);
@@ -65,7 +65,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         );
         return;
     };
-    let at = (cluster.path.as_str(), target_line);
+    let at = (cluster.path.as_str(), target_span);
     check_extension(manifest, at, report);
     let old_link = manifest.listener(target).and_then(|listener| old_link_chain(manifest, listener));
     if old_link.is_none() {
@@ -82,7 +82,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     if listener.node.get("internal_listener").is_none() {
         report.error(
             "redis-link-listener",
-            (&listener.path, listener.node.line),
+            (&listener.path, listener.node.span()),
             format!("{target} is not an internal listener: every process that can connect to it can read and change all records"),
             "give it internal_listener: {} in place of an address",
         );
@@ -99,7 +99,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         let other = network_filters(&listener.node).next().unwrap_or(&listener.node);
         report.error(
             "redis-link-listener",
-            (&listener.path, other.line_at(&["typed_config", "@type"])),
+            (&listener.path, other.span_at(&["typed_config", "@type"])),
             message,
             SEE,
         );
@@ -111,7 +111,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
 pub fn no_cluster(
     manifest: &Manifest,
     redis: &RedisConfig,
-    at: (&str, usize),
+    at: (&str, Span),
     advice: &str,
     report: &mut Report,
 ) {
@@ -130,7 +130,7 @@ pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
     if let Some(filter) = manifest.link_filters.first() {
         report.warn(
             "redis-link-old",
-            (&filter.path, filter.plugin.line_at("role")),
+            (&filter.path, filter.plugin.span_at("role")),
             "the role request_end_hold belongs to the link of version 0.1.0, which needs one more VM and a socket",
             format!("replace the link once every Envoy has a newer module; {SEE}"),
         );
@@ -152,7 +152,7 @@ fn filters_in(manifest: &Manifest, chain: &Chain) -> usize {
 
 /// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and `redis_proxy`.
 fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, report: &mut Report) {
-    let at = (chain.path.as_str(), chain.manager.line);
+    let at = (chain.path.as_str(), chain.manager.span());
     if filters_in(manifest, chain) != 2 {
         let message = "the link of version 0.1.0 needs two filters with the role request_end_hold";
         report.error("redis-link-listener", at, message, SEE);
@@ -192,7 +192,7 @@ fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     if !sends_tcp(cluster) {
         report.error(
             "redis-link-tcp",
-            (path, cluster.line_at(&["upstream_config", "typed_config", "@type"])),
+            (path, cluster.span_at(&["upstream_config", "typed_config", "@type"])),
             "the link's cluster does not send the stream as TCP: redis_proxy gets HTTP",
             "take upstream_config from the cluster redis-link in envoy/redis.yaml",
         );
@@ -202,10 +202,10 @@ fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     let framing = Parts::new(&[LINK]).text("framing");
     let is_framing = |filter: &Node| filter.at(&module).and_then(Node::text) == Some(&*framing);
     if !matches!(filters, [first, _codec] if is_framing(first)) {
-        let line = filters.first().map_or(cluster.line, |first| first.line_at(&module));
+        let span = filters.first().map_or(cluster.span(), |first| first.span_at(&module));
         report.error(
             "redis-link-framing",
-            (path, line),
+            (path, span),
             "the filters of the link's cluster are not the framing filter and the codec: the framing of gRPC reaches redis_proxy, or \
              another filter changes what it gets",
             "take http_filters from the cluster redis-link in envoy/redis.yaml",
@@ -218,7 +218,7 @@ fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
     for socket in sockets.filter(|socket| socket.text().is_some_and(|name| name.starts_with('@'))) {
         report.warn(
             "redis-socket",
-            (path, socket.line),
+            (path, socket.span()),
             "an abstract socket has no permissions: every process in this network namespace can read and change all records",
             "use a socket with a path and the mode 0600",
         );
@@ -229,16 +229,16 @@ fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
 fn drained(path: &str, listener: &Node, report: &mut Report) {
     report.warn(
         "link-drained",
-        (path, listener.line_at(&["traffic_direction"])),
+        (path, listener.span_at(&["traffic_direction"])),
         "the link's listener is INBOUND: a drain closes it, and what still runs can't be recorded",
         "set traffic_direction: INBOUND only on the listeners that clients use",
     );
 }
 
 /// An internal listener needs its bootstrap extension.
-pub fn check_extension(manifest: &Manifest, at: (&str, usize), report: &mut Report) {
+pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Report) {
     if !manifest.has_internal_listener_extension {
-        let own = manifest.extensions.as_ref().map(|own| (own.path.as_str(), own.node.line));
+        let own = manifest.extensions.as_ref().map(|own| (own.path.as_str(), own.node.span()));
         let at = own.unwrap_or(at);
         report.missing(
             manifest,
@@ -251,7 +251,7 @@ pub fn check_extension(manifest: &Manifest, at: (&str, usize), report: &mut Repo
 }
 
 fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfig, report: &mut Report) {
-    let at = (path, proxy.line_at(&["settings", "op_timeout"]));
+    let at = (path, proxy.span_at(&["settings", "op_timeout"]));
     let half = redis.timeout.as_secs_f64() / 2.0;
     match proxy.at(&["settings", "op_timeout"]).and_then(Node::seconds) {
         Some(op_timeout) if op_timeout < half => {}
@@ -267,7 +267,7 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
         None => report.error("redis-op-timeout", at, "redis_proxy has no op_timeout", "set settings.op_timeout below half of store.redis.timeout"),
     }
     let upstream = ["prefix_routes", "catch_all_route", "cluster"];
-    let at = (path, proxy.line_at(&upstream));
+    let at = (path, proxy.span_at(&upstream));
     let Some(name) = proxy.at(&upstream).and_then(Node::text) else {
         report.warn(
             "redis-upstream",
@@ -297,7 +297,7 @@ fn check_failover(path: &str, proxy: &Node, report: &mut Report) {
     if !fits || seconds(TIME) <= seconds(["settings", "op_timeout"]) {
         report.warn(
             "redis-failover",
-            (path, proxy.line_at(if fits { &TIME } else { &SIZE })),
+            (path, proxy.span_at(if fits { &TIME } else { &SIZE })),
             "after a failover behind one address, redis_proxy stays with the former primary: results are not stored, and their \
              requests run again",
             "set max_buffer_size_before_flush: 128 and buffer_flush_timeout: 60s in its settings",

@@ -1,13 +1,13 @@
 //! Checks the credentials for Redis, which Envoy sends byte for byte.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use idempotency_manifest::{File, Group, Node, Set, limits};
+use idempotency_manifest::{File, Group, Node, Set, Span, limits};
 
 use crate::report::Report;
 
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in &group.manifest.clusters {
-        let Some(file) = set.files.get(group.holder(&cluster.path, 0)) else { continue };
+        let Some(file) = set.files.get(group.holder(&cluster.path, Span::NONE)) else { continue };
         let path = ["typed_extension_protocol_options", "envoy.filters.network.redis_proxy"];
         let Some((_, options)) = cluster.node.at(&path).and_then(Node::typed) else { continue };
         for holder in std::iter::once(options).chain(options.list("credentials")) {
@@ -20,7 +20,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                 {
                     report.warn(
                         "redis-password",
-                        (&cluster.path, source.line),
+                        (&cluster.path, source.span()),
                         format!(
                             "{name}: {variable} {flaw} here, which Envoy would send too: Redis refuses it"
                         ),
@@ -30,7 +30,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                 let Some(flaw) = content(file, source).as_deref().and_then(flaw_of) else { continue };
                 report.error(
                     "redis-password",
-                    (&cluster.path, source.line),
+                    (&cluster.path, source.span()),
                     format!(
                         "{name}: {} {flaw}, which Envoy sends too: Redis refuses it, and every covered request gets 503",
                         source.text_of("filename").unwrap_or("the value")

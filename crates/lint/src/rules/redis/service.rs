@@ -4,7 +4,7 @@ use idempotency::config::{RedisConfig, ServiceConfig};
 use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
 
 use super::link;
-use crate::model::lookup::{http_options, protocol_line};
+use crate::model::lookup::{http_options, protocol_span};
 use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
@@ -17,7 +17,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         return;
     }
     check_token(manifest, filter, service, report);
-    let (name, here) = (&redis.cluster, (filter.path.as_str(), filter.plugin.line_at("store.redis.cluster")));
+    let (name, here) = (&redis.cluster, (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster")));
     match manifest.cluster(name) {
         Some(cluster) if link::sends_tcp(&cluster.node) => {
             let message = format!("{name} is a link, but store.redis.service sends HTTP/2");
@@ -25,7 +25,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         }
         Some(cluster) if !speaks_http2(&cluster.node) => report.error(
             HTTP2,
-            (&cluster.path, protocol_line(&cluster.node)),
+            (&cluster.path, protocol_span(&cluster.node)),
             format!(
                 "{name} does not speak HTTP/2, which the store service needs: the store is never available"
             ),
@@ -62,7 +62,7 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
         let ports = service.node.list_at(&["spec", "ports"]);
         let Some(port) = ports.iter().find(|port| port.get("port").and_then(Node::integer) == Some(number))
         else {
-            let at = (service.path.as_str(), service.node.line_at(&["spec", "ports"]));
+            let at = (service.path.as_str(), service.node.span_at(&["spec", "ports"]));
             let message =
                 format!("the Service {name} has no port {number}, so there is no cluster {cluster}");
             report.error("redis-cluster", at, message, "give both the port of the store service");
@@ -79,7 +79,7 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
         if !is_http2 {
             report.error(
                 HTTP2,
-                (&service.path, port.line_at(&["appProtocol"])),
+                (&service.path, port.span_at(&["appProtocol"])),
                 format!("port {number} of the Service {name} is not marked as HTTP/2, which the store service needs"),
                 "set appProtocol: kubernetes.io/h2c",
             );
@@ -99,7 +99,7 @@ fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, re
     if let Some(variable) = of_istio.or(of_envoy).filter(|_| is_in_resource) {
         report.error(
             "store-service-token",
-            (&filter.path, variable.line_at(&["value"])),
+            (&filter.path, variable.span_at(&["value"])),
             format!("{name} has its value in this resource: whoever can read it can read and change all records"),
             "give the proxy's container the variable from a Secret, and pass it on with valueFrom: HOST (EnvoyFilter: host_env_keys)",
         );
