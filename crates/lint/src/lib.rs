@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Group, InputError, Set};
 
+use crate::codes::Code;
 use crate::report::outcome::Outcome;
 use crate::report::print::{to_json, to_text};
 use crate::report::{Finding, Found, Report, Severity};
@@ -87,7 +88,7 @@ fn check(set: &Set, group: &Group) -> Report {
     let mut loaded = Vec::new();
     for missing in &manifest.unread {
         report.warn(
-            "unread-file",
+            Code::UnreadFile,
             ("", missing.node.span()),
             format!("{} can't be read, so what is in it is not checked", missing.path),
             "run the command where Envoy runs, or in a folder above the file",
@@ -147,7 +148,7 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
                 let message =
                     format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
                 report.warn(
-                    "ambiguous-number",
+                    Code::AmbiguousNumber,
                     (path, number.span()),
                     message,
                     "write the number without a point",
@@ -159,7 +160,7 @@ fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
             for error in errors.0 {
                 let span = plugin.span_of(&error.path, &error.message);
                 let advice = plugin.advice(&error.message);
-                report.error("config", (&at(&error.path), span), error.message, advice);
+                report.error(Code::Config, (&at(&error.path), span), error.message, advice);
             }
             None
         }

@@ -12,6 +12,7 @@ use idempotency_manifest::Span;
 use super::automaton::TooComplex;
 use super::path_set::{PathSet, Shared};
 use super::trie::{Hosts, Trie};
+use crate::codes::Code;
 use crate::report::Report;
 
 pub use super::path_set::RoutePath;
@@ -43,7 +44,7 @@ impl Overlap {
     pub fn report(
         &self,
         report: &mut Report,
-        code: &'static str,
+        code: Code,
         at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,

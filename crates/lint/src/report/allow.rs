@@ -6,7 +6,7 @@ use idempotency::config::{Setting, load_with_warnings, settings};
 use idempotency_manifest::{File, Plugin};
 
 use super::{Finding, Severity};
-use crate::codes::CODES;
+use crate::codes::Code;
 use crate::model::lookup::did_you_mean;
 
 /// Begins a comment that allows warnings of its file.
@@ -41,11 +41,12 @@ impl Allowance {
     /// What is wrong with it, once it has seen all findings.
     pub fn mistake(&self) -> Option<String> {
         let Self { code, place, is_used: false } = self else { return None };
-        if code == "config" {
+        if code == Code::Config.name() {
             return Some("--allow config has no effect: name the setting, such as on_failure".to_owned());
         }
-        if !CODES.contains(&code.as_str()) && !is_setting(code, &settings()) {
-            let meant = did_you_mean(code, CODES.iter().copied());
+        let names = || Code::ALL.iter().map(|known| known.name());
+        if names().all(|name| name != code) && !is_setting(code, &settings()) {
+            let meant = did_you_mean(code, names());
             return Some(format!("--allow {code}: there is no such code or setting{meant}"));
         }
         place.as_ref().map(|place| format!("--allow {code}@{place} matches no finding"))
@@ -53,8 +54,8 @@ impl Allowance {
 
     /// An error in the configuration can't be allowed: the filter does not load with it.
     fn has_code(&self, finding: &Finding) -> bool {
-        if finding.code != "config" {
-            return finding.code == self.code;
+        if finding.code != Code::Config {
+            return finding.code.name() == self.code;
         }
         finding.severity == Severity::Warning && finding.path.rsplit(['.', ' ']).next() == Some(&self.code)
     }

@@ -10,6 +10,8 @@ use idempotency::config::{Config, ConfigWarning};
 use idempotency_manifest::{Manifest, Span};
 use serde::{Serialize, Serializer};
 
+use crate::codes::Code;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
@@ -24,7 +26,7 @@ pub enum Severity {
 pub struct Finding {
     pub severity: Severity,
     /// A stable identifier for filtering and suppression.
-    pub code: &'static str,
+    pub code: Code,
     pub path: String,
     #[serde(rename = "line", serialize_with = "serialize_line")]
     pub span: Span,
@@ -45,13 +47,7 @@ pub struct Resource {
 }
 
 impl Finding {
-    pub fn new(
-        severity: Severity,
-        code: &'static str,
-        at: (&str, Span),
-        message: String,
-        advice: String,
-    ) -> Self {
+    pub fn new(severity: Severity, code: Code, at: (&str, Span), message: String, advice: String) -> Self {
         let (path, span) = (at.0.to_owned(), at.1);
         Self { severity, code, path, span, message, advice, resource: None, rule: None }
     }
@@ -60,12 +56,12 @@ impl Finding {
     pub fn of_loader(warning: &ConfigWarning, config: &Config, at: (&str, Span)) -> Self {
         let index = warning.path.strip_prefix("rules[").and_then(|rest| rest.split(']').next());
         let rule = index.and_then(|index| config.rules.get(index.parse::<usize>().ok()?));
-        let finding = Self::new(Severity::Warning, "config", at, warning.message.clone(), String::new());
+        let finding = Self::new(Severity::Warning, Code::Config, at, warning.message.clone(), String::new());
         Self { rule: rule.map(|rule| rule.name.clone()), ..finding }
     }
 
     /// Findings that agree in this are reported once.
-    pub fn identity(&self) -> (&'static str, String, String) {
+    pub fn identity(&self) -> (Code, String, String) {
         (self.code, self.path.clone(), self.message.clone())
     }
 }
@@ -80,7 +76,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
     pub filters: Vec<Found>,
     pub unchecked: BTreeSet<String>,
-    known: HashSet<(&'static str, String, String)>,
+    known: HashSet<(Code, String, String)>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -101,7 +97,7 @@ impl Report {
     fn add(
         &mut self,
         severity: Severity,
-        code: &'static str,
+        code: Code,
         at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
@@ -118,7 +114,7 @@ impl Report {
 
     pub fn error(
         &mut self,
-        code: &'static str,
+        code: Code,
         at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
@@ -128,7 +124,7 @@ impl Report {
 
     pub fn warn(
         &mut self,
-        code: &'static str,
+        code: Code,
         at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
@@ -138,7 +134,7 @@ impl Report {
 
     pub fn note(
         &mut self,
-        code: &'static str,
+        code: Code,
         at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,
@@ -155,7 +151,7 @@ impl Report {
     pub fn missing(
         &mut self,
         manifest: &Manifest,
-        code: &'static str,
+        code: Code,
         at: (&str, Span),
         message: impl Into<String>,
         advice: impl Into<String>,

@@ -6,6 +6,7 @@ use idempotency_manifest::{File, Group, Placed, Set, Span, namespace};
 
 use super::allow::Allowance;
 use super::{Finding, Found, Report, Resource, Severity};
+use crate::codes::Code;
 
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -37,7 +38,7 @@ impl FileOutcome {
     pub fn has_doubt(&self) -> bool {
         self.findings.iter().any(|finding| match finding.severity {
             Severity::Error => true,
-            Severity::Warning => finding.code != "config",
+            Severity::Warning => finding.code != Code::Config,
             Severity::Note => false,
         })
     }
@@ -56,7 +57,7 @@ impl Outcome {
         for (file, cause) in &set.unreadable {
             let message = format!("it can't be read, so it is not checked: {cause}");
             let finding =
-                Finding::new(Severity::Warning, "unread-file", ("", Span::NONE), message, String::new());
+                Finding::new(Severity::Warning, Code::UnreadFile, ("", Span::NONE), message, String::new());
             outcome.edit(*file, |file| file.findings.push(finding));
             outcome.unchecked.insert("files that can't be read".to_owned());
         }
@@ -161,7 +162,9 @@ fn one_for_each_line(findings: Vec<Finding>) -> Vec<Finding> {
         let place = *places
             .entry((finding.code, finding.span.line, fault, finding.advice.clone()))
             .or_insert(kept.len());
-        match kept.get_mut(place).filter(|_| finding.span.known_line().is_some() && finding.code != "config")
+        match kept
+            .get_mut(place)
+            .filter(|_| finding.span.known_line().is_some() && finding.code != Code::Config)
         {
             Some((_, others)) => *others += 1,
             None => kept.push((finding, 0)),

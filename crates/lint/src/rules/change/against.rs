@@ -7,6 +7,7 @@ use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 
 use super::{Change, Kind, Surroundings, Version};
+use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
 
@@ -46,7 +47,7 @@ pub fn check(new: &Set, old: &Set, reports: &mut [Report]) {
     for (_, it) in new.iter().enumerate().filter(|(index, _)| !replacing.contains(index)) {
         let Some(report) = reports.get_mut(it.group) else { continue };
         report.warn(
-            "not-compared",
+            Code::NotCompared,
             (&it.filter.path, it.filter.plugin.span_at("")),
             format!("{} has no partner in the files of --against", it.title()),
             "if it replaces a filter, give it that filter's name, or compare the two alone",
@@ -55,7 +56,7 @@ pub fn check(new: &Set, old: &Set, reports: &mut [Report]) {
     for (_, it) in old.iter().enumerate().filter(|(index, _)| !replaced.contains(index)) {
         let Some(report) = reports.first_mut() else { continue };
         report.warn(
-            "not-compared",
+            Code::NotCompared,
             ("", Span::NONE),
             format!("{} has no partner: if it is removed, retries of its requests run again", it.title()),
             "add the file that has it now, or compare it alone with the filter that replaces it",
@@ -168,7 +169,7 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
     let Some(after) = &new.config else { return };
     let Some(before) = &old.config else {
         report.warn(
-            "not-compared",
+            Code::NotCompared,
             (path, plugin.span_at("")),
             format!("{} is invalid, so nothing is compared with it", old.title()),
             "give --against the configuration that is running",
@@ -197,19 +198,19 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
     }
 }
 
-const fn code(kind: Kind) -> &'static str {
+const fn code(kind: Kind) -> Code {
     match kind {
-        Kind::Store => "changed-store",
-        Kind::Format => "changed-format",
-        Kind::Scope => "changed-scope",
-        Kind::Namespace => "changed-namespace",
-        Kind::Key => "changed-key",
-        Kind::Fingerprint => "changed-fingerprint",
-        Kind::HashKey | Kind::SealKey => "changed-protect",
-        Kind::Coverage => "changed-coverage",
-        Kind::Limit => "changed-limit",
-        Kind::Policy => "changed-policy",
-        Kind::Route => "changed-route",
-        Kind::Unknown => "not-compared",
+        Kind::Store => Code::ChangedStore,
+        Kind::Format => Code::ChangedFormat,
+        Kind::Scope => Code::ChangedScope,
+        Kind::Namespace => Code::ChangedNamespace,
+        Kind::Key => Code::ChangedKey,
+        Kind::Fingerprint => Code::ChangedFingerprint,
+        Kind::HashKey | Kind::SealKey => Code::ChangedProtect,
+        Kind::Coverage => Code::ChangedCoverage,
+        Kind::Limit => Code::ChangedLimit,
+        Kind::Policy => Code::ChangedPolicy,
+        Kind::Route => Code::ChangedRoute,
+        Kind::Unknown => Code::NotCompared,
     }
 }

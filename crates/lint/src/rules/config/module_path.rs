@@ -4,6 +4,7 @@ use std::path::Path;
 
 use idempotency_manifest::{Filter, Group, Manifest, Node, Set, Span};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 /// Where Envoy looks for a native module that is given by name.
@@ -22,9 +23,14 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
         let (at, message) =
             ((instance.path.as_str(), span), format!("the module {module} does not exist here"));
         if is_required {
-            report.error("module-path", at, message, "correct the path, or put the module there");
+            report.error(Code::ModulePath, at, message, "correct the path, or put the module there");
         } else {
-            report.note("module-path", at, message, "where Envoy runs, --require-module makes this an error");
+            report.note(
+                Code::ModulePath,
+                at,
+                message,
+                "where Envoy runs, --require-module makes this an error",
+            );
             report.unchecked("whether Envoy finds the module");
         }
     }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 /// The kinds whose absence no other check would notice.
@@ -28,11 +29,11 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
         let path = group.prefix_of(*file);
         if is_elsewhere {
             let message = "none of the filters applies to this file, so what it serves may be unprotected";
-            report.warn("no-filter", (path, Span::NONE), message, ADVICE);
+            report.warn(Code::NoFilter, (path, Span::NONE), message, ADVICE);
             report.unchecked("files that no filter applies to");
         } else {
             report.error(
-                "no-filter",
+                Code::NoFilter,
                 (path, Span::NONE),
                 "there is no idempotency filter in this file",
                 ADVICE,
@@ -56,7 +57,7 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
         let is_malformed = !kind.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if is_of_mesh && (meant.is_some() || is_malformed) {
             report.error(
-                "unknown-kind",
+                Code::UnknownKind,
                 (&resource.path, resource.node.span_at(&["kind"])),
                 format!("there is no kind {kind}: Kubernetes refuses the resource, and it is not checked"),
                 meant
@@ -86,7 +87,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
             let how =
                 if other_group == index { "both are checked" } else { "each is checked with its own filter" };
             report.note(
-                "duplicate",
+                Code::Duplicate,
                 (&resource.path, resource.node.span_at(&["metadata", "name"])),
                 format!(
                     "the {} {name} is also in {other}, and a cluster keeps only one: {how}",

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use idempotency::config::{Config, HostPattern, Matcher, PathMatcher};
 use idempotency_manifest::{Filter, Manifest};
 
+use crate::codes::Code;
 use crate::paths::automaton::TooComplex;
 use crate::paths::path_set::PathSet;
 use crate::paths::route_table::Destinations;
@@ -27,7 +28,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         for (at, method) in rule.matcher.methods.iter().enumerate().filter(|(_, method)| is_mistyped(method))
         {
             warn(
-                "rule-method",
+                Code::RuleMethod,
                 &format!(".match.methods[{at}]"),
                 format!("{method} covers only requests with exactly this method"),
                 "list each method by its name, such as [\"POST\", \"PATCH\"]",
@@ -37,7 +38,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             && let Some(pattern) = pattern_in(path)
         {
             warn(
-                "rule-path",
+                Code::RulePath,
                 ".match.path",
                 format!(
                     "{pattern} is not a wildcard: exact and prefix are compared as text, so {path} covers hardly any request"
@@ -48,7 +49,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         }
         if own.is_empty() {
             warn(
-                "rule-path",
+                Code::RulePath,
                 ".match.path",
                 "no path matches the regex: it has to match the whole path, which begins with \"/\" and has no query".to_owned(),
                 "begin it with \"/\", and end it with .* if more may follow",
@@ -68,7 +69,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         });
         if let Some(earlier) = first.and_then(|at| config.rules.get(at)) {
             warn(
-                "rule-unreachable",
+                Code::RuleUnreachable,
                 ".name",
                 format!(
                     "rule {} covers nothing: {} comes first and covers all of its requests",
@@ -82,7 +83,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         let is_routed = destinations.as_ref().map_or(Ok(true), |routes| routes.take(rule, &hosts, own));
         if matches!(search.and(is_routed), Err(TooComplex)) && !std::mem::replace(&mut has_given_up, true) {
             warn(
-                "rule-unchecked",
+                Code::RuleUnchecked,
                 ".match",
                 format!(
                     "too many rules or routes are alike to tell whether requests reach rule {} and those after it",
@@ -93,7 +94,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         }
         if matches!(is_routed, Ok(false)) {
             warn(
-                "rule-unrouted",
+                Code::RuleUnrouted,
                 ".match",
                 format!(
                     "rule {} covers nothing: no route of this file takes requests that it matches",

@@ -3,6 +3,7 @@
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span, operations};
 
+use crate::codes::Code;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, entry_of};
 use crate::report::Report;
@@ -83,7 +84,7 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
         .find(|(_, names, room)| largest > *room && !limits.iter().any(|(name, ..)| names.contains(name)));
     if let (Host::EnvoyGateway, Some((what, _, room))) = (filter.host, too_low) {
         report.warn(
-            "buffer-limit",
+            Code::BufferLimit,
             (&filter.path, filter.settings.span()),
             format!(
                 "nothing in this file raises {what}: Envoy Gateway sets {room} bytes, and larger \
@@ -169,7 +170,7 @@ fn too_small(
 ) {
     overlap.report(
         report,
-        "buffer-limit",
+        Code::BufferLimit,
         at,
         format!(
             "{name}: Envoy holds {room} bytes of a request, and max_request_body_bytes is {largest}: a larger request is \

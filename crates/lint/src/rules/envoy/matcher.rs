@@ -10,6 +10,7 @@ use idempotency_manifest::{Filter, Node, Span};
 use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
+use crate::codes::Code;
 use crate::paths::automaton::TooComplex;
 use crate::paths::route_match::string_pattern as pattern;
 use crate::paths::search::{MOST_STATES, Paths};
@@ -42,10 +43,10 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
                 let message = format!(
                     "the matcher is too complex to check: it may skip requests that rule {name} or a later one covers"
                 );
-                return report.warn("matcher-skips", at, message, ADVICE);
+                return report.warn(Code::MatcherSkips, at, message, ADVICE);
             }
         };
-        report.error("matcher-skips", at, message, ADVICE);
+        report.error(Code::MatcherSkips, at, message, ADVICE);
     }
 }
 

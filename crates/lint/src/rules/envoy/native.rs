@@ -4,6 +4,7 @@ use idempotency::config::Config;
 use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
 use idempotency_manifest::{Filter, Manifest, Node};
 
+use crate::codes::Code;
 use crate::model::lookup::internal_target;
 use crate::report::Report;
 
@@ -23,12 +24,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         && redis.server.is_none()
     {
         let at = (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster"));
-        report.error("redis-url", at, NEEDS_URL, NEEDS_URL_ADVICE);
+        report.error(Code::RedisUrl, at, NEEDS_URL, NEEDS_URL_ADVICE);
     }
     for (index, rule) in config.rules.iter().enumerate() {
         if let Some((setting, path)) = unreadable(rule) {
             report.error(
-                "native-attribute",
+                Code::NativeAttribute,
                 (&filter.path, filter.plugin.setting_span(index, setting)),
                 format!("the native module can't read {path} for {setting} of rule {}", rule.name),
                 "let the filter set_filter_state write it into filter state: docs/native.md shows how",
@@ -42,7 +43,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         && let Some((_, span)) = internal_target(&cluster.node)
     {
         report.error(
-            "execute-socket",
+            Code::ExecuteSocket,
             (&cluster.path, span),
             "the native module can't reach an internal listener: every detached request would be refused",
             "give the execution listener and this cluster the address of a socket; print both with `idempotency envoy-snippet`",
@@ -65,7 +66,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
         .any(|format| format.text() == Some(CLAIMS_FORMAT));
     if !is_copied {
         report.error(
-            "native-claims",
+            Code::NativeClaims,
             (&filter.path, filter.plugin.setting_span(index, "scope")),
             format!("nothing writes the claims into the filter state {CLAIMS_STATE}: every covered request is refused with 400"),
             format!("put set_filter_state with {CLAIMS_FORMAT} between jwt_authn and this filter; {SEE}"),
@@ -90,7 +91,7 @@ fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     }
     for (path, node) in found {
         report.error(
-            "remote-module",
+            Code::RemoteModule,
             (path, node.span()),
             "if the download of the module fails, Envoy leaves the filter out, and requests run unprotected",
             format!("give Envoy the module as a file; {SEE}"),

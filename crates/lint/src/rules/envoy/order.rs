@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Span};
 
+use crate::codes::Code;
 use crate::paths::overlap::Overlap;
 use crate::report::Report;
 
@@ -35,7 +36,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     );
     if before.iter().any(|(kind, _)| kind == "Router") {
         report.error(
-            "filter-order",
+            Code::FilterOrder,
             at,
             "the filter is behind the router, and never runs",
             "put it before the router",
@@ -43,7 +44,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
     for (kind, span) in after.iter().filter(|(kind, _)| GATES.contains(&kind.as_str())) {
         report.error(
-            "filter-order",
+            Code::FilterOrder,
             (&chain.path, *span),
             format!("{kind} is behind the filter: a client whose access was revoked still gets replays"),
             "put authentication and authorization before the idempotency filter",
@@ -51,7 +52,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
     for (kind, span) in after.iter().filter(|(kind, _)| kind == "Compressor") {
         report.warn(
-            "filter-order",
+            Code::FilterOrder,
             (&chain.path, *span),
             format!(
                 "{kind} is behind the filter: every client gets a replay in the encoding of the first one"
@@ -61,7 +62,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
     for (kind, span) in after.iter().filter(|(kind, _)| kind == "Cors" || kind == "CorsPolicy") {
         report.warn(
-            "filter-order",
+            Code::FilterOrder,
             (&chain.path, *span),
             format!("{kind} is behind the filter: refusals and replays have no CORS headers, and a browser can't read them"),
             "put CORS before the idempotency filter",
@@ -69,7 +70,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
     for (kind, span) in before.iter().filter(|(kind, _)| RATE_LIMITS.contains(&kind.as_str())) {
         report.warn(
-            "filter-order",
+            Code::FilterOrder,
             (&chain.path, *span),
             format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
             "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
@@ -86,7 +87,7 @@ fn check_insertion(filter: &Filter, report: &mut Report) {
         && filter.chain.is_none()
     {
         report.error(
-            "filter-order",
+            Code::FilterOrder,
             (&filter.path, span),
             "the filter is in front of authentication and authorization: a client whose access was revoked still gets replays",
             "insert it before the router (INSERT_BEFORE with subFilter envoy.filters.http.router), or with phase: STATS",
@@ -124,7 +125,7 @@ fn check_scope_sources(
     if !before.iter().any(|(kind, _)| kind == "JwtAuthentication") {
         overlap.report(
             report,
-            "scope-jwt",
+            Code::ScopeJwt,
             at,
             "a scope needs a verified claim, but no jwt_authn filter is in front of this one: every covered request is refused with 400",
             "put envoy.filters.http.jwt_authn before the idempotency filter",
@@ -142,7 +143,7 @@ fn check_scope_sources(
     for key in wanted.difference(&given) {
         overlap.report(
             report,
-            "scope-jwt",
+            Code::ScopeJwt,
             at,
             format!("no provider of jwt_authn has payload_in_metadata: {key}, which the scope's metadata_key names"),
             format!("set payload_in_metadata: {key}"),
@@ -161,7 +162,7 @@ pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
             let same_chain = filter.chain.map(|(chain, _)| chain) == other.chain.map(|(chain, _)| chain);
             if filter.chain.is_some() && same_chain && one.key_prefix == two.key_prefix {
                 report.error(
-                    "same-prefix",
+                    Code::SamePrefix,
                     (&filter.path, filter.plugin.span_at("store.redis.key_prefix")),
                     format!(
                         "two filters in one chain share the key prefix \"{}\": the second finds the claim of the first, and \

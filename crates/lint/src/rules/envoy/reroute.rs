@@ -3,6 +3,7 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Node, Span};
 
+use crate::codes::Code;
 use crate::paths::route_table::{self, is_enabled, is_off};
 use crate::report::Report;
 use crate::rules::grpc;
@@ -38,7 +39,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
     for (kind, span) in unnoticed(manifest, filter, chain, place) {
         report.error(
-            "route-stale",
+            Code::RouteStale,
             (&chain.path, span),
             format!(
                 "{kind} can change the route, and the Wasm module would still see the metadata of the first one: a \
@@ -79,7 +80,7 @@ fn check_exits(manifest: &Manifest, filter: &Filter, config: &Config, report: &m
             others.find(|(at, (entry, _))| runs(at) && !is_ours(*at, entry) && entry.any(&may_reroute));
         if let Some((_, (_, (kind, _)))) = found.filter(|_| is_chosen) {
             report.warn(
-                "route-stale",
+                Code::RouteStale,
                 (&table.path, node.span()),
                 format!(
                     "a client can select this route, which has no protection, and {kind} can then move its request to another: \

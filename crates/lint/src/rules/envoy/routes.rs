@@ -3,6 +3,7 @@
 use idempotency::config::{Config, Mode};
 use idempotency_manifest::{Filter, Manifest, Node};
 
+use crate::codes::Code;
 use crate::model::lookup::http_options;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, Route, entry_of, is_off, metadata, named_rule};
@@ -89,7 +90,7 @@ impl Check<'_> {
     fn metadata(&self, route: &Node, path: &str, report: &mut Report) {
         if metadata(route).is_some() && !self.config.route_metadata {
             report.error(
-                "route-rule",
+                Code::RouteRule,
                 (path, route.span_at(&["metadata", "filter_metadata", "idempotency"])),
                 "the filter ignores this route's metadata, because route_metadata is false",
                 "remove route_metadata from the filter's configuration",
@@ -99,7 +100,7 @@ impl Check<'_> {
             named_rule(route).filter(|name| !is_off(route) && self.rules.named(name).is_none())
         {
             report.error(
-                "route-rule",
+                Code::RouteRule,
                 (path, route.span_at(&["metadata", "filter_metadata", "idempotency", "rule"])),
                 format!(
                     "the route names the rule {name}, which does not exist: its requests are refused with 500"
@@ -120,7 +121,7 @@ impl Check<'_> {
         {
             overlap.report(
                 report,
-                "hedging",
+                Code::Hedging,
                 (path, hedge.span()),
                 "hedging sends a second request while the first still runs: both execute under one claim",
                 "take hedge_policy out of covered routes",
@@ -143,7 +144,7 @@ impl Check<'_> {
         let closes = |options: &Node| options.at(&["common_http_protocol_options", "idle_timeout"]).is_some();
         if !is_http2 && !options.is_some_and(closes) {
             report.warn(
-                "idle-connections",
+                Code::IdleConnections,
                 (
                     &cluster.path,
                     options.map_or(cluster.node.span(), |it| it.span_at(&["common_http_protocol_options"])),
@@ -169,7 +170,7 @@ impl Check<'_> {
         if retries && !unsafe_ones.is_empty() {
             overlap.report(
                 report,
-                "route-retries",
+                Code::RouteRetries,
                 at,
                 format!(
                     "retry_on: {} may send a request again that the service has executed",
@@ -179,7 +180,7 @@ impl Check<'_> {
             );
         } else if let Some(rule) = self.distrusting.filter(|_| retries && !retry_on.is_empty()) {
             report.warn(
-            "trust-route-retries",
+            Code::TrustRouteRetries,
             (&self.filter.path, self.filter.plugin.setting_span(rule, "trust_route_retries")),
             "these retries are safe, but a rule does not trust them: a failure after more than one attempt is retained although nothing ran",
             "set trust_route_retries: true, and keep retry_on as it is",
@@ -187,7 +188,7 @@ impl Check<'_> {
         }
         if retries && policy.get("per_try_timeout").is_some() {
             report.warn(
-            "route-retries",
+            Code::RouteRetries,
             (path, policy.span_at(&["per_try_timeout"])),
             "per_try_timeout gives up a try that may be executing; with retries of resets or hedging it is run again",
             "take per_try_timeout out of covered routes",

@@ -4,6 +4,7 @@ use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
 
 use super::buffers;
+use crate::codes::Code;
 use crate::model::lookup::did_you_mean;
 use crate::report::Report;
 
@@ -44,7 +45,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     ] {
         if !is_set {
             report.warn(
-                "path-normalization",
+                Code::PathNormalization,
                 (&chain.path, chain.manager.span_at(&[setting])),
                 format!("{setting} is not set: one path has several spellings, and a request can reach another route than the one meant"),
                 format!("set {setting}: {value}"),
@@ -67,7 +68,7 @@ fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
         let filters = upgrade.list("filters");
         if !filters.is_empty() && filters.iter().all(|other| other.text_of("name") != name) {
             report.warn(
-                "upgrade-filters",
+                Code::UpgradeFilters,
                 (&chain.path, upgrade.span_at(&["filters"])),
                 "the filters of this upgrade lack this filter: a POST with an Upgrade header reaches the service without a claim",
                 "remove filters, or add this filter to them",
@@ -102,7 +103,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
     match filter.host {
         Host::None => {}
         Host::Envoy => report.error(
-            "stop-iteration",
+            Code::StopIteration,
             at,
             format!(
                 "allow_on_headers_stop_iteration is not true, so the filter can't hold a request for its body, which rule \
@@ -111,7 +112,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
             "set allow_on_headers_stop_iteration: true beside vm_config (Envoy 1.35 or later), or use a body reader: docs/body-reader.md",
         ),
         Host::Istio | Host::EnvoyGateway => report.error(
-            "stop-iteration",
+            Code::StopIteration,
             at,
             format!(
                 "a resource of this kind can't set allow_on_headers_stop_iteration, which rule {name} needs for the body: \
@@ -137,7 +138,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     if is_open {
         let is_reader = manifest.readers.iter().any(|reader| std::ptr::eq(reader, filter));
         report.error(
-            "fail-open",
+            Code::FailOpen,
             at,
             if is_reader {
                 "while the reader's VM is down, requests go on without it, and the filter gets no bodies"
@@ -149,7 +150,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     } else if policy != Some("FAIL_RELOAD") && can_reload {
         let place = if is_policy { " in an EnvoyPatchPolicy" } else { "" };
         report.warn(
-            "failure-policy",
+            Code::FailurePolicy,
             at,
             "a worker whose VM crashed refuses every request until Envoy is restarted",
             format!("set {name}: FAIL_RELOAD{place}, and the worker gets a new VM"),
@@ -178,7 +179,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
     for name in config.environment_variables() {
         if !known.contains(&name) {
             report.error(
-                "environment",
+                Code::Environment,
                 (&filter.path, filter.settings.span_at(path)),
                 format!(
                     "the VM has no environment variable {name}, so the filter does not load{}",
@@ -209,7 +210,7 @@ fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
         .partition(|name| FOR_DETACHED.contains(name));
     if !optional.is_empty() && is_detached {
         report.warn(
-            "capabilities",
+            Code::Capabilities,
             (&filter.path, allowed.span()),
             format!(
                 "without {}, a configuration update ends the detached executions whose clients have left",
@@ -220,7 +221,7 @@ fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     }
     if !missing.is_empty() {
         report.error(
-            "capabilities",
+            Code::Capabilities,
             (&filter.path, allowed.span()),
             format!("Envoy keeps the module from calling {}", missing.join(", ")),
             "add them to allowed_capabilities: envoy/least-privilege.yaml has the whole list",

@@ -6,6 +6,7 @@ use idempotency::config::Config;
 use idempotency_manifest::{Filter, Node, Placed, Span};
 
 use super::attachment::Attachment;
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::istio::proxies::class_of;
 use crate::rules::mesh::index::Index;
@@ -182,7 +183,7 @@ fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: (&str, Span), re
     judge(
         report,
         doubt,
-        "policy-conflict",
+        Code::PolicyConflict,
         place,
         format!("{} has mergeGateways, so Envoy Gateway ignores the Gateway's own EnvoyProxy", title(proxy)),
         "move its settings into the EnvoyProxy of the class, and name no other in the Gateway",
@@ -221,7 +222,7 @@ fn check_order(
         );
         let message =
             format!("{gate} is behind the filter: a client whose access was revoked still gets replays");
-        judge(report, doubt, "filter-order", here, message, advice);
+        judge(report, doubt, Code::FilterOrder, here, message, advice);
         // One entry often puts the filter in front of several.
         if usage.is_none() && used.clone().next().is_none() {
             break;
@@ -252,7 +253,7 @@ fn check_variables(settings: &Settings<'_>, (filter, config): (&Filter, &Config)
         let may_give = |node: &Node| node.text_of("name") == Some(name) || node.get("envFrom").is_some();
         if !settings.proxies.iter().any(|proxy| proxy.node.any(&may_give)) {
             report.warn(
-                "environment",
+                Code::Environment,
                 at(proxy, &["spec", "provider"]),
                 format!(
                     "{} gives its pods no variable {name}: unless they get it in another way, the filter does not load, and \
@@ -281,7 +282,7 @@ fn check_cluster(
         && let Some(proxy) = index.of_kind("EnvoyProxy").find(has_it)
     {
         report.error(
-            "redis-cluster",
+            Code::RedisCluster,
             (&filter.path, filter.plugin.span_at("store.redis.cluster")),
             format!("the cluster {} is in {}, which the filter's Gateway doesn't use: the store is never available", redis.cluster, title(proxy)),
             if settings.proxies.iter().any(merges) {

@@ -7,12 +7,13 @@ use idempotency_manifest::{Node, Placed, namespace, operations};
 use super::attachment::Attachment;
 use super::envoy_proxy::Merging;
 use super::listeners::Listener;
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::buffers::{BUFFER, WINDOW};
 use crate::rules::mesh::index::Index;
 use crate::rules::mesh::verdict::{at, judge, title};
 
-const CODE: &str = "patch-target";
+const CODE: Code = Code::PatchTarget;
 
 /// The policies that patch a filter of the attached one.
 pub fn of_filter<'m>(index: &Index<'m>, attachment: &Attachment<'m>) -> Vec<&'m Placed> {

@@ -5,6 +5,7 @@ use idempotency_manifest::{Filter, Node, Placed};
 
 use super::attachment::{Attachment, Level, Neighbour, Target};
 use super::patches;
+use crate::codes::Code;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::report::Report;
 use crate::rules::istio::selection::check_target;
@@ -12,7 +13,7 @@ use crate::rules::mesh::index::Index;
 use crate::rules::mesh::routes::overlap_of_target;
 use crate::rules::mesh::verdict::{at, judge, title};
 
-const CODE: &str = "policy-conflict";
+const CODE: Code = Code::PolicyConflict;
 const LISTS: [&str; 4] = ["wasm", "dynamicModule", "extProc", "lua"];
 
 pub fn check<'m>(
@@ -71,7 +72,7 @@ fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
         kinds.find(|kind| attachment.targets.is_empty() && index.of_kind(kind).next().is_some())
     {
         report.warn(
-            "no-target",
+            Code::NoTarget,
             at(own, &["spec", "targetSelectors"]),
             format!("targetSelectors match no {kind} of these files: unless one is elsewhere, requests run unprotected"),
             "correct the labels, or the policy's namespace",
@@ -85,7 +86,7 @@ fn check_section<'m>(index: &Index<'m>, own: &Placed, target: Target<'m>, report
         resource.node.list_at(&["spec", if target.id.0 == "Gateway" { "listeners" } else { "rules" }]);
     if !parts.is_empty() && parts.iter().all(|part| part.text_of("name") != Some(section)) {
         report.error(
-            "not-inserted",
+            Code::NotInserted,
             at(own, &["spec", "targetRefs"]),
             format!("{} has no section {section}: there, requests run unprotected", title(resource)),
             "correct sectionName, or remove it",
@@ -102,7 +103,7 @@ fn check_status(policy: &Placed, report: &mut Report) {
             let message =
                 format!("Envoy Gateway has not accepted the policy ({reason}), so the filter doesn't run");
             report.error(
-                "not-inserted",
+                Code::NotInserted,
                 (&policy.path, condition.span()),
                 message,
                 "read the message of this condition",

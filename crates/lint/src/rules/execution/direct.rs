@@ -3,6 +3,7 @@
 use idempotency::config::{Config, Mode};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Span};
 
+use crate::codes::Code;
 use crate::model::lookup::http_options;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, entry_of};
@@ -51,7 +52,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let at = (filter.path.as_str(), filter.plugin.setting_span(index, "execution"));
     if filter.is_native {
         report.warn(
-            "direct-caller",
+            Code::DirectCaller,
             at,
             "Envoy appends its own address to x-forwarded-for of a native module's requests, and no setting prevents that",
             "let the service read the caller from x-envoy-external-address, or use the Wasm module",
@@ -59,7 +60,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
     if let Some(prefix) = &manifest.header_prefix {
         report.error(
-            "direct-prefix",
+            Code::DirectPrefix,
             (&prefix.path, prefix.node.span()),
             "with a header_prefix, the filter recognises neither the service's responses nor the headers that ask for retries",
             "remove it, or use another execution",
@@ -83,7 +84,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         "Envoy's routes are not in this file"
     };
     report.warn(
-        "direct-unchecked",
+        Code::DirectUnchecked,
         at,
         format!(
             "{what}, so detached_direct is not fully checked: it skips rewrites, header changes and later filters, a \
@@ -109,7 +110,7 @@ impl Check<'_> {
     fn later_filters(&mut self, chain: &Chain, place: usize) {
         for (kind, span) in chain.kinds().iter().skip(place + 1).filter(|(kind, _)| !is_router(kind)) {
             self.report.error(
-                "direct-filters",
+                Code::DirectFilters,
                 (&chain.path, *span),
                 format!("{kind} is behind the filter: a direct execution reaches the service without passing it"),
                 "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener",
@@ -124,7 +125,7 @@ impl Check<'_> {
     fn earlier_filters(&mut self, filter: &Filter, chain: &Chain, place: usize) {
         for (kind, span) in reroute::unnoticed(self.manifest, filter, chain, place) {
             self.report.error(
-                "direct-route",
+                Code::DirectRoute,
                 (&chain.path, span),
                 format!("{kind} can change the route, and the Wasm module would still see the cluster of the first one"),
                 reroute::REMEDY,
@@ -133,7 +134,7 @@ impl Check<'_> {
         for earlier in chain.manager.list("http_filters").iter().take(place) {
             if earlier.any(&|node| node.has_type(".StatefulSession")) {
                 self.report.error(
-                    "direct-skips",
+                    Code::DirectSkips,
                     (&chain.path, earlier.span()),
                     "a direct execution skips the host that stateful_session chooses",
                     "remove it, or use \"execution\": \"detached\" with it in the execution listener",
@@ -162,7 +163,7 @@ impl Check<'_> {
         for (path, host) in hosts.chain([(path.to_owned(), table)]) {
             if let Some(matcher) = host.get("matcher") {
                 self.report.warn(
-                    "direct-unchecked",
+                    Code::DirectUnchecked,
                     (&path, matcher.span()),
                     "the routes of a matcher are not fully checked for what detached_direct skips",
                     "check them against docs/detached.md#direct-execution",
@@ -191,7 +192,7 @@ impl Check<'_> {
         let Some(name) = node.text_of(setting) else { return };
         let Some(cluster) = self.manifest.cluster(name) else {
             self.report.warn(
-                "direct-unchecked",
+                Code::DirectUnchecked,
                 (path, node.span_at(&[setting])),
                 format!("the cluster {name} is not in this file: a retry_policy there would run a request again, and its service gets x-envoy-internal: true unless it removes that"),
                 REMOVE_INTERNAL,
@@ -201,7 +202,7 @@ impl Check<'_> {
         if let Some((choice, span)) = host_choice(&cluster.node) {
             self.overlap.report(
                 self.report,
-                "direct-target",
+                Code::DirectTarget,
                 (&cluster.path, span),
                 format!("{name} takes its host from the request ({choice}): a direct execution fails, or goes where the client says"),
                 "use another kind of cluster, or another execution",
@@ -211,7 +212,7 @@ impl Check<'_> {
         if let Some(span) = proxy_protocol(&cluster.node) {
             self.overlap.report(
                 self.report,
-                "direct-caller",
+                Code::DirectCaller,
                 (&cluster.path, span),
                 format!("{name} sends the PROXY protocol, and a direct execution has no client's connection: the service is not told the caller's address"),
                 "use the execution \"inline\", or let the service read the caller from a header",
@@ -220,7 +221,7 @@ impl Check<'_> {
         if !removes_internal(&cluster.node) {
             self.overlap.report(
                 self.report,
-                "direct-caller",
+                Code::DirectCaller,
                 (&cluster.path, cluster.node.span()),
                 format!("Envoy adds x-envoy-internal: true to a direct execution, so the service of {name} takes every client for an internal one"),
                 REMOVE_INTERNAL,
@@ -232,7 +233,7 @@ impl Check<'_> {
         for (name, span) in given(node, &CLUSTER_CHOICES) {
             self.overlap.report(
                 self.report,
-                "direct-target",
+                Code::DirectTarget,
                 (path, span),
                 format!("with {name}, a client can choose the cluster of a direct execution"),
                 "name the cluster in the route",
@@ -247,7 +248,7 @@ impl Check<'_> {
     fn skip(&mut self, what: &str, at: (&str, Span)) {
         self.overlap.report(
             self.report,
-            "direct-skips",
+            Code::DirectSkips,
             at,
             format!("a direct execution skips {what}"),
             USE_LISTENER,

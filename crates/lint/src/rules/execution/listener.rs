@@ -6,6 +6,7 @@ use envoy_configuration::ROUTE_SECONDS;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed};
 
+use crate::codes::Code;
 use crate::model::lookup::{did_you_mean, endpoint_addresses, http_options, internal_target, protocol_span};
 use crate::paths::overlap::RuleSet;
 use crate::paths::route_table;
@@ -46,7 +47,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(cluster) = manifest.cluster(name) else {
         let meant = did_you_mean(name, manifest.clusters.iter().map(Placed::name));
         let message = format!("execute_cluster names {name}, and there is no cluster of that name{meant}");
-        report.missing(manifest, "execute-cluster", here, message, SEE);
+        report.missing(manifest, Code::ExecuteCluster, here, message, SEE);
         return;
     };
     check_cluster(name, cluster, report);
@@ -54,7 +55,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let at = (listener.path.as_str(), listener.node.span());
     let Some(chain) = manifest.chain_of(listener) else {
         let message = format!("{} has no HTTP connection manager", listener.name());
-        report.error("execute-listener", at, message, SEE);
+        report.error(Code::ExecuteListener, at, message, SEE);
         return;
     };
     check_chain(manifest, chain, report);
@@ -100,7 +101,7 @@ fn listener_behind<'a>(
         ((cluster.path.as_str(), cluster.node.span()), found, "no listener of this file".to_owned())
     };
     if found.is_none() {
-        report.missing(manifest, "execute-listener", at, format!("{name} leads to {what}"), SEE);
+        report.missing(manifest, Code::ExecuteListener, at, format!("{name} leads to {what}"), SEE);
     }
     found
 }
@@ -124,7 +125,7 @@ fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
         );
         overlap.report(
             report,
-            "execute-timeout",
+            Code::ExecuteTimeout,
             (&table.path, action.span_at(&["timeout"])),
             format!(
                 "the route's timeout of {timeout} s is not below the execute_timeout of {limit}: the filter gives \
@@ -141,7 +142,7 @@ fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {
     let retries = options.and_then(|options| options.get("retry_policy")).map(|policy| policy.span());
     if retries.is_some() || cluster.get("retry_policy").is_some() {
         report.error(
-            "execute-retries",
+            Code::ExecuteRetries,
             (&placed.path, retries.unwrap_or(cluster.span())),
             format!("{name} has a retry_policy: the callout itself would run a request again"),
             "remove it: retries belong in the routes of the execution listener",
@@ -150,7 +151,7 @@ fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {
     let http2 = |options: &Node| options.at(&["explicit_http_config", "http2_protocol_options"]).is_some();
     if !options.is_some_and(http2) && cluster.get("http2_protocol_options").is_none() {
         report.warn(
-            "execute-http2",
+            Code::ExecuteHttp2,
             (&placed.path, protocol_span(cluster)),
             format!(
                 "{name} speaks HTTP/1.1: a truncated response is detected only when its connection has closed"
@@ -160,7 +161,7 @@ fn check_cluster(name: &str, placed: &Placed, report: &mut Report) {
     }
     if cluster.at(&["circuit_breakers", "thresholds"]).is_none() {
         report.warn(
-            "execute-circuit-breakers",
+            Code::ExecuteCircuitBreakers,
             (&placed.path, cluster.span_at(&["circuit_breakers"])),
             format!("{name} has Envoy's default circuit breakers, which are too low for requests that wait as long as the service works"),
             "raise max_connections, max_pending_requests and max_requests; limits.detached_bytes bounds what runs",
@@ -175,7 +176,7 @@ fn check_chain(manifest: &Manifest, chain: &Chain, report: &mut Report) {
     let looping = own.filter(|(chain, _)| Some(*chain) == index).find_map(|(_, place)| filters.get(place));
     if let Some(looping) = looping {
         report.error(
-            "execute-loop",
+            Code::ExecuteLoop,
             (&chain.path, looping.span()),
             "the execution listener has the idempotency filter in its chain: detached requests are refused before they run",
             "remove it there",
@@ -199,7 +200,7 @@ fn check_chain(manifest: &Manifest, chain: &Chain, report: &mut Report) {
                 |header: &&Node| header.text().is_some_and(|text| !did_you_mean(text, [name]).is_empty());
             let span = headers.clone().find(named).or(first).map_or(chain.manager.span(), |node| node.span());
             report.error(
-                "execute-report",
+                Code::ExecuteReport,
                 (&chain.path, span),
                 format!(
                     "the first filter of the execution listener does not set {name}: the filter can't tell how an execution ended, and every \
@@ -216,7 +217,7 @@ fn check_idle(chain: &Chain, (name, longest): (&str, Duration), what: &str, repo
         chain.manager.get("stream_idle_timeout").and_then(Node::seconds).unwrap_or(STREAM_IDLE_SECONDS);
     if idle > 0.0 && idle <= longest.as_secs_f64() {
         report.error(
-            "stream-idle-timeout",
+            Code::StreamIdleTimeout,
             (&chain.path, chain.manager.span_at(&["stream_idle_timeout"])),
             format!(
                 "stream_idle_timeout of {idle} s is not above the {name} of {} s: {what}",
@@ -233,7 +234,7 @@ fn check_same_routes(main: &Chain, execution: &Chain, report: &mut Report) {
         && main_hosts != own
     {
         report.warn(
-            "execute-routes",
+            Code::ExecuteRoutes,
             (&execution.path, execution.manager.span_at(&["route_config", "virtual_hosts"])),
             "the execution listener's routes are not those of the main listener: a detached request may go elsewhere than an inline one",
             "use one table for both (a YAML alias, or RDS)",

@@ -3,13 +3,14 @@
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Manifest, Node, Placed};
 
+use crate::codes::Code;
 use crate::model::lookup::{http_options, protocol_span};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::report::Report;
 use crate::rules::envoy::routes::target_clusters;
 
-const CODE: &str = "grpc-http2";
+const CODE: Code = Code::GrpcHttp2;
 const ADVICE: &str = "set explicit_http_config: { http2_protocol_options: {} }";
 /// Filters that turn a call into a request of HTTP/1.1.
 const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_transcoder"];

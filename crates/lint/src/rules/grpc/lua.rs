@@ -4,6 +4,7 @@ use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::{Filter, Node, Span};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 /// What its code has, however it is laid out.
@@ -84,7 +85,7 @@ pub fn check(
     report: &mut Report,
     find: impl Fn(Rules<'_>) -> Option<Fault>,
 ) {
-    const CODE: &str = "grpc-lua";
+    const CODE: Code = Code::GrpcLua;
     const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \
                           say how in a mesh";
     for (is_detached, effect) in [

@@ -9,6 +9,7 @@ pub mod refused;
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Host, Manifest};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 pub use self::lua::is_in as is_own_lua;
@@ -37,7 +38,7 @@ fn check_translators(chain: &Chain, own: usize, report: &mut Report) {
     for (place, (kind, span)) in chain.kinds().into_iter().enumerate() {
         if kind == "GrpcJsonTranscoder" && place < own {
             report.warn(
-                "grpc-transcoder",
+                Code::GrpcTranscoder,
                 (&chain.path, span),
                 "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule for the \
                  API's own paths protects nothing",
@@ -45,7 +46,7 @@ fn check_translators(chain: &Chain, own: usize, report: &mut Report) {
             );
         } else if kind == "GrpcWeb" && place > own {
             report.warn(
-                "grpc-web",
+                Code::GrpcWeb,
                 (&chain.path, span),
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
                 "put grpc_web before the idempotency filter",

@@ -3,6 +3,7 @@
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
 use idempotency_manifest::{Chain, Node};
 
+use crate::codes::Code;
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 
@@ -10,11 +11,11 @@ pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that 
 /// The path of a method. Without the package, it would be any path of two segments.
 pub const ANY_METHOD: &str = "/[A-Za-z0-9_]+(\\.[A-Za-z0-9_]+)+/[A-Za-z0-9_]+";
 /// The filters that make gRPC calls of other requests: a part of the name or type, and the code of the finding.
-const TRANSLATORS: [(&str, &str); 4] = [
-    ("grpc_web", "grpc-web"),
-    ("grpc_http1_bridge", "grpc-refused"),
-    ("connect_grpc_bridge", "grpc-refused"),
-    ("grpc_json_transcoder", "grpc-transcoder"),
+const TRANSLATORS: [(&str, Code); 4] = [
+    ("grpc_web", Code::GrpcWeb),
+    ("grpc_http1_bridge", Code::GrpcRefused),
+    ("connect_grpc_bridge", Code::GrpcRefused),
+    ("grpc_json_transcoder", Code::GrpcTranscoder),
 ];
 
 /// Looks for the rules that refuse gRPC.

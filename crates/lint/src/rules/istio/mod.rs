@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use idempotency_manifest::{Manifest, Node, Placed};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 /// Resources in this namespace apply to all others.
@@ -116,7 +117,7 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
         let contexts = patches.filter_map(|patch| patch.at(&["match", "context"]));
         for context in contexts.filter(|context| context.text() == Some("WAYPOINT")) {
             report.error(
-                "patch-target",
+                Code::PatchTarget,
                 (&resource.path, context.span()),
                 "the patch changes nothing: Istio accepts context: WAYPOINT, and applies no such patch",
                 "load the module with WasmPlugins or TrafficExtensions, whose targetRefs name the waypoint",

@@ -4,6 +4,7 @@ use idempotency_manifest::{Filter, Host, Node, Placed, Span};
 
 use super::proxies::{Proxies, Proxy, gateway_name, of_workload, reaches};
 use super::waypoint::check_ports;
+use crate::codes::Code;
 use crate::model::lookup::did_you_mean;
 use crate::report::Report;
 use crate::rules::mesh::index::{ISTIOS_GATEWAY, Index};
@@ -11,7 +12,7 @@ use crate::rules::mesh::reach::texts;
 use crate::rules::mesh::verdict::{at, judge, title};
 use crate::rules::mesh::workload::{Workload, is_of_store, label, selector_of};
 
-const CODE: &str = "not-inserted";
+const CODE: Code = Code::NotInserted;
 const UNPROTECTED: &str = "requests run unprotected";
 
 /// Istio counts the listeners of a gateway as CLIENT, and those of a waypoint as SERVER.
@@ -131,7 +132,7 @@ pub fn check_target<'m>(
     let mut names = others.map(|it| it.identity().0).peekable();
     if names.peek().is_some() {
         report.warn(
-            "no-target",
+            Code::NoTarget,
             at(resource, &["spec", "targetRefs"]),
             format!(
                 "these files have other resources of the kind {kind}, but not {name}{}: unless it is elsewhere, {UNPROTECTED}",
@@ -145,7 +146,7 @@ pub fn check_target<'m>(
 fn report_namespace(resource: &Placed, target: &Placed, report: &mut Report) {
     let (own, namespace) = (resource.identity().1, target.identity().1);
     report.error(
-        "namespace",
+        Code::Namespace,
         at(resource, &["metadata", "namespace"]),
         format!(
             "the {} is in {own}, and {} in {namespace}: it is attached to nothing",
@@ -186,7 +187,7 @@ fn check_selector<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut
         && let Some((name, value)) = labels.difference(&nearest.labels).next()
     {
         report.warn(
-            "no-target",
+            Code::NoTarget,
             here,
             format!(
                 "the selector matches no pod of these files ({} lacks {name}: {value}): unless its pods are elsewhere, {UNPROTECTED}",
@@ -212,7 +213,7 @@ fn check_gateways_namespace(index: &Index<'_>, proxies: &Proxies<'_, '_>, report
         && let Some(namespace) = namespaces.iter().find(|it| !index.has_module_in(it))
     {
         report.error(
-            "namespace",
+            Code::Namespace,
             at(resource, &["metadata", "namespace"]),
             format!(
                 "the {} is in {own}, and the gateway in {namespace}: it does not reach the gateway's pods",

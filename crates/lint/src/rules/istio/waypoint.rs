@@ -4,13 +4,14 @@ use idempotency::config::Config;
 use idempotency_manifest::{Filter, Node, Placed};
 
 use super::proxies::{Proxies, Proxy, class_of, waypoint_of};
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::mesh::index::{Index, is_same_namespace};
 use crate::rules::mesh::names as mesh;
 use crate::rules::mesh::verdict::{at, title};
 use crate::rules::mesh::workload::{label, selector_of};
 
-const CODE: &str = "bypassed";
+const CODE: Code = Code::Bypassed;
 const NEVER: &str = "its requests never meet the filter";
 
 pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, own: (&Filter, &Config), report: &mut Report) {
@@ -56,7 +57,7 @@ fn check_service<'m>(index: &Index<'m>, service: &'m Placed, report: &mut Report
         Some(gateway) => check_traffic(index, gateway, &["none", "workload"], report),
         None if index.of_kind("Gateway").filter_map(class_of).any(|class| class.contains("waypoint")) => {
             report.warn(
-                "no-target",
+                Code::NoTarget,
                 at(service, &["metadata", "labels"]),
                 format!(
                     "these files have other waypoints, but not {name} of {}: unless it is elsewhere, {NEVER}",
@@ -172,7 +173,7 @@ fn check_cluster(
         .flat_map(|it| index.of_kind(it));
     if !index.of_kind("EnvoyFilter").any(annotates) && !others.any(|it| it.node.any(&names_store)) {
         report.warn(
-            "redis-cluster",
+            Code::RedisCluster,
             (&filter.path, filter.plugin.span_at("store.redis.cluster")),
             format!(
                 "nothing in these files gives the waypoint {name} a cluster for {host}: unless a route or an extension provider \

@@ -7,6 +7,7 @@ use idempotency_manifest::{Filter, Node};
 
 use super::index::Index;
 use super::workload::Workload;
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy_gateway::envoy_proxy::Settings;
 use crate::rules::istio::proxies::Proxies;
@@ -74,7 +75,7 @@ fn check(
         StoreConfig::Redis(_) => "",
     };
     report.warn(
-        "rollout",
+        Code::Rollout,
         (&filter.path, filter.plugin.setting_span(index, "on_abandoned")),
         format!("{cause}: if a rollout cuts off a request, rule {} lets its retry run again", rule.name),
         format!("set on_abandoned: retain, or set {setting} above the longest request{embedded}"),

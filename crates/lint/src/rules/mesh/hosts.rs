@@ -3,10 +3,11 @@
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
 use idempotency_manifest::Filter;
 
+use crate::codes::Code;
 use crate::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use crate::report::Report;
 
-pub const CODE: &str = "rule-hosts";
+pub const CODE: Code = Code::RuleHosts;
 
 pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, report: &mut Report) {
     let for_all: Vec<&Rule> = config.active_rules().filter(|rule| has_all_hosts(rule)).collect();

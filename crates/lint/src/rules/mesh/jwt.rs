@@ -7,13 +7,14 @@ use idempotency_manifest::{Filter, Span};
 
 use super::index::Index;
 use super::verdict::judge;
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::order::metadata_keys;
 use crate::rules::envoy_gateway::attachment::{Attachment, Level, Neighbour};
 use crate::rules::istio::Selection;
 use crate::rules::istio::proxies::Proxies;
 
-const CODE: &str = "scope-jwt";
+const CODE: Code = Code::ScopeJwt;
 const REFUSED: &str = "every covered request is refused with 400";
 
 pub fn check_istio(

@@ -8,6 +8,7 @@ use idempotency_manifest::{
     Filter, Host, Manifest, Node, Placed, Span, backend_prefix, filter_name, namespace,
 };
 
+use crate::codes::Code;
 use crate::report::Report;
 
 pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/store-service.md) or store.redis.gateway; only a patch can add the link";
@@ -44,7 +45,7 @@ pub fn check_cluster(
     let is_meant = redis.service.is_some() || named.contains('|');
     if is_meant {
         report.error(
-            "redis-cluster",
+            Code::RedisCluster,
             at,
             format!("Istio makes no cluster {named}"),
             "write outbound|PORT||SERVICE.NAMESPACE.svc.cluster.local",
@@ -79,11 +80,11 @@ fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, Span), rep
     }
     if redis.gateway.is_none() && redis.service.is_none() {
         let message = "a cluster of spec.backends carries HTTP, and the link to Redis needs TCP";
-        report.error("redis-cluster", at, message, USE_SERVICE);
+        report.error(Code::RedisCluster, at, message, USE_SERVICE);
     } else if !backends.iter().any(|backend| backend.has_cluster(named)) {
         let clusters: Vec<String> = backends.iter().flat_map(Backend::clusters).collect();
         report.error(
-            "redis-cluster",
+            Code::RedisCluster,
             at,
             format!("Envoy Gateway makes no cluster {named} of spec.backends, only {}", clusters.join(", ")),
             "give the whole name: an alias can't be resolved between requests",
@@ -155,7 +156,7 @@ fn check_patches(names: &BTreeSet<String>, patch: &Placed, report: &mut Report) 
             let some: Vec<&str> = names.iter().take(MOST_NAMED).map(String::as_str).collect();
             let more = if names.len() > MOST_NAMED { " and others" } else { "" };
             report.error(
-                "patch-target",
+                Code::PatchTarget,
                 (&patch.path, node.span()),
                 format!(
                     "the patch changes nothing: there is no filter {named}, only {}{more}",
@@ -171,7 +172,7 @@ fn check_patches(names: &BTreeSet<String>, patch: &Placed, report: &mut Report) 
             && (*of_gateway != gateway || (!namespace.is_empty() && *in_namespace != namespace))
         {
             report.error(
-                "patch-target",
+                Code::PatchTarget,
                 (&patch.path, node.span()),
                 format!(
                     "the patch changes nothing: {name} is not a listener of the Gateway {gateway} in {namespace}"

@@ -8,6 +8,7 @@ use idempotency_manifest::{Filter, Node, Placed};
 use super::index::{ById, Index, id_of, is_same_namespace};
 use super::verdict::{judge, title};
 use super::workload::Workload;
+use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy_gateway::attachment::Attachment;
 use crate::rules::envoy_gateway::envoy_proxy::Settings;
@@ -106,7 +107,7 @@ fn report_several(several: Option<Several>, (filter, config): (&Filter, &Config)
         judge(
             report,
             doubt,
-            "store-per-pod",
+            Code::StorePerPod,
             (&filter.path, filter.plugin.span_at("store")),
             format!(
                 "{cause}, and each pod has its own embedded store: a retry that reaches another pod runs again"

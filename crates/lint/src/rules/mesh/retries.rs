@@ -2,11 +2,12 @@
 
 use idempotency_manifest::{Node, Placed, Span};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 /// Retry conditions that resend only requests that never reached the upstream.
 pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];
-const CODE: &str = "route-retries";
+const CODE: Code = Code::RouteRetries;
 const MAY_HAVE_RUN: &str = "these retries may send a request again that the service has executed";
 const ON_GRPC_STATUS: &str = "resend a request if its response has the header grpc-status: 1 or 14, though the service may have executed it";
 const TRIGGERS: &str = "set retry.retryOn.triggers: [connect-failure, refused-stream] in a BackendTrafficPolicy, and trust_route_retries: true";
@@ -16,7 +17,7 @@ const MIRROR_ADVICE: &str = "mirror covered routes only to something without sid
 /// What is wrong with a route, if it takes covered requests.
 pub struct Fault {
     pub is_error: bool,
-    pub code: &'static str,
+    pub code: Code,
     pub path: String,
     pub span: Span,
     pub message: String,
@@ -33,7 +34,7 @@ impl Fault {
     }
 
     fn mirror(path: &str, mirror: &Node) -> Self {
-        Self { code: "mirroring", ..Self::warning((path, mirror.span()), MIRRORED, MIRROR_ADVICE) }
+        Self { code: Code::Mirroring, ..Self::warning((path, mirror.span()), MIRRORED, MIRROR_ADVICE) }
     }
 }
 
@@ -102,7 +103,7 @@ pub fn of_traffic_policy(policy: &Placed) -> Vec<Fault> {
 }
 
 pub fn mirrored(path: &str, span: Span, report: &mut Report) {
-    report.warn("mirroring", (path, span), MIRRORED, MIRROR_ADVICE);
+    report.warn(Code::Mirroring, (path, span), MIRRORED, MIRROR_ADVICE);
 }
 
 fn is_zero(retry: &Node, count: &str) -> bool {

@@ -12,6 +12,7 @@ use super::index::{ById, Index, id_of};
 use super::reach::{Reach, texts};
 use super::retries::{self as mesh_routes, Fault};
 use super::verdict::{at, judge, title};
+use crate::codes::Code;
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 use crate::rules::envoy_gateway::attachment::Target;
@@ -149,7 +150,7 @@ impl<'m> Walk<'_, 'm> {
             self.check_hosts((route, "hostnames"), &matches, report);
             if let Some(refusing) = matches.iter().find_map(|it| refused::rule_of(refusing, it)) {
                 let message = format!("rule {} refuses the gRPC calls of {}", refusing.name, title(route));
-                report.warn("grpc-refused", (&route.path, rule.span()), message, refused::ADVICE);
+                report.warn(Code::GrpcRefused, (&route.path, rule.span()), message, refused::ADVICE);
             }
         }
     }

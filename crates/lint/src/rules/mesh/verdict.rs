@@ -2,12 +2,13 @@
 
 use idempotency_manifest::{Placed, Span};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 pub fn judge(
     report: &mut Report,
     doubt: Option<&str>,
-    code: &'static str,
+    code: Code,
     at: (&str, Span),
     message: impl Into<String>,
     advice: impl Into<String>,

@@ -2,6 +2,7 @@
 
 use idempotency_manifest::{Node, Span};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 /// A filter between the reader and the idempotency filter.
@@ -131,7 +132,7 @@ impl Between {
     }
 
     pub fn report(&self, report: &mut Report) {
-        const CODE: &str = "reader-between";
+        const CODE: Code = Code::ReaderBetween;
         const ADVICE: &str = "put it in front of the reader";
         const OTHER_BODY: &str = "the filter would judge another body than the service gets";
         const TOO_LATE: &str =

@@ -13,6 +13,7 @@ use idempotency_manifest::{Filter, Host, Manifest};
 
 use self::standing::Standing;
 use super::envoy::surroundings;
+use crate::codes::Code;
 use crate::report::Report;
 
 const REFUSED: &str = "covered requests with a body are refused";
@@ -100,7 +101,7 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
         Standing::InFront(between) => between.iter().for_each(|other| other.report(report)),
         Standing::ComplexMatcher(span, between) => {
             report.warn(
-                "reader-selection",
+                Code::ReaderSelection,
                 (path, *span),
                 format!("the reader's matcher is too complex to check: if it skips requests of the filter, {REFUSED}"),
                 "give the reader the same matcher as the filter, or none",
@@ -108,22 +109,22 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
             between.iter().for_each(|other| other.report(report));
         }
         Standing::Unknown(reason) => report.warn(
-            "reader-order",
+            Code::ReaderOrder,
             (path, reader.plugin.span_at("role")),
             format!("can't tell whether the reader is right in front of the filter: {reason}"),
             "validate the /config_dump of a running Envoy",
         ),
         Standing::Behind(span, advice) => {
-            report.error("reader-order", (path, *span), format!("the reader is behind the filter: {REFUSED}"), *advice);
+            report.error(Code::ReaderOrder, (path, *span), format!("the reader is behind the filter: {REFUSED}"), *advice);
         }
         Standing::Undefined(span, advice) => report.error(
-            "reader-order",
+            Code::ReaderOrder,
             (path, *span),
             format!("nothing sets the order of the reader and the filter: if Istio puts the filter first, {REFUSED}"),
             *advice,
         ),
         Standing::OtherTraffic(span, cause) => report.error(
-            "reader-selection",
+            Code::ReaderSelection,
             (path, *span),
             format!("the reader does not get all requests of the filter, because {cause}: there, {REFUSED}"),
             "let the reader select the same workloads and routes as the filter",
@@ -132,7 +133,7 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
 }
 
 fn report_missing(manifest: &Manifest, Need { filter, place, .. }: &Need<'_>, report: &mut Report) {
-    const CODE: &str = "reader-missing";
+    const CODE: Code = Code::ReaderMissing;
     const ADVICE: &str = "load the module once more right in front of the filter, with the configuration {\"role\": \"body_reader\"}";
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
     let doubt = match (place, filter.host) {
@@ -163,7 +164,7 @@ fn report_unused(reader: &Filter, report: &mut Report) {
     let is_whole = reader.chain.is_some() || reader.host == Host::EnvoyGateway;
     let elsewhere = if is_whole { "" } else { "; the filter may be in another file" };
     report.warn(
-        "reader-unused",
+        Code::ReaderUnused,
         (&reader.path, reader.plugin.span_at("role")),
         format!("no filter uses this reader, which protects nothing by itself{elsewhere}"),
         "set body_from: reader in the filter behind it, or remove the reader",

@@ -4,6 +4,7 @@ use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span};
 
+use crate::codes::Code;
 use crate::model::lookup::{
     did_you_mean, endpoint_addresses, http_options, internal_target, network_filters,
 };
@@ -19,7 +20,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     if redis.server.is_some() {
         let here = (filter.path.as_str(), filter.plugin.span_at("store.redis.url"));
         report.error(
-            "redis-url",
+            Code::RedisUrl,
             here,
             "store.redis.url is for the native module: the Wasm module has no Redis client",
             format!("give store.redis.cluster, and the link; {SEE}"),
@@ -40,7 +41,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         if sends_tcp(&cluster.node) {
             let message = format!("{} is a link, but store.redis.gateway sends HTTP", redis.cluster);
             report.error(
-                "redis-cluster",
+                Code::RedisCluster,
                 here,
                 message,
                 "name the gateway's cluster, or remove store.redis.gateway",
@@ -55,7 +56,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             return;
         }
         report.error(
-            "redis-cluster",
+            Code::RedisCluster,
             here,
             format!(
                 "{} is not the link's cluster: it takes HTTP, and leads to no internal listener",
@@ -76,12 +77,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         let message = format!(
             "the link's cluster leads to the internal listener {target}, which does not exist{meant}"
         );
-        report.missing(manifest, "redis-link-listener", at, message, SEE);
+        report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
         return;
     };
     if listener.node.get("internal_listener").is_none() {
         report.error(
-            "redis-link-listener",
+            Code::RedisLinkListener,
             (&listener.path, listener.node.span()),
             format!("{target} is not an internal listener: every process that can connect to it can read and change all records"),
             "give it internal_listener: {} in place of an address",
@@ -98,7 +99,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         let message = format!("{target} has no redis_proxy filter");
         let other = network_filters(&listener.node).next().unwrap_or(&listener.node);
         report.error(
-            "redis-link-listener",
+            Code::RedisLinkListener,
             (&listener.path, other.span_at(&["typed_config", "@type"])),
             message,
             SEE,
@@ -118,7 +119,7 @@ pub fn no_cluster(
     let meant = did_you_mean(&redis.cluster, manifest.clusters.iter().map(Placed::name));
     let message =
         format!("store.redis.cluster names {}, and there is no cluster of that name{meant}", redis.cluster);
-    report.missing(manifest, "redis-cluster", at, message, advice);
+    report.missing(manifest, Code::RedisCluster, at, message, advice);
 }
 
 fn redis_proxy(listener: &Node) -> Option<&Node> {
@@ -129,7 +130,7 @@ fn redis_proxy(listener: &Node) -> Option<&Node> {
 pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
     if let Some(filter) = manifest.link_filters.first() {
         report.warn(
-            "redis-link-old",
+            Code::RedisLinkOld,
             (&filter.path, filter.plugin.span_at("role")),
             "the role request_end_hold belongs to the link of version 0.1.0, which needs one more VM and a socket",
             format!("replace the link once every Envoy has a newer module; {SEE}"),
@@ -155,7 +156,7 @@ fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, repor
     let at = (chain.path.as_str(), chain.manager.span());
     if filters_in(manifest, chain) != 2 {
         let message = "the link of version 0.1.0 needs two filters with the role request_end_hold";
-        report.error("redis-link-listener", at, message, SEE);
+        report.error(Code::RedisLinkListener, at, message, SEE);
     }
     let hosts = chain.manager.list_at(&["route_config", "virtual_hosts"]);
     let mut routes = hosts.iter().flat_map(|host| host.list("routes"));
@@ -176,7 +177,7 @@ fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, repor
         Some((listener, proxy)) => check_proxy(manifest, &listener.path, proxy, redis, report),
         None => {
             let message = "the link's route leads to no listener with redis_proxy";
-            report.missing(manifest, "redis-link-listener", at, message, SEE);
+            report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
         }
     }
 }
@@ -191,7 +192,7 @@ fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     check_sockets(path, cluster, report);
     if !sends_tcp(cluster) {
         report.error(
-            "redis-link-tcp",
+            Code::RedisLinkTcp,
             (path, cluster.span_at(&["upstream_config", "typed_config", "@type"])),
             "the link's cluster does not send the stream as TCP: redis_proxy gets HTTP",
             "take upstream_config from the cluster redis-link in envoy/redis.yaml",
@@ -204,7 +205,7 @@ fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     if !matches!(filters, [first, _codec] if is_framing(first)) {
         let span = filters.first().map_or(cluster.span(), |first| first.span_at(&module));
         report.error(
-            "redis-link-framing",
+            Code::RedisLinkFraming,
             (path, span),
             "the filters of the link's cluster are not the framing filter and the codec: the framing of gRPC reaches redis_proxy, or \
              another filter changes what it gets",
@@ -217,7 +218,7 @@ fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
     let sockets = endpoint_addresses(cluster).filter_map(|address| address.at(&["pipe", "path"]));
     for socket in sockets.filter(|socket| socket.text().is_some_and(|name| name.starts_with('@'))) {
         report.warn(
-            "redis-socket",
+            Code::RedisSocket,
             (path, socket.span()),
             "an abstract socket has no permissions: every process in this network namespace can read and change all records",
             "use a socket with a path and the mode 0600",
@@ -228,7 +229,7 @@ fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
 /// The link must stay up while requests drain.
 fn drained(path: &str, listener: &Node, report: &mut Report) {
     report.warn(
-        "link-drained",
+        Code::LinkDrained,
         (path, listener.span_at(&["traffic_direction"])),
         "the link's listener is INBOUND: a drain closes it, and what still runs can't be recorded",
         "set traffic_direction: INBOUND only on the listeners that clients use",
@@ -242,7 +243,7 @@ pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Repor
         let at = own.unwrap_or(at);
         report.missing(
             manifest,
-            "internal-listener",
+            Code::InternalListener,
             at,
             "an internal listener needs the bootstrap extension envoy.bootstrap.internal_listener",
             "add it to bootstrap_extensions (Envoy Gateway: EnvoyProxy spec.bootstrap; Istio: a BOOTSTRAP patch)",
@@ -256,7 +257,7 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
     match proxy.at(&["settings", "op_timeout"]).and_then(Node::seconds) {
         Some(op_timeout) if op_timeout < half => {}
         Some(op_timeout) => report.error(
-            "redis-op-timeout",
+            Code::RedisOpTimeout,
             at,
             format!(
                 "op_timeout of {op_timeout} s is not below half of store.redis.timeout ({half} s): an attempt is given up before \
@@ -264,13 +265,13 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
             ),
             "lower op_timeout, or raise store.redis.timeout",
         ),
-        None => report.error("redis-op-timeout", at, "redis_proxy has no op_timeout", "set settings.op_timeout below half of store.redis.timeout"),
+        None => report.error(Code::RedisOpTimeout, at, "redis_proxy has no op_timeout", "set settings.op_timeout below half of store.redis.timeout"),
     }
     let upstream = ["prefix_routes", "catch_all_route", "cluster"];
     let at = (path, proxy.span_at(&upstream));
     let Some(name) = proxy.at(&upstream).and_then(Node::text) else {
         report.warn(
-            "redis-upstream",
+            Code::RedisUpstream,
             at,
             "redis_proxy has no catch_all_route: only keys with one of its prefixes reach Redis",
             "set prefix_routes.catch_all_route.cluster, or a prefix that matches store.redis.key_prefix",
@@ -280,7 +281,7 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
     let Some(cluster) = manifest.cluster(name) else {
         let meant = did_you_mean(name, manifest.clusters.iter().map(Placed::name));
         let message = format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
-        return report.missing(manifest, "redis-upstream", at, message, SEE);
+        return report.missing(manifest, Code::RedisUpstream, at, message, SEE);
     };
     // The nodes of a Redis Cluster redirect to a new primary.
     if cluster.node.at(&["cluster_type", "name"]).and_then(Node::text) != Some("envoy.clusters.redis") {
@@ -296,7 +297,7 @@ fn check_failover(path: &str, proxy: &Node, report: &mut Report) {
     let fits = proxy.at(&SIZE).and_then(Node::integer).is_some_and(|bytes| (32..=128).contains(&bytes));
     if !fits || seconds(TIME) <= seconds(["settings", "op_timeout"]) {
         report.warn(
-            "redis-failover",
+            Code::RedisFailover,
             (path, proxy.span_at(if fits { &TIME } else { &SIZE })),
             "after a failover behind one address, redis_proxy stays with the former primary: results are not stored, and their \
              requests run again",

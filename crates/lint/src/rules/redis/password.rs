@@ -3,6 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use idempotency_manifest::{File, Group, Node, Set, Span, limits};
 
+use crate::codes::Code;
 use crate::report::Report;
 
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
@@ -19,7 +20,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                         std::env::var_os(variable).and_then(|it| flaw_of(it.as_encoded_bytes()))
                 {
                     report.warn(
-                        "redis-password",
+                        Code::RedisPassword,
                         (&cluster.path, source.span()),
                         format!(
                             "{name}: {variable} {flaw} here, which Envoy would send too: Redis refuses it"
@@ -29,7 +30,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                 }
                 let Some(flaw) = content(file, source).as_deref().and_then(flaw_of) else { continue };
                 report.error(
-                    "redis-password",
+                    Code::RedisPassword,
                     (&cluster.path, source.span()),
                     format!(
                         "{name}: {} {flaw}, which Envoy sends too: Redis refuses it, and every covered request gets 503",

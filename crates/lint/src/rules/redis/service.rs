@@ -4,11 +4,12 @@ use idempotency::config::{RedisConfig, ServiceConfig};
 use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
 
 use super::link;
+use crate::codes::Code;
 use crate::model::lookup::{http_options, protocol_span};
 use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
-const HTTP2: &str = "store-service-http2";
+const HTTP2: Code = Code::StoreServiceHttp2;
 const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/store-service.md";
 
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
@@ -21,7 +22,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     match manifest.cluster(name) {
         Some(cluster) if link::sends_tcp(&cluster.node) => {
             let message = format!("{name} is a link, but store.redis.service sends HTTP/2");
-            report.error("redis-cluster", here, message, SEE);
+            report.error(Code::RedisCluster, here, message, SEE);
         }
         Some(cluster) if !speaks_http2(&cluster.node) => report.error(
             HTTP2,
@@ -65,7 +66,7 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
             let at = (service.path.as_str(), service.node.span_at(&["spec", "ports"]));
             let message =
                 format!("the Service {name} has no port {number}, so there is no cluster {cluster}");
-            report.error("redis-cluster", at, message, "give both the port of the store service");
+            report.error(Code::RedisCluster, at, message, "give both the port of the store service");
             continue;
         };
         let by_name =
@@ -98,7 +99,7 @@ fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, re
     let is_in_resource = manifest.resource_of(filter).is_some_and(|resource| resource.kind() != "Secret");
     if let Some(variable) = of_istio.or(of_envoy).filter(|_| is_in_resource) {
         report.error(
-            "store-service-token",
+            Code::StoreServiceToken,
             (&filter.path, variable.span_at(&["value"])),
             format!("{name} has its value in this resource: whoever can read it can read and change all records"),
             "give the proxy's container the variable from a Secret, and pass it on with valueFrom: HOST (EnvoyFilter: host_env_keys)",
