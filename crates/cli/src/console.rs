@@ -2,13 +2,12 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use idempotency::config::{Config, DEFAULT_KEY_PREFIX};
-use idempotency_console::{Access, Options, ReadStats, TRACE_ID, Token, WriteAudit};
+use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token, WriteAudit};
 use idempotency_manifest::{self as manifest, limits};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -16,12 +15,11 @@ use signal_hook::flag::register_conditional_shutdown;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
+use crate::args::address::parse_local;
+use crate::args::session;
 use crate::exit::{Exit, Failure};
-use crate::network::{self, parse_local};
 use crate::output::{Output, STRONG};
-use crate::records::session;
-
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::run::Admin;
 
 /// Serve pages on which to find, resolve, release and forget records.
 ///
@@ -63,32 +61,6 @@ pub struct Args {
     session: session::Args,
 }
 
-/// A console that has its port, and doesn't serve yet.
-pub struct Bound {
-    listener: TcpListener,
-    access: Access,
-    /// With the token, unless that comes from a file.
-    pub url: String,
-}
-
-impl Bound {
-    /// Makes a token if there is none.
-    pub fn at(address: SocketAddr, token: Option<Token>, names: Vec<String>) -> io::Result<Self> {
-        let listener = TcpListener::bind(address)?;
-        let address = listener.local_addr()?;
-        let mut url = format!("http://{}/", network::reachable(address));
-        let token = match token {
-            Some(token) => token,
-            None => Token::random().inspect(|token| url.extend(["?token=", token.as_str()]))?,
-        };
-        Ok(Self { listener, access: Access::new(token, address, names)?, url })
-    }
-
-    pub fn serve(self, options: Options, stop: impl Future) -> io::Result<()> {
-        idempotency_console::serve(self.listener, self.access, options, stop)
-    }
-}
-
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let is_pipe =
         |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
@@ -109,12 +81,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         config: load.map(|load| {
             Box::new(move || load().map(|(config, _)| config).map_err(|failure| failure.message)) as _
         }),
-        stats: args.admin.clone().map(stats_of),
+        stats: args.admin.as_ref().map(stats_reader).transpose()?,
         trace_url: args.trace_url.clone(),
         audit: audit(args.audit_log.as_deref())?,
     };
     let token = args.token_file.as_deref().map(read_token).transpose()?;
-    let console = Bound::at(args.listen, token, args.allow_host.clone())
+    let console = Listener::bind(args.listen, token, args.allow_host.clone())
         .map_err(|error| Failure::usage(format!("--listen {}: {error}", args.listen)))?;
     if !args.listen.ip().is_loopback() {
         output.print_error("warning: the console has no TLS, so the network can read its token: use a tunnel, or a proxy with TLS");
@@ -179,17 +151,9 @@ fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
     }))
 }
 
-fn stats_of(mut admin: Url) -> ReadStats {
-    admin.set_path(&format!("{}/stats", admin.path().trim_end_matches('/')));
-    admin.set_query(Some("filter=idempotency"));
-    let settings =
-        ureq::Agent::config_builder().timeout_global(Some(ADMIN_TIMEOUT)).proxy(None).max_redirects(0);
-    let agent = settings.build().new_agent();
-    Box::new(move || {
-        let text =
-            agent.get(admin.as_str()).call().and_then(|response| response.into_body().read_to_string());
-        text.map_err(|error| error.to_string())
-    })
+fn stats_reader(url: &Url) -> Result<ReadStats, Failure> {
+    let admin = Admin::from_url(url).map_err(|why| Failure::usage(format!("--admin: {why}")))?;
+    Ok(Box::new(move || admin.stats_text("idempotency")))
 }
 
 fn parse_admin(text: &str) -> Result<Url, &'static str> {

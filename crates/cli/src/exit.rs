@@ -74,6 +74,18 @@ impl From<InputError> for Failure {
     }
 }
 
+impl From<crate::run::Error> for Failure {
+    fn from(error: crate::run::Error) -> Self {
+        let exit = match error.kind {
+            crate::run::ErrorKind::Usage => Exit::Usage,
+            crate::run::ErrorKind::Store => Exit::StoreUnreachable,
+            crate::run::ErrorKind::Refused => Exit::Refused,
+            crate::run::ErrorKind::Interrupted => Exit::Findings,
+        };
+        Self { exit, message: error.message }
+    }
+}
+
 impl From<idempotency_records::Error> for Failure {
     fn from(error: idempotency_records::Error) -> Self {
         let exit = match error.kind {

@@ -3,28 +3,28 @@
 //! This crate only handles arguments and output. The library interprets settings, keys and records, so the command
 //! and the filter can't disagree.
 
-mod address;
+mod args;
 mod completions;
 mod confirm;
 mod console;
 mod curl;
-mod envoy_parts;
 mod exit;
 mod explain;
 mod init;
 mod man;
 mod module;
-mod network;
 mod output;
 mod progress;
 mod records;
-mod redis_args;
 mod run;
+mod run_command;
 mod schema;
 mod serve_store;
 mod snippet;
+mod starter;
 mod validate;
 mod verify;
+mod wasm;
 
 use std::process::ExitCode;
 
@@ -48,7 +48,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Run(run::Args),
+    Run(run_command::Args),
     Init(init::Args),
     Validate(validate::Args),
     #[command(alias = "snippet")]
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let output = Output::new(cli.json, cli.color);
     let ended = match &cli.command {
-        Command::Run(args) => run::run(args, &output),
+        Command::Run(args) => run_command::run(args, &output),
         Command::Init(args) => init::run(args, &output),
         Command::Validate(args) => validate::run(args, &output),
         Command::EnvoySnippet(args) => snippet::run(args, &output),

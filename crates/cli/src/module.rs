@@ -1,4 +1,4 @@
-//! `idempotency module`, and the Wasm module that is inside the command.
+//! `idempotency module`: writes the Wasm module that is inside the command.
 
 use std::fs::{self, Permissions};
 use std::io::{self, IsTerminal as _, Write as _};
@@ -10,9 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-
-/// The filter, built from the same source as the command (see build.rs).
-pub static BYTES: &[u8] = include_bytes!(env!("EMBEDDED_MODULE"));
+use crate::wasm::MODULE;
 
 /// Write the Wasm module to a file, for an Envoy that you configure yourself.
 #[derive(Debug, clap::Args)]
@@ -29,10 +27,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return print().map(|()| Exit::Ok).map_err(failed);
     }
     write(&args.file).map_err(failed)?;
-    let (version, sha256) = (env!("CARGO_PKG_VERSION"), hex::encode(Sha256::digest(BYTES)));
+    let (version, sha256) = (env!("CARGO_PKG_VERSION"), hex::encode(Sha256::digest(MODULE)));
     if output.json {
-        output
-            .print_json(&json!({ "file": name, "version": version, "bytes": BYTES.len(), "sha256": sha256 }));
+        output.print_json(
+            &json!({ "file": name, "version": version, "bytes": MODULE.len(), "sha256": sha256 }),
+        );
     } else {
         output.print(&format!("wrote {name}: version {version}, SHA-256 {sha256}\n"));
     }
@@ -44,7 +43,7 @@ fn print() -> io::Result<()> {
     if stdout.is_terminal() {
         return Err(io::Error::other("the module is binary; redirect the output, or name a file"));
     }
-    stdout.write_all(BYTES).and_then(|()| stdout.flush())
+    stdout.write_all(MODULE).and_then(|()| stdout.flush())
 }
 
 /// Replaces `file` in one step, so that an Envoy that starts meanwhile never reads half a module.
@@ -55,7 +54,7 @@ fn write(file: &Path) -> io::Result<()> {
     }
     let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
         .map_err(|error| io::Error::from(error.kind()))?;
-    new.write_all(BYTES)?;
+    new.write_all(MODULE)?;
     // Envoy often runs as another user.
     new.as_file().set_permissions(Permissions::from_mode(0o644))?;
     new.persist(&file)?;

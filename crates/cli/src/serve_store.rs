@@ -12,10 +12,10 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::args::duration::parse_duration;
+use crate::args::redis::RedisArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::records::session::parse_argument;
-use crate::redis_args::RedisArgs;
 
 const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
@@ -45,7 +45,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_drain_time)]
     drain_time: Duration,
     /// Ask filters to reconnect after this time, which spreads them over new instances.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_argument)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     max_connection_age: Duration,
     #[command(flatten)]
     redis: RedisArgs,
@@ -113,7 +113,7 @@ impl Args {
 }
 
 fn parse_drain_time(text: &str) -> Result<Duration, String> {
-    idempotency::config::parse_duration(text).map_or_else(|| parse_argument(text), Ok)
+    idempotency::config::parse_duration(text).map_or_else(|| parse_duration(text), Ok)
 }
 
 /// Opens the address of a flag, and prints it.

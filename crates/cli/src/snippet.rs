@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use envoy_configuration::address::{Address, Protocol};
+use envoy_configuration::fill::{self, Login};
 use envoy_configuration::{
     EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, ROUTE_SECONDS, SNIPPET, SNIPPET_ADDITIONS,
 };
@@ -11,8 +13,8 @@ use idempotency::config::{BodyFrom, Config, InFlight, Rule, StoreConfig, shown};
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::{self as manifest, Loaded};
 
-use crate::address::{Address, Protocol};
-use crate::envoy_parts::{self, Login};
+use crate::args::address::parse_upstream;
+use crate::args::redis::envoy_address;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -121,7 +123,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if topology == Topology::RedisCluster {
         files.push(REDIS_CLUSTER);
     }
-    let service = envoy_parts::store_service(args.store_service.as_deref(), &config)?;
+    let service = store_service(args.store_service.as_deref(), &config)?;
     let has_gateway = config.redis().is_some_and(|redis| redis.gateway.is_some());
     let is_http = has_gateway || service.is_some();
     if is_http {
@@ -148,11 +150,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let source = parts.text("module_file");
         parts.set("module_source", source);
     }
-    envoy_parts::set_environment(&mut parts, &config);
+    fill::set_environment(&mut parts, &config);
     if let (StoreConfig::Redis(redis), false) = (&config.store, is_native) {
-        envoy_parts::set_link(&mut parts, redis, topology == Topology::RedisCluster);
+        fill::set_link(&mut parts, redis, topology == Topology::RedisCluster);
         match service {
-            Some(address) => envoy_parts::set_store_service(&mut parts, address),
+            Some(address) => fill::set_store_service(&mut parts, address),
             None => set_redis(&mut parts, args, has_gateway)?,
         }
     }
@@ -179,7 +181,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     set_surroundings(&mut parts, args, &config)?;
     if config.protects_grpc() {
-        parts = envoy_parts::with_grpc(parts, &config);
+        parts = fill::with_grpc(parts, &config);
         if !args.whole {
             eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
         }
@@ -208,7 +210,7 @@ fn set_route_timeout(parts: &mut Parts, config: &Config) {
         }
         return;
     };
-    parts.set("timeout", format!("{}s", envoy_parts::route_timeout(shortest).as_secs_f64()));
+    parts.set("timeout", format!("{}s", fill::route_timeout(shortest).as_secs_f64()));
     parts.choose("route_timeout", "timeout_of_detached");
     for rule in config.rules_through_listener().filter(|rule| rule.execute_timeout() > Some(shortest)) {
         eprintln!(
@@ -277,13 +279,9 @@ fn module(name: &str) -> String {
 /// Sets the additional parts that `--whole` needs.
 fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(), Failure> {
     let upstream = Address::verbatim(&args.upstream, Protocol::Http);
-    envoy_parts::set_upstream(
-        parts,
-        &upstream.map_or_else(|| Address::upstream(&args.upstream), Ok)?,
-        &args.ca,
-    );
+    fill::set_upstream(parts, &upstream.map_or_else(|| parse_upstream(&args.upstream), Ok)?, &args.ca);
     parts.set("port", args.port.to_string()).set("admin_port", args.admin_port.to_string());
-    parts.set("buffer_limit", envoy_parts::buffer_limit(config).to_string());
+    parts.set("buffer_limit", fill::buffer_limit(config).to_string());
     if !config.active_rules().all(|rule| rule.trust_route_retries) {
         // A rule that distrusts retries would record a failure after one, even if nothing executed.
         parts.set("retries", "");
@@ -294,8 +292,10 @@ fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(
 /// Sets the Redis cluster's addresses, password and TLS.
 fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Failure> {
     let protocol = if has_gateway { Protocol::Http } else { Protocol::Redis };
-    let parse = |text: &String| {
-        Address::verbatim(text, protocol).map_or_else(|| Address::parse("--redis", text, protocol), Ok)
+    let parse = |text: &String| match Address::verbatim(text, protocol) {
+        Some(address) => Ok(address),
+        None if has_gateway => parse_http("--redis", text),
+        None => envoy_address("--redis", text),
     };
     let addresses: Vec<Address> = args.redis.iter().map(parse).collect::<Result<_, _>>()?;
     if addresses.iter().any(|address| address.password.is_some()) {
@@ -313,7 +313,7 @@ fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Fa
         None => None,
     };
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
-    envoy_parts::set_redis(parts, &addresses, login, is_tls.then_some(&args.ca));
+    fill::set_redis(parts, &addresses, login, is_tls.then_some(&args.ca));
     Ok(())
 }
 
@@ -349,4 +349,29 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
 fn longest_execution(config: &Config) -> Option<u64> {
     let longest = config.longest_execute_timeout()?;
     u64::try_from(longest.as_millis().div_ceil(1000)).ok()
+}
+
+/// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.
+fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
+    const OPTION: &str = "--store-service";
+    let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
+    match (given, has_service) {
+        (None, false) => Ok(None),
+        (None, true) => {
+            Err(Failure::usage(format!("the configuration has store.redis.service: add {OPTION} HOST:PORT")))
+        }
+        (Some(_), false) => {
+            Err(Failure::usage(format!("{OPTION} needs a configuration with store.redis.service")))
+        }
+        (Some(text), true) => match parse_http(OPTION, text)? {
+            address if address.is_tls => {
+                Err(Failure::usage(format!("{OPTION}: the store service has no TLS: give HOST:PORT")))
+            }
+            address => Ok(Some(address)),
+        },
+    }
+}
+
+fn parse_http(option: &str, text: &str) -> Result<Address, Failure> {
+    Address::parse_http(text).map_err(|why| Failure::usage(format!("{option}: {why}")))
 }

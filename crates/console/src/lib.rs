@@ -9,6 +9,7 @@ mod access;
 mod audit;
 mod clock;
 mod console;
+mod listener;
 mod pages;
 mod survey;
 mod traffic;
@@ -22,6 +23,7 @@ use axum::middleware::from_fn_with_state;
 pub use self::access::{Access, Token};
 use self::console::Console;
 pub use self::console::{LoadConfig, Options, TRACE_ID, WriteAudit};
+pub use self::listener::{Listener, reachable};
 pub use self::traffic::ReadStats;
 
 /// The most pages that wait for Redis at the same time.

@@ -4,6 +4,9 @@
 //! A file of parts is a list of named texts, each below a line `--- # NAME`. `{{NAME}}` stands for another part. Files are laid
 //! over each other: a later part replaces an earlier one of the same name, and the part `file` is the whole.
 
+pub mod address;
+pub mod defaults;
+pub mod fill;
 pub mod recipe;
 
 use std::collections::BTreeMap;

@@ -61,6 +61,7 @@ pub struct Session {
     client: Client,
     /// The server in the URL, or the primary that the Sentinels name.
     seed: Node,
+    seed_address: ConnectionInfo,
     /// Used only for a cluster.
     primaries: Option<Vec<Primary>>,
 }
@@ -73,21 +74,36 @@ struct Primary {
 
 impl Session {
     pub fn open(store: Store) -> Result<Self, Error> {
+        let mut session = Self::open_seed(store)?;
+        if session.store.access.role == Role::ClusterNodes {
+            session.find_shards()?;
+        }
+        Ok(session)
+    }
+
+    /// Connects to one server, for a caller that has yet to find out whether it is a node of a cluster.
+    pub fn open_seed(store: Store) -> Result<Self, Error> {
         let client =
             Client::new(&store.access, store.timeout).map_err(|error| Error::store(error.to_string()))?;
-        let (info, mut seed) = store.connect_to_seed(&client)?;
-        if store.access.role != Role::ClusterNodes {
-            return Ok(Self { store, client, seed, primaries: None });
-        }
-        let option = store.cluster_option;
+        let (seed_address, seed) = store.connect_to_seed(&client)?;
+        Ok(Self { store, client, seed, seed_address, primaries: None })
+    }
+
+    pub const fn seed(&mut self) -> &mut Node {
+        &mut self.seed
+    }
+
+    /// Makes this a session with all primaries of the seed's cluster.
+    pub fn find_shards(&mut self) -> Result<(), Error> {
+        let (option, seed) = (self.store.cluster_option, &mut self.seed);
         let slots: Value = seed
             .query(redis::cmd("CLUSTER").arg("SLOTS"))
             .map_err(|failure| Error { message: format!("{option}: {failure}"), ..failure })?;
-        let shards = parse_shards(&slots, &info).ok_or_else(|| {
+        let shards = parse_shards(&slots, &self.seed_address).ok_or_else(|| {
             Error::store(format!("{}: CLUSTER SLOTS: {}", seed.peer.name, describe(&slots)))
         })?;
-        let primaries = shards.into_iter().map(|shard| Primary { shard, node: None }).collect();
-        Ok(Self { store, client, seed, primaries: Some(primaries) })
+        self.primaries = Some(shards.into_iter().map(|shard| Primary { shard, node: None }).collect());
+        Ok(())
     }
 
     /// The shards of a cluster; none for a single server.

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use idempotency::config::ServerConfig;
-use redis::{ConnectionInfo, IntoConnectionInfo as _};
+use redis::ConnectionInfo;
 
 use crate::tls::Certificates;
+use crate::url::RedisUrl;
 
 /// The way to one Redis.
 #[derive(Debug, Clone)]
@@ -65,7 +66,8 @@ fn password(variable: &str) -> Result<String, String> {
 }
 
 fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
-    let info = url.into_connection_info().map_err(|error| format!("store.redis.url: {error}"))?;
+    let info = RedisUrl::parse_with_scheme(url).and_then(|url| url.connection_info());
+    let info = info.map_err(|error| format!("store.redis.url: {error}"))?;
     let settings = info.redis_settings().clone();
     if settings.password().is_some() {
         return Err("store.redis.url: the password belongs in the variable that password_env names".into());

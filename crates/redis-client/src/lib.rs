@@ -15,6 +15,7 @@ mod connection_slot;
 pub mod endpoint;
 mod lookup;
 mod node;
+mod password;
 mod primary;
 mod reply;
 mod request;
@@ -23,6 +24,7 @@ mod shortage;
 mod tls;
 mod tls_socket;
 mod topology;
+mod url;
 mod warnings;
 
 use std::thread;
@@ -38,10 +40,12 @@ use tokio::time::Instant;
 pub use self::access::{Access, Role};
 use self::cluster::{Cluster, Shards};
 use self::connection_slot::ConnectionSlot;
+pub use self::password::password_in_file;
 pub use self::request::{OnOutcome, Outcome};
 use self::request::{Request, carry};
 pub use self::tls::Certificates;
 use self::topology::Topology;
+pub use self::url::{RedisUrl, UrlError};
 
 /// The connect timeout, including server discovery.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use crate::access::Access;
 use crate::endpoint::endpoint_of;
 use crate::lookup::{Addresses, addresses_of};
+use crate::password::password_in_file;
 use crate::tls_socket::TlsSocket;
 use crate::warnings::{Topic, warn};
 use crate::{NONCE_WORD, PATIENCE, PAUSE, tls};
@@ -44,7 +45,7 @@ pub fn prepare_thread(access: &Access) {
 fn current_password() -> Option<String> {
     let text = PASSWORD_FILE
         .with_borrow(|path| std::fs::read_to_string(path.as_ref().filter(|path| path.is_file())?).ok())?;
-    Some(text.trim_end_matches(['\r', '\n']).to_owned()).filter(|password| !password.is_empty())
+    Some(password_in_file(&text).to_owned()).filter(|password| !password.is_empty())
 }
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -1,6 +1,5 @@
 //! `idempotency init`: the short configuration with which `run` starts, or that of recipes, as a file to edit.
 
-mod options;
 mod recipe;
 
 use std::fs::File;
@@ -8,30 +7,20 @@ use std::io::{ErrorKind, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use idempotency::config::{self, shown};
+use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
+use idempotency::config;
 use idempotency_manifest as manifest;
 use serde_json::json;
 
-use self::options::{EXECUTE_CLUSTER, OnAbandoned};
 use self::recipe::Rules;
+use crate::args::duration::parse_duration;
+use crate::args::rules::{Execution, Scope};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::records::session::parse_argument;
-
-pub use self::options::{Execution, RATE, RECORD_TTL, Scope, Size, TIMEOUT};
+use crate::starter;
 
 /// The limit of `shared_data.max_records`.
 const MOST_RECORDS: u64 = 1 << 24;
-/// What `--grpc` puts in front of the rule for all requests.
-const GRPC_EXEMPTION: &str = "\
-# Health checks and reflection need no key. Exempt the methods that take a stream in the same way.
-- name: grpc-tools
-  match: { path: { regex: '/grpc\\.(health|reflection)\\.[A-Za-z0-9.]+/[A-Za-z]+' } }
-  mode: \"off\"
-";
-/// And what it adds to that rule.
-const GRPC_SETTINGS: &str = "  # The key of a gRPC call is in its metadata.\n  grpc: protect\n";
-
 /// Write a short configuration with comments, for `run --config` or `envoy-snippet`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  \
@@ -52,7 +41,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// How long a retry gets the stored response [default: 24h, or the recipe's].
-    #[arg(long, value_name = "DURATION", value_parser = parse_argument)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     record_ttl: Option<Duration>,
     #[command(flatten)]
     execution: Execution,
@@ -100,7 +89,7 @@ fn plain(args: &Args) -> (Size, String) {
     let scope = args.scope.clone().unwrap_or_else(|| Scope::Header("x-account-id".to_owned()));
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let size = Size::sustaining(args.rate.unwrap_or(RATE), record_ttl);
-    (size, yaml(&scope, &args.execution, size, record_ttl))
+    (size, starter::yaml(&scope, &args.execution, size, record_ttl))
 }
 
 fn of_recipes(args: &Args, rules: &mut Rules) -> Result<(Size, String), Failure> {
@@ -113,69 +102,6 @@ fn of_recipes(args: &Args, rules: &mut Rules) -> Result<(Size, String), Failure>
     rules.set_execution(&args.execution)?;
     let size = rules.size(args.rate);
     Ok((size, rules.yaml(size)))
-}
-
-/// The configuration, which is also the one of `run` without `--config`.
-pub fn yaml(scope: &Scope, execution: &Execution, size: Size, record_ttl: Duration) -> String {
-    let Size { max_records, max_bytes } = size;
-    let scope = match scope {
-        Scope::Header(name) => format!("[{{ header: {} }}]", json!(name)),
-        Scope::Authorization => "[{ authorization: true }]".to_owned(),
-        Scope::Shared => "shared".to_owned(),
-    };
-    let timeout = execution.timeout.unwrap_or(TIMEOUT);
-    let wait_timeout = shown(timeout.clamp(Duration::from_secs(1), Duration::from_mins(5)));
-    let on_abandoned = execution.on_abandoned.unwrap_or(OnAbandoned::Takeover).setting();
-    let cluster = if execution.inline { "" } else { EXECUTE_CLUSTER };
-    let (exemption, grpc) = if execution.grpc { (GRPC_EXEMPTION, GRPC_SETTINGS) } else { ("", "") };
-    let (order, body) = if execution.grpc {
-        (", and with the entries of a map in another order", ", body: { as: value }")
-    } else {
-        ("", "")
-    };
-    let execution = if execution.inline {
-        "# Responses stream. A client that disconnects cancels its request, and its retry gets 424.\n  \
-         execution: inline"
-            .to_owned()
-    } else {
-        format!(
-            "# A request runs to its end even if its client gives up, so that the retry gets the response.\n  \
-             # The response is buffered: a service that streams needs `inline`.\n  \
-             execution: detached\n  \
-             execute_timeout: {}",
-            shown(timeout)
-        )
-    };
-    let record_ttl = shown(record_ttl);
-    format!(
-        "\
-# Check this file with `idempotency validate`. `idempotency schema` describes every setting.
-
-store:
-  # In Envoy's memory, until it stops; `idempotency run --redis URL` uses Redis instead.
-  # It takes max_records / record_ttl new keys per second, and up to max_bytes of memory.
-  shared_data: {{ max_records: {max_records}, max_bytes: {max_bytes} }}
-
-defaults:
-  # Who the caller is: each has keys of its own. Clients must not be able to pose as another caller.
-  scope: {scope}
-  # How long a retry gets the stored response.
-  record_ttl: {record_ttl}
-  {execution}
-  # A retry waits while the first attempt is running.
-  in_flight: wait
-  wait_timeout: {wait_timeout}
-  # After a crash of Envoy, `takeover` runs an unfinished request again, and `retain` answers 424.
-  on_abandoned: {on_abandoned}
-  # A retry may arrive on another port{order}.
-  fingerprint: {{ authority: host{body} }}
-
-# The first rule that matches applies. Its requests need an Idempotency-Key header.
-rules:
-{exemption}- name: default
-  match: {{ methods: [POST, PATCH] }}
-{grpc}{cluster}"
-    )
 }
 
 fn write(args: &Args, yaml: &str) -> Result<(), Failure> {

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::recipe::{self, Recipe};
 use idempotency::config::shown;
 use serde_json::json;
 
-use super::options::{EXECUTE_CLUSTER, Execution, OnAbandoned, RATE, RECORD_TTL, Scope, Size};
+use crate::args::duration::parse_duration;
+use crate::args::rules::{Execution, OnAbandoned, Scope};
 use crate::exit::Failure;
-use crate::records::session::parse_argument;
+use crate::starter::EXECUTE_CLUSTER;
 
 /// The part of a recipe's scope that `--scope` replaces.
 const CALLER: &str = "{ header: x-account-id }";
@@ -187,7 +189,7 @@ impl Rule {
     }
 
     fn record_ttl(&self) -> Duration {
-        self.get("record_ttl").and_then(|text| parse_argument(text).ok()).unwrap_or(RECORD_TTL)
+        self.get("record_ttl").and_then(|text| parse_duration(text).ok()).unwrap_or(RECORD_TTL)
     }
 
     fn is_webhook(&self) -> bool {

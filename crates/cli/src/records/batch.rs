@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency_records::scan::{pasted, shortened};
 
-use super::{scan, session};
+use super::scan;
+use crate::args::session;
 use crate::exit::Failure;
 
 /// How many digits of a store key the access log shows.

@@ -3,7 +3,8 @@
 use idempotency_records::change::Change;
 
 use super::change::{self, Job};
-use super::{session, target};
+use super::target;
+use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 

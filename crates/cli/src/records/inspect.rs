@@ -3,7 +3,8 @@
 use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use super::{session, show, target};
+use super::{show, target};
+use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 

@@ -13,7 +13,9 @@ use idempotency_records::record::{Found, State};
 use idempotency_records::scan::pasted;
 use serde_json::json;
 
-use super::{scan, session, show};
+use super::{scan, show};
+use crate::args::duration::parse_duration;
+use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
 
@@ -37,10 +39,10 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
     /// Only records that were claimed longer ago than this.
-    #[arg(long, value_name = "DURATION", value_parser = session::parse_argument)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     older_than: Option<Duration>,
     /// Only records that were claimed within this time.
-    #[arg(long, value_name = "DURATION", value_parser = session::parse_argument)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     newer_than: Option<Duration>,
     /// Show the oldest first: the default.
     #[arg(long, conflicts_with = "newest")]

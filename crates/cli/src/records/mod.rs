@@ -11,4 +11,3 @@ pub mod forget;
 pub mod inspect;
 pub mod list;
 pub mod resolve;
-pub mod session;

@@ -13,7 +13,8 @@ use serde_json::json;
 
 use super::batch::Keys;
 use super::change::{self, Job};
-use super::{answer, session, target};
+use super::{answer, target};
+use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 

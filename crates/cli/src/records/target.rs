@@ -18,7 +18,8 @@ use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
 use super::batch::{self, Keys};
-use super::{scan, session};
+use super::scan;
+use crate::args::session;
 use crate::exit::Failure;
 
 /// Options that select a record.

@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency::config::{Config, RedisConfig, StoreConfig};
+use envoy_configuration::fill::buffer_limit;
+use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
-
-use crate::envoy_parts::buffer_limit;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
 #[derive(Default)]
-pub struct Earlier(Vec<Replaced>);
+pub struct History(Vec<Replaced>);
 
 struct Replaced {
     config: Config,
@@ -18,12 +17,12 @@ struct Replaced {
     life: Duration,
 }
 
-impl Earlier {
-    /// `patience` is how long its requests may still run.
+impl History {
+    /// `hang_timeout` is how long its requests may still run.
     #[allow(clippy::disallowed_methods, reason = "records expire in real time")]
-    pub fn add(&mut self, config: Config, patience: Duration) {
+    pub fn add(&mut self, config: Config, hang_timeout: Duration) {
         self.0.retain(Replaced::has_records);
-        let life = change::longest_life(&config).saturating_add(patience);
+        let life = change::longest_life(&config).saturating_add(hang_timeout);
         self.0.push(Replaced { config, at: Instant::now(), life });
     }
 
@@ -49,8 +48,8 @@ impl Replaced {
 }
 
 /// Why the running Envoy can't take `new` in place of `current`, if it can't. It started with `first`.
-pub fn refusal(first: &Config, earlier: &Earlier, current: &Config, new: &Config) -> Option<String> {
-    let loss = earlier.changes(current, new).into_iter().find(|change| is_refused(change.kind));
+pub fn refusal(first: &Config, history: &History, current: &Config, new: &Config) -> Option<String> {
+    let loss = history.changes(current, new).into_iter().find(|change| is_refused(change.kind));
     let why = match loss {
         Some(change) => change.message,
         None => format!("{} needs a new Envoy", fixed_setting(first, new)?),
@@ -59,11 +58,11 @@ pub fn refusal(first: &Config, earlier: &Earlier, current: &Config, new: &Config
 }
 
 /// How retries of the requests that ran under `old` or before it fare worse under `new`.
-pub fn consequences(earlier: &Earlier, old: &Config, new: &Config) -> Vec<String> {
+pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String> {
     let warning = |Change { kind, message, advice, .. }| {
         if kind == Kind::Fingerprint { format!("{message}: {advice}") } else { message }
     };
-    let mut warnings: Vec<String> = earlier.changes(old, new).into_iter().map(warning).collect();
+    let mut warnings: Vec<String> = history.changes(old, new).into_iter().map(warning).collect();
     warnings.dedup();
     warnings
 }
@@ -88,10 +87,7 @@ const fn is_refused(kind: Kind) -> bool {
 
 /// What `new` needs that an Envoy which started with `first` doesn't have.
 fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
-    let timeout = |config: &Config| match &config.store {
-        StoreConfig::Redis(RedisConfig { timeout, .. }) => Some(*timeout),
-        StoreConfig::SharedData(_) => None,
-    };
+    let timeout = |config: &Config| config.redis().map(|redis| redis.timeout);
     if timeout(first) != timeout(new) {
         Some("another store.redis.timeout")
     } else if new.rules.iter().any(|rule| rule.held_bytes() > buffer_limit(first)) {
@@ -122,12 +118,12 @@ mod tests {
 
     /// The refusal, or else the warnings.
     fn assert_judged(old: &Config, new: &Config, expected: &str) {
-        assert_judged_after(&Earlier::default(), old, new, expected);
+        assert_judged_after(&History::default(), old, new, expected);
     }
 
-    fn assert_judged_after(earlier: &Earlier, old: &Config, new: &Config, expected: &str) {
+    fn assert_judged_after(history: &History, old: &Config, new: &Config, expected: &str) {
         let said =
-            refusal(old, earlier, old, new).unwrap_or_else(|| consequences(earlier, old, new).join("\n"));
+            refusal(old, history, old, new).unwrap_or_else(|| consequences(history, old, new).join("\n"));
         assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{expected:?}: {said:?}");
     }
 
@@ -179,8 +175,8 @@ mod tests {
     fn records_count_until_they_expire_whatever_became_of_their_rule() {
         let (pay, other) = (rule("pay", "/pay/"), rule("other", "/other/"));
         let apart = with(&pay, "namespace", json!("apart"));
-        let mut earlier = Earlier::default();
-        earlier.add(config(&[&pay, &other], None), Duration::ZERO);
+        let mut history = History::default();
+        history.add(config(&[&pay, &other], None), Duration::ZERO);
         let off = |rule: &Value| with(rule, "mode", json!("off"));
         for pause in [off(&apart), with(&pay, "mode", json!("shadow")), off(&rule("x", "/x/"))] {
             let current = config(&[&pause, &other], None);
@@ -190,11 +186,11 @@ mod tests {
                 (&pay, ""),
                 (&pause, ""),
             ] {
-                assert_judged_after(&earlier, &current, &config(&[next, &other], None), expected);
+                assert_judged_after(&history, &current, &config(&[next, &other], None), expected);
             }
         }
-        earlier.0[0].life = Duration::ZERO;
-        assert_judged_after(&earlier, &config(&[&other], None), &config(&[&apart, &other], None), "");
+        history.0[0].life = Duration::ZERO;
+        assert_judged_after(&history, &config(&[&other], None), &config(&[&apart, &other], None), "");
     }
 
     #[test]
@@ -234,6 +230,6 @@ mod tests {
         let pay = rule("pay", "/pay/");
         let (plain, grpc) = (config(&[&pay], None), config(&[&with(&pay, "grpc", json!("protect"))], None));
         assert_judged(&plain, &grpc, "the first rule with `grpc: protect` needs a new Envoy");
-        assert_eq!(refusal(&grpc, &Earlier::default(), &plain, &grpc), None);
+        assert_eq!(refusal(&grpc, &History::default(), &plain, &grpc), None);
     }
 }

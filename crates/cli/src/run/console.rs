@@ -5,21 +5,20 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 
-use idempotency::config::{self, StoreConfig};
-use idempotency_console::{Options, WriteAudit};
+use idempotency::config;
+use idempotency_console::{Listener, Options, WriteAudit};
 use idempotency_records::session::Store;
 use tokio::sync::oneshot;
 
 use super::admin::Admin;
+use super::network;
 use super::plugin::Plugin;
 use super::redis::Redis;
-use crate::console::Bound;
-use crate::exit::Failure;
-use crate::network;
+use crate::run::error::Error;
 
 /// A console that has its port, and waits for Envoy.
-pub struct Reserved {
-    bound: Bound,
+pub struct ReservedConsole {
+    listener: Listener,
     store: Store,
     key_prefix: String,
 }
@@ -34,28 +33,26 @@ pub struct Console {
     thread: Option<JoinHandle<io::Result<()>>>,
 }
 
-impl Reserved {
-    pub fn at(address: SocketAddr, redis: Option<&Redis>, plugin: &Plugin) -> Result<Self, Failure> {
-        let (Some(redis), StoreConfig::Redis(store)) = (redis, &plugin.config.store) else {
-            return Err(Failure::usage(
-                "--console can't read the records in Envoy's memory: add --redis URL",
-            ));
+impl ReservedConsole {
+    pub fn bind(address: SocketAddr, redis: Option<&Redis>, plugin: &Plugin) -> Result<Self, Error> {
+        let (Some(redis), Some(store)) = (redis, plugin.config.redis()) else {
+            return Err(Error::usage("--console can't read the records in Envoy's memory: add --redis URL"));
         };
-        let bound = Bound::at(address, None, Vec::new())
+        let listener = Listener::bind(address, None, Vec::new())
             .map_err(|error| network::unavailable("--console", address, &error))?;
         // A reload can't change the prefix.
-        Ok(Self { bound, store: redis.store()?, key_prefix: store.key_prefix.clone() })
+        Ok(Self { listener, store: redis.store.clone(), key_prefix: store.key_prefix.clone() })
     }
 
     pub fn open(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
-        let Self { bound, store, key_prefix } = self;
+        let Self { listener, store, key_prefix } = self;
         let config = Arc::new(Mutex::new(plugin.json.clone()));
         let current = Arc::clone(&config);
         let load = move || {
             let json = current.lock().unwrap_or_else(PoisonError::into_inner).clone();
             config::load(json.as_bytes()).map_err(|errors| errors.to_string())
         };
-        let stats = move || admin.stats_text("idempotency").ok_or_else(|| "it doesn't answer".to_owned());
+        let stats = move || admin.stats_text("idempotency").map_err(|_| "it doesn't answer".to_owned());
         let options = Options {
             store,
             key_prefix,
@@ -65,12 +62,12 @@ impl Reserved {
             audit,
         };
         let (url, (open, closed), (serves, serving)) =
-            (bound.url.clone(), oneshot::channel(), mpsc::channel());
+            (listener.url.clone(), oneshot::channel(), mpsc::channel());
         let stop = async move {
             let _ = serves.send(());
             closed.await
         };
-        let thread = thread::Builder::new().spawn(move || bound.serve(options, stop))?;
+        let thread = thread::Builder::new().spawn(move || listener.serve(options, stop))?;
         if serving.recv().is_err() {
             return Err(thread
                 .join()

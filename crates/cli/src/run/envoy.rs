@@ -10,8 +10,8 @@ use std::time::Duration;
 use idempotency_records::session::{PASSWORD, URL};
 use rustix::process::{Pid, Signal};
 
-use super::folder::{ADMIN_ADDRESS, BOOTSTRAP, Folder};
-use crate::exit::Failure;
+use super::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
+use crate::run::error::Error;
 
 /// How many lines may wait to be printed.
 const BACKLOG: usize = 4096;
@@ -31,12 +31,12 @@ pub struct Envoy {
 
 impl Envoy {
     /// Starts Envoy. Call it on the main thread: the kernel kills Envoy when the calling thread ends.
-    pub fn start(binary: &Path, folder: &Folder, redis_password: Option<&str>) -> Result<Self, Failure> {
+    pub fn start(binary: &Path, files: &EnvoyFiles, redis_password: Option<&str>) -> Result<Self, Error> {
         // Unlike Envoy's own count, this one respects the limits of a container.
         let workers = std::thread::available_parallelism().map_or(1, usize::from);
         let mut command = Command::new(binary);
-        command.arg("--config-path").arg(folder.path(BOOTSTRAP));
-        command.arg("--admin-address-path").arg(folder.path(ADMIN_ADDRESS));
+        command.arg("--config-path").arg(files.path(BOOTSTRAP));
+        command.arg("--admin-address-path").arg(files.path(ADMIN_ADDRESS));
         command.args(["--concurrency", &workers.to_string(), "--disable-hot-restart"]);
         command.args(["--drain-strategy", "immediate", "--file-flush-interval-msec", "50"]);
         command.args([
@@ -53,7 +53,7 @@ impl Envoy {
         command.process_group(0);
         end_with_parent(&mut command);
         let mut child = command.spawn().map_err(|error| {
-            Failure::usage(format!(
+            Error::usage(format!(
                 "can't start {} ({error}): set ENVOY_PATH to an Envoy 1.36 or newer",
                 binary.display()
             ))

@@ -1,119 +1,73 @@
-//! `idempotency run`: Envoy with the filter in front of one service, from its start to its stop.
+//! Runs Envoy with the filter in front of one service, from its start to its stop. This is `idempotency run` without its
+//! arguments and its output.
+//!
+//! For `run --upstream http://127.0.0.1:8080 --config idempotency.yaml --redis redis://127.0.0.1`, [`run`] does this:
+//!
+//! 1. `redis` checks that the filter can work with that Redis.
+//! 2. `plugin` completes the user's file with what the runner provides, such as the store.
+//! 3. `envoy_binary` finds an Envoy, or downloads one.
+//! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
+//! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a signal.
+//!
+//! The crate prints nothing: all that the user should know goes to a [`Reporter`] as an [`Event`].
 
 mod access_log;
 mod admin;
 mod change;
 mod console;
 mod envoy;
-pub mod envoy_binary;
-mod folder;
-mod hint;
-mod notes;
+mod envoy_binary;
+mod envoy_files;
+mod error;
+mod event;
+mod http;
+mod network;
+mod options;
 mod plugin;
-mod printer;
 mod redis;
-mod report;
 mod rights;
 mod signals;
 mod supervisor;
 mod watch;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-
-use idempotency_manifest::File;
-
-use self::console::Reserved;
+pub use self::access_log::{Contact, Request};
+pub use self::admin::Admin;
+use self::console::ReservedConsole;
 use self::envoy::Envoy;
-use self::folder::Folder;
+use self::envoy_files::EnvoyFiles;
+pub use self::error::{Error, ErrorKind};
+pub use self::event::{Event, Reporter, Started};
+pub use self::options::{Options, RedisOptions};
 use self::plugin::Plugin;
-use self::redis::Redis;
-use self::report::Report;
+pub use self::redis::Redis;
 use self::signals::Signals;
 use self::supervisor::Supervisor;
 use self::watch::Watch;
-use crate::address::Address;
-use crate::exit::{Exit, Failure};
-use crate::init::{self, Scope, Size};
-use crate::network;
-use crate::output::Output;
 
-/// Protect a service: start Envoy with the filter in front of it.
-///
-/// Each POST and PATCH needs an Idempotency-Key header, and runs at most once per key. A retry gets the stored response, also
-/// if the client had given up on the first attempt. Ctrl-C lets running requests finish.
-#[derive(Debug, clap::Args)]
-#[command(
-    group = clap::ArgGroup::new("rules").args(["scope", "config"]).required(true),
-    after_help = "Examples:\n  \
-    idempotency run --upstream http://127.0.0.1:8080 --scope header:x-account-id\n  \
-    idempotency run --upstream http://127.0.0.1:50051 --scope header:x-account-id --grpc\n  \
-    idempotency run --upstream https://api.internal --config idempotency.yaml --redis redis://redis.internal"
-)]
-pub struct Args {
-    /// The service: http://HOST:PORT, or https://, whose certificate is verified.
-    #[arg(long, value_name = "URL")]
-    upstream: String,
-    /// Who the caller is, since each has keys of its own: header:NAME, authorization, or shared for all callers together.
-    #[arg(long, value_parser = Scope::parse)]
-    scope: Option<Scope>,
-    /// A configuration such as `init` writes, in place of --scope. Changes of the file are applied.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["inline", "on_abandoned", "grpc"])]
-    config: Option<PathBuf>,
-    /// The address for clients; port 0 is any free port.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10000", value_parser = network::parse_local)]
-    listen: SocketAddr,
-    /// Open Envoy's admin interface, which has the metrics, at this address.
-    #[arg(long, value_name = "HOST:PORT", value_parser = network::parse_local)]
-    admin: Option<SocketAddr>,
-    /// Also serve the console, in which to find and resolve failed requests. It needs Redis. Without an address, it takes a free
-    /// port of 127.0.0.1.
-    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:0", value_parser = network::parse_local)]
-    console: Option<SocketAddr>,
-    #[command(flatten)]
-    execution: init::Execution,
-    #[command(flatten)]
-    redis: redis::Args,
-}
-
-/// Everything that stays the same while the command runs.
+/// Everything that stays the same while Envoy runs.
 struct Setup<'a> {
-    args: &'a Args,
-    upstream: Address,
+    options: &'a Options,
     redis: Option<Redis>,
 }
 
-pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let report = Report::new(output.clone());
-    let exit = serve(args, &report).unwrap_or_else(|failure| report.failure(&failure));
-    report.finish();
-    Ok(exit)
-}
-
-fn serve(args: &Args, report: &Report) -> Result<Exit, Failure> {
-    let upstream = Address::upstream(&args.upstream)?;
-    let file = match (&args.config, &args.scope) {
-        (Some(path), _) => File::read(path)?,
-        (None, Some(scope)) => {
-            let size = Size::sustaining(init::RATE, init::RECORD_TTL);
-            let yaml = init::yaml(scope, &args.execution, size, init::RECORD_TTL);
-            File { name: "--scope".to_owned(), bytes: yaml.into_bytes() }
-        }
-        (None, None) => return Err(Failure::usage("give --scope or --config")),
-    };
-    let setup = Setup { args, upstream, redis: args.redis.connect()? };
-    let plugin = Plugin::load(&file, &setup)?;
-    rights::check(setup.redis.as_ref(), &plugin.config)?;
+/// Returns when Envoy has ended. Call it on the main thread, which Envoy never outlives.
+pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
+    let setup = Setup { options, redis: options.redis.as_ref().map(Redis::connect).transpose()? };
+    let redis = setup.redis.as_ref();
+    let plugin = Plugin::load(&options.config, &setup)?;
+    rights::check(redis, &plugin.config)?;
     let console =
-        args.console.map(|address| Reserved::at(address, setup.redis.as_ref(), &plugin)).transpose()?;
-    network::check_free(args.listen, args.admin)?;
-    network::check_no_loop(args.listen, &setup.upstream)?;
-    let binary = envoy_binary::find()?;
+        options.console.map(|address| ReservedConsole::bind(address, redis, &plugin)).transpose()?;
+    network::check_free(options.listen, options.admin)?;
+    network::check_no_loop(options.listen, &options.upstream)?;
+    let binary = envoy_binary::find(&|event| reporter.event(event))?;
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?;
-    let folder = Folder::create(&setup, &plugin)?;
-    let envoy = Envoy::start(&binary, &folder, setup.redis.as_ref().and_then(Redis::password))?;
-    let watch = args.config.as_deref().and_then(|path| Watch::new(path, file.bytes));
-    Supervisor::new(&setup, plugin, envoy, &folder, signals, report).run(console, watch)
+    let files = EnvoyFiles::create(&setup, &plugin)?;
+    let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
+    let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
+    let watch =
+        options.config_path.as_deref().and_then(|path| Watch::new(path, options.config.bytes.clone()));
+    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, watch)
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use envoy_configuration::defaults::{RATE, RECORD_TTL, Size, TIMEOUT};
 use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, InFlight, Rule, camel_case};
 use idempotency_lint::allowed_warnings;
 use idempotency_manifest::{self as manifest, File};
 use serde_json::{Map, Value, json};
 
 use super::Setup;
+use super::error::Error;
 use super::redis::Redis;
-use crate::exit::Failure;
-use crate::init::{self, Size};
 
 /// The names that the parts of Envoy's configuration give to these clusters.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";
@@ -36,11 +36,11 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Failure> {
+    pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
-        let mistakes = |errors: Vec<ConfigError>| match (&setup.args.config, errors.first()) {
+        let mistakes = |errors: Vec<ConfigError>| match (&setup.options.config_path, errors.first()) {
             // Without a file, a line and a setting would mean nothing to the user.
-            (None, Some(error)) => Failure::usage(format!("{}: {}", file.name, error.message)),
+            (None, Some(error)) => Error::usage(format!("{}: {}", file.name, error.message)),
             _ => file.mistakes(&source, &errors).into(),
         };
         let written = manifest::plain_json(&source);
@@ -52,10 +52,11 @@ impl Plugin {
             return Err(mistakes(errors));
         }
 
-        let given = setup.args.execution.timeout;
-        let wrong = |why: String| Failure::usage(format!("{}: {why}", file.name));
+        let given = setup.options.timeout;
+        let wrong = |why: String| Error::usage(format!("{}: {why}", file.name));
         complete_store(&mut top, setup.redis.as_ref()).map_err(wrong)?;
-        complete_execution(&mut top, given.unwrap_or(init::TIMEOUT), setup.upstream.is_tls).map_err(wrong)?;
+        complete_execution(&mut top, given.unwrap_or(TIMEOUT), setup.options.upstream.is_tls)
+            .map_err(wrong)?;
         let load = |top: Object| {
             let json = Value::Object(top).to_string();
             config::load(json.as_bytes()).map(|config| (json, config))
@@ -84,12 +85,12 @@ impl Plugin {
                 file.name
             ));
         }
-        let timeout = given.unwrap_or_else(|| init::TIMEOUT.max(execute_timeout.unwrap_or_default()));
+        let timeout = given.unwrap_or_else(|| TIMEOUT.max(execute_timeout.unwrap_or_default()));
         Ok(Self { json, config, warnings, allowed, timeout, execute_timeout })
     }
 
     /// The time after which a request without any progress hangs: it may wait for another one, and then run itself.
-    pub fn patience(&self) -> Duration {
+    pub fn hang_timeout(&self) -> Duration {
         let waiting = self.config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
         let wait = waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default();
         wait + self.timeout.max(self.execute_timeout.unwrap_or_default()) + Duration::from_secs(10)
@@ -114,7 +115,7 @@ fn complete_store(top: &mut Object, redis: Option<&Redis>) -> Result<(), String>
     match redis {
         None if written.is_some() => return Err("the store is Redis: add --redis URL".to_owned()),
         None => {
-            let size = Size::sustaining(init::RATE, init::RECORD_TTL);
+            let size = Size::sustaining(RATE, RECORD_TTL);
             top.entry("store").or_insert_with(|| json!({ "shared_data": size }));
         }
         Some(redis) => {

@@ -4,20 +4,20 @@ use idempotency::config::{Config, RecordFormat};
 use idempotency_records::session::Node;
 
 use super::redis::Redis;
-use crate::exit::Failure;
+use crate::run::error::Error;
 
 /// The commands that only compact records need, with arguments that leave an absent key absent.
 const PROBES: [(&str, &[&str]); 4] =
     [("set", &["", "XX"]), ("getrange", &["0", "0"]), ("setrange", &["0", ""]), ("strlen", &[])];
 
 /// Fails if `config` writes compact records, and a primary denies what they need.
-pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Failure> {
+pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
     let (Some(redis), Some(prefix)) = (redis, compact_prefix(config)) else { return Ok(()) };
     // Each node of a cluster has its own users.
     for node in &mut redis.primaries()? {
         let missing = missing(node, prefix)?;
         if !missing.is_empty() {
-            return Err(Failure::store(format!(
+            return Err(Error::store(format!(
                 "Redis at {}: the user lacks {} for compact records: grant that with ACL SETUSER, or set \
                  `store.redis.format: hash` in a file for --config",
                 node.name(),
@@ -29,7 +29,7 @@ pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Failure> {
 }
 
 /// Checks only a change to compact records, so that other changes apply while Redis is down.
-pub fn check_change(redis: Option<&Redis>, old: &Config, new: &Config) -> Result<(), Failure> {
+pub fn check_change(redis: Option<&Redis>, old: &Config, new: &Config) -> Result<(), Error> {
     if compact_prefix(old).is_some() { Ok(()) } else { check(redis, new) }
 }
 
@@ -40,7 +40,7 @@ fn compact_prefix(config: &Config) -> Option<&str> {
 }
 
 /// The rights that the user lacks, in the words of `ACL SETUSER`.
-fn missing(node: &mut Node, prefix: &str) -> Result<Vec<String>, Failure> {
+fn missing(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
     // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
     let key = format!("{prefix}{}", "0".repeat(64));
     let replies = node.query_each(|probes| {

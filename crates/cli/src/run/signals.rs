@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
-use crate::exit::Failure;
+use crate::run::error::Error;
 
 pub struct Signals(Arc<AtomicBool>);
 
 impl Signals {
-    pub fn register() -> Result<Self, Failure> {
+    pub fn register() -> Result<Self, Error> {
         let flag = Arc::new(AtomicBool::new(false));
         // Under `nohup`, a closed terminal must not stop the command.
         let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
         for signal in [SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup) {
             signal_hook::flag::register(signal, Arc::clone(&flag))
-                .map_err(|error| Failure::usage(format!("can't handle signals: {error}")))?;
+                .map_err(|error| Error::usage(format!("can't handle signals: {error}")))?;
         }
         Ok(Self(flag))
     }

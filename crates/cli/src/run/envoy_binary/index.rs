@@ -1,27 +1,28 @@
 //! Downloads from a Python package index (PEP 503), and keeps the index's credentials out of every message.
 
 use std::io::Read;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use percent_encoding::percent_decode_str;
-use ureq::config::RedirectAuthHeaders;
-use ureq::http::Response;
-use ureq::tls::{Certificate, TlsConfig};
-use ureq::{Agent, Body, ResponseExt as _};
+use reqwest::Certificate;
+use reqwest::blocking::{Client, Response};
+use rustls::RootCertStore;
 use url::Url;
+
+use crate::run::http::{self, describe};
 
 const PYPI: &str = "https://pypi.org/simple";
 
 /// How long a server may be silent.
-const PATIENCE: Option<Duration> = Some(Duration::from_secs(30));
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_PAGE_BYTES: u64 = 10 << 20;
 
 pub struct Index {
     /// Without user and password.
     url: Url,
     authorization: Option<String>,
-    agent: Agent,
+    client: Client,
 }
 
 impl Index {
@@ -38,7 +39,7 @@ impl Index {
         });
         // Only a URL without a host refuses these.
         let _ = (url.set_username(""), url.set_password(None));
-        Ok(Self { url, authorization, agent: agent() })
+        Ok(Self { url, authorization, client: client()? })
     }
 
     /// What a message may say of the index. Some indexes have a token in their path.
@@ -50,38 +51,34 @@ impl Index {
     pub fn open(&self, package: &str, file: &str) -> Result<impl Read + use<>, String> {
         let mut listing = self.url.clone();
         listing.set_path(&format!("{}/{package}/", self.url.path().trim_end_matches('/')));
-        let mut response = self.get(&listing)?;
-        let redirected = Url::parse(&response.get_uri().to_string()).unwrap_or(listing);
-        let page = response.body_mut().read_to_string().map_err(describe)?;
+        let response = self.get(&listing)?;
+        let (redirected, mut page) = (response.url().clone(), String::new());
+        response
+            .take(MAX_PAGE_BYTES)
+            .read_to_string(&mut page)
+            .map_err(|error| http::innermost_cause(&error))?;
         let link = link_to(file, &page, &redirected).ok_or_else(|| format!("it doesn't list {file}"))?;
-        Ok(self.get(&link)?.into_body().into_reader())
+        self.get(&link)
     }
 
-    fn get(&self, url: &Url) -> Result<Response<Body>, String> {
-        let mut request = self.agent.get(url.as_str()).header("accept", "text/html, */*;q=0.1");
+    fn get(&self, url: &Url) -> Result<Response, String> {
+        let mut request = self.client.get(url.as_str()).header("accept", "text/html, */*;q=0.1");
         if let Some(authorization) = self.authorization.as_ref().filter(|_| url.origin() == self.url.origin())
         {
             request = request.header("authorization", authorization);
         }
-        request.call().map_err(describe)
+        request.send().and_then(Response::error_for_status).map_err(describe)
     }
 }
 
 /// Trusts the system's authorities, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-fn agent() -> Agent {
+fn client() -> Result<Client, String> {
     let roots = rustls_native_certs::load_native_certs().certs;
-    let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .root_certs(roots.iter().map(|root| Certificate::from_der(root).to_owned()).into())
-        .build();
-    Agent::config_builder()
-        .tls_config(tls)
-        .user_agent(concat!("idempotency/", env!("CARGO_PKG_VERSION")))
-        .redirect_auth_headers(RedirectAuthHeaders::SameHost)
-        .timeout_connect(PATIENCE)
-        .timeout_per_read(PATIENCE)
-        .build()
-        .new_agent()
+    // One that can't be used must not spoil the others.
+    let usable = roots.iter().filter(|root| RootCertStore::empty().add((*root).clone()).is_ok());
+    let builder = http::client().tls_certs_only(usable.filter_map(|root| Certificate::from_der(root).ok()));
+    // The referrer of a redirect would tell another host the path of the index.
+    builder.referer(false).timeout(READ_TIMEOUT).build().map_err(describe)
 }
 
 /// The checksum decides whether the file is the right one, so any attribute of the page that names it will do.
@@ -93,12 +90,4 @@ fn link_to(file: &str, page: &str, base: &Url) -> Option<Url> {
         .find(|link| link.path().rsplit('/').next() == Some(file))?;
     link.set_fragment(None);
     Some(link)
-}
-
-/// ureq quotes a URL that it can't use, and a URL may hold a token.
-fn describe(error: ureq::Error) -> String {
-    if matches!(error, ureq::Error::BadUri(_) | ureq::Error::Protocol(_)) {
-        return "its answer is not valid".to_owned();
-    }
-    error.into_io().to_string()
 }

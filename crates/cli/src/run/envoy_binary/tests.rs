@@ -57,7 +57,7 @@ impl Server {
         let sha256 = hex::encode(Sha256::digest(pinned));
         let wheel = Wheel { file: FILE, bytes: pinned.len() as u64, sha256: &sha256, needs: "a shell" };
         let index = Index::new(Some(&format!("http://ann:s%40cret@{}/simple/", self.address)))?;
-        install(wheel, &index, place)
+        install(wheel, &index, place, &|_| {})
     }
 
     fn requests(&self) -> Vec<String> {

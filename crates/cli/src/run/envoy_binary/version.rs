@@ -16,7 +16,7 @@ impl Version {
     /// The oldest Envoy that the filter supports.
     pub const OLDEST: Self = Self { major: 1, minor: 36 };
 
-    pub fn of(envoy: &Path) -> Result<Self, String> {
+    pub fn from_binary(envoy: &Path) -> Result<Self, String> {
         let answer = Command::new(envoy).arg("--version").stdin(Stdio::null()).output();
         let answer = answer.map_err(|error| format!("it doesn't start ({error})"))?;
         Self::parse(&String::from_utf8_lossy(&answer.stdout)).ok_or_else(|| {

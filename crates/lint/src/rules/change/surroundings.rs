@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
-use redis::IntoConnectionInfo as _;
+use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
 
@@ -152,7 +152,8 @@ impl Plugin {
 impl Server {
     /// `None` without a valid URL.
     pub fn of_urls<'a>(urls: impl Iterator<Item = &'a str>, sentinel: Option<&str>) -> Option<Self> {
-        let servers: Vec<_> = urls.filter_map(|url| url.into_connection_info().ok()).collect();
+        let servers: Vec<_> =
+            urls.filter_map(|url| RedisUrl::parse_with_scheme(url).ok()?.connection_info().ok()).collect();
         Some(Self {
             database: servers.first()?.redis_settings().db(),
             addresses: servers.iter().map(|server| server.addr().to_string().to_ascii_lowercase()).collect(),

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 /// How many events may wait to be printed. Further ones are dropped.
 const BACKLOG: usize = 4096;
-/// How long the end of the command, or an express line, waits for the reader.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the end of the command, or a priority line, waits for the reader.
+const READER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Printer<T> {
-    express: Express<T>,
+    priority: PrioritySender<T>,
     dropped: Arc<AtomicUsize>,
     /// It is disconnected when the thread has ended.
     running: Receiver<()>,
 }
 
-/// The way for rare lines that are never dropped, and overtake the events.
-pub struct Express<T> {
+/// Sends rare lines that are never dropped, and that overtake the events.
+pub struct PrioritySender<T> {
     /// `None` only wakes the thread.
     events: SyncSender<Option<T>>,
     lines: Sender<Box<dyn FnOnce() + Send>>,
@@ -30,14 +30,14 @@ impl<T: Send + 'static> Printer<T> {
     /// `loss` makes the event that says how many were dropped.
     pub fn start(mut print: impl FnMut(T) + Send + 'static, loss: fn(usize) -> T) -> Self {
         let (queue, events) = mpsc::sync_channel(BACKLOG);
-        let (lines, express_lines) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
+        let (lines, priority_lines) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let (alive, running) = mpsc::channel();
         let dropped = Arc::new(AtomicUsize::new(0));
         let unreported = Arc::clone(&dropped);
         std::thread::spawn(move || {
             let _alive = alive;
             let mut print = |event: Option<T>| {
-                express_lines.try_iter().for_each(|write| write());
+                priority_lines.try_iter().for_each(|write| write());
                 event.into_iter().for_each(&mut print);
             };
             for event in &events {
@@ -50,38 +50,42 @@ impl<T: Send + 'static> Printer<T> {
                 }
             }
         });
-        Self { express: Express { events: queue, lines, unprinted: Arc::default() }, dropped, running }
+        Self {
+            priority: PrioritySender { events: queue, lines, unprinted: Arc::default() },
+            dropped,
+            running,
+        }
     }
 
     /// Never waits.
     pub fn print(&self, event: T) {
-        if self.express.events.try_send(Some(event)).is_err() {
+        if self.priority.events.try_send(Some(event)).is_err() {
             self.dropped.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     /// Drop it before [`Self::finish`].
-    pub fn express(&self) -> Express<T> {
-        let Express { events, lines, unprinted } = &self.express;
-        Express { events: events.clone(), lines: lines.clone(), unprinted: Arc::clone(unprinted) }
+    pub fn priority_sender(&self) -> PrioritySender<T> {
+        let PrioritySender { events, lines, unprinted } = &self.priority;
+        PrioritySender { events: events.clone(), lines: lines.clone(), unprinted: Arc::clone(unprinted) }
     }
 
-    /// Whether an express line still waits for the reader.
-    pub fn has_express_lines(&self) -> bool {
-        self.express.unprinted.load(Ordering::SeqCst) > 0
+    /// Whether a priority line still waits for the reader.
+    pub fn has_priority_lines(&self) -> bool {
+        self.priority.unprinted.load(Ordering::SeqCst) > 0
     }
 
     /// Waits until everything is printed, unless the reader stalls.
     pub fn finish(self) {
-        drop(self.express);
-        let _ = self.running.recv_timeout(PATIENCE);
+        drop(self.priority);
+        let _ = self.running.recv_timeout(READER_TIMEOUT);
     }
 }
 
-impl<T> Express<T> {
+impl<T> PrioritySender<T> {
     /// Calls `write` between two events, and returns its result. If the reader stalls, this fails, and `write` is called later.
     pub fn print(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-        let written = self.send(write).recv_timeout(PATIENCE);
+        let written = self.send(write).recv_timeout(READER_TIMEOUT);
         written.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the output is not read")))
     }
 
@@ -117,16 +121,17 @@ mod tests {
     }
 
     #[test]
-    fn an_express_line_overtakes_a_full_backlog_and_its_sender_learns_the_result() {
+    fn a_priority_line_overtakes_a_full_backlog_and_its_sender_learns_the_result() {
         let (pipe, reader) = mpsc::sync_channel(0);
         let same_pipe = pipe.clone();
         let printer = Printer::start(move |event| pipe.send(event).unwrap(), |_| "loss");
-        let closed = printer.express().send(|| Err(io::ErrorKind::BrokenPipe.into()));
+        let closed = printer.priority_sender().send(|| Err(io::ErrorKind::BrokenPipe.into()));
         assert!(closed.recv().unwrap().is_err());
 
         (0..3 * BACKLOG).for_each(|_| printer.print("request"));
-        let written = printer.express().send(move || same_pipe.send("audit").map_err(io::Error::other));
-        assert!(printer.has_express_lines());
+        let written =
+            printer.priority_sender().send(move || same_pipe.send("audit").map_err(io::Error::other));
+        assert!(printer.has_priority_lines());
         drop(printer);
         let lines: Vec<&str> = reader.iter().collect();
         assert!(lines[..2].contains(&"audit") && lines.contains(&"loss"));

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use envoy_configuration::{GRPC, Parts};
+use crate::{GRPC, Parts};
 use idempotency::config::{Config, RedisConfig};
 
-use crate::address::{Address, Protocol};
-use crate::exit::Failure;
+use crate::address::Address;
 
 /// The listener's buffer for a request, unless a rule needs more.
 const USUAL_BUFFER_BYTES: u64 = 2_097_152;
@@ -63,27 +62,6 @@ pub fn set_redis(parts: &mut Parts, addresses: &[Address], login: Option<Login<'
     }
     if let Some(ca) = ca {
         parts.set("sni", sni(addresses)).set("ca", format!("{ca:?}")).choose("redis_tls", "tls");
-    }
-}
-
-/// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.
-pub fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
-    const OPTION: &str = "--store-service";
-    let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
-    match (given, has_service) {
-        (None, false) => Ok(None),
-        (None, true) => {
-            Err(Failure::usage(format!("the configuration has store.redis.service: add {OPTION} HOST:PORT")))
-        }
-        (Some(_), false) => {
-            Err(Failure::usage(format!("{OPTION} needs a configuration with store.redis.service")))
-        }
-        (Some(text), true) => match Address::parse(OPTION, text, Protocol::Http)? {
-            address if address.is_tls => {
-                Err(Failure::usage(format!("{OPTION}: the store service has no TLS: give HOST:PORT")))
-            }
-            address => Ok(Some(address)),
-        },
     }
 }
 

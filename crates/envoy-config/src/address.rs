@@ -1,4 +1,4 @@
-//! The address of a service or of Redis, written as a URL or as HOST:PORT.
+//! The address of a server that Envoy connects to.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::exit::Failure;
+/// The error for a URL with a query or a fragment.
+pub const NO_OPTIONS: &str = "leave out the part from ? or # on; in a password, write them as %3F and %23";
 
 /// What a server speaks, which decides the schemes and the default ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,51 +41,45 @@ impl Protocol {
 }
 
 impl Address {
-    /// Parses the value of `--upstream`.
-    pub fn upstream(text: &str) -> Result<Self, Failure> {
-        let address = Self::parse("--upstream", text, Protocol::Http)?;
+    /// Parses the address of the service.
+    pub fn parse_upstream(text: &str) -> Result<Self, &'static str> {
+        let address = Self::parse_http(text)?;
         if address.user.is_some() || address.password.is_some() {
-            return Err(Failure::usage(
-                "--upstream: leave out the user and the password: each client sends its own",
-            ));
+            return Err("leave out the user and the password: each client sends its own");
         }
         Ok(address)
     }
 
-    /// Parses the value of `option`. No message repeats the text, which may contain a password.
-    pub fn parse(option: &str, text: &str, protocol: Protocol) -> Result<Self, Failure> {
-        let wrong = |why: &str| Failure::usage(format!("{option}: {why}"));
-        let ((plain, _), (secure, _)) = (protocol.scheme(false), protocol.scheme(true));
-        let malformed = || wrong(&format!("expected HOST:PORT, {plain}://HOST:PORT or {secure}://HOST:PORT"));
-        if let Some(address) = Self::verbatim(text, protocol) {
-            return host_of(&address.host).map(|_| address).ok_or_else(malformed);
+    /// Parses a URL or HOST:PORT. No error repeats the text, which may contain a password.
+    pub fn parse_http(text: &str) -> Result<Self, &'static str> {
+        const MALFORMED: &str = "expected HOST:PORT, http://HOST:PORT or https://HOST:PORT";
+        if let Some(address) = Self::verbatim(text, Protocol::Http) {
+            return parse_host(&address.host).map(|_| address).ok_or(MALFORMED);
         }
-        let url = Url::parse(text).ok().filter(|url| [plain, secure].contains(&url.scheme()));
-        let url = url.ok_or_else(malformed)?;
-        match (protocol, url.path().trim_matches('/')) {
-            _ if url.query().is_some() || url.fragment().is_some() => {
-                return Err(wrong(
-                    "leave out the part from ? or # on; in a password, write them as %3F and %23",
-                ));
-            }
-            (_, "") | (Protocol::Redis, "0") => {}
-            (Protocol::Redis, _) => {
-                return Err(wrong("Envoy's Redis client can only use database 0: leave out the database"));
-            }
-            (Protocol::Http, _) => return Err(wrong("leave out the path: each request keeps its own")),
+        let url =
+            Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(MALFORMED)?;
+        if url.query().is_some() || url.fragment().is_some() {
+            return Err(NO_OPTIONS);
         }
-        let is_tls = url.scheme() == secure;
+        if !url.path().trim_matches('/').is_empty() {
+            return Err("leave out the path: each request keeps its own");
+        }
+        let is_tls = url.scheme() == "https";
+        let port = url.port().unwrap_or(Protocol::Http.scheme(is_tls).1);
+        let address = url.host_str().and_then(|host| Self::new(Protocol::Http, is_tls, host, port));
         let decode = |text: &str| {
             Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
         };
         Ok(Self {
-            protocol,
-            is_tls,
-            host: url.host_str().and_then(host_of).ok_or_else(malformed)?,
-            port: url.port().unwrap_or(protocol.scheme(is_tls).1),
             user: decode(url.username()),
             password: url.password().and_then(decode),
+            ..address.ok_or(MALFORMED)?
         })
+    }
+
+    /// `None` if `host` is neither a name nor an IP address.
+    pub fn new(protocol: Protocol, is_tls: bool, host: &str, port: u16) -> Option<Self> {
+        Some(Self { protocol, is_tls, host: parse_host(host)?, port, user: None, password: None })
     }
 
     /// Parses HOST:PORT, where the host may be any word, such as `${HOST}` for a template.
@@ -97,7 +92,7 @@ impl Address {
 
     /// The same server under another name, if that is a host.
     pub fn with_host(&self, host: &str) -> Option<Self> {
-        Some(Self { host: host_of(host)?, ..self.clone() })
+        Some(Self { host: parse_host(host)?, ..self.clone() })
     }
 
     pub fn is_ip(&self) -> bool {
@@ -118,7 +113,7 @@ impl fmt::Display for Address {
     }
 }
 
-fn host_of(text: &str) -> Option<String> {
+fn parse_host(text: &str) -> Option<String> {
     let host = text.trim_matches(['[', ']']);
     let is_name = !host.is_empty() && host.chars().all(|one| one.is_alphanumeric() || "-._".contains(one));
     (is_name || host.parse::<IpAddr>().is_ok()).then(|| host.to_owned())

@@ -1,27 +1,29 @@
 //! Everything that `run` prints: lines for people, or one JSON object for each event.
 
+use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
 
-use idempotency::config::Config;
-use idempotency_console::WriteAudit;
+use envoy_configuration::address::Address;
+use idempotency_console::{WriteAudit, reachable};
 use serde_json::{Value, json};
 
-use super::access_log::{Contact, Request};
+use super::hint;
 use super::notes::{after_a_crash, after_a_disconnect, capacity, risks, store};
 use super::printer::Printer;
-use super::{Setup, hint};
-use crate::address::Address;
 use crate::exit::{Exit, Failure};
-use crate::network;
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
+use crate::progress::Progress;
+use crate::run::{Contact, Error, Event, Reporter, Request, Started};
+
+const MEGABYTE: u64 = 1_000_000;
 
 pub struct Report {
-    printer: Printer<Event>,
+    printer: Printer<Line>,
+    download: RefCell<Progress>,
 }
 
-struct Event {
+struct Line {
     name: &'static str,
     fields: Value,
     text: String,
@@ -29,7 +31,7 @@ struct Event {
     is_problem: bool,
 }
 
-impl Event {
+impl Line {
     fn warning(message: &str) -> Self {
         let text = format!("{WARNING}warning:{WARNING:#} {message}");
         Self { name: "warning", fields: json!({ "message": message }), text, is_problem: true }
@@ -47,12 +49,50 @@ impl Event {
     }
 }
 
+impl Reporter for Report {
+    fn event(&self, event: Event<'_>) {
+        match event {
+            Event::Search(line) => drop(writeln!(io::stderr(), "{line}")),
+            Event::Downloading { received, total } => {
+                self.download
+                    .borrow_mut()
+                    .tell(|| format!("{} of {} MB", received / MEGABYTE, total / MEGABYTE));
+            }
+            Event::DownloadEnded => self.download.borrow_mut().end(),
+            Event::Started(started) => self.started(&started),
+            Event::Request(request) => self.request(&request),
+            Event::Contact { upstream, contact } => self.contact(upstream, contact),
+            Event::Reloaded { file } => self.reloaded(file),
+            Event::NotReloaded(error) => self.not_reloaded(error),
+            Event::Warning(message) => self.warning(message),
+            Event::Stopping => self.stopping(),
+            Event::Stopped => self.stopped(),
+        }
+    }
+
+    /// Prints the console's audit lines, which are JSON also without `--json`.
+    fn audit(&self) -> WriteAudit {
+        let sender = self.printer.priority_sender();
+        Box::new(move |line| {
+            let line = format!("{line}\n");
+            sender.print(move || io::stdout().write_all(line.as_bytes()))
+        })
+    }
+
+    fn owes_audit_lines(&self) -> bool {
+        self.printer.has_priority_lines()
+    }
+}
+
 impl Report {
     pub fn new(output: Output) -> Self {
         let loss = |count| {
-            Event::warning(&format!("{count} lines were dropped, because the output was not read in time"))
+            Line::warning(&format!("{count} lines were dropped, because the output was not read in time"))
         };
-        Self { printer: Printer::start(move |event: Event| event.print(&output), loss) }
+        Self {
+            printer: Printer::start(move |line: Line| line.print(&output), loss),
+            download: RefCell::default(),
+        }
     }
 
     /// Prints what is left.
@@ -60,22 +100,16 @@ impl Report {
         self.printer.finish();
     }
 
-    pub fn listening(
-        &self,
-        setup: &Setup<'_>,
-        config: &Config,
-        listen: SocketAddr,
-        admin: Option<SocketAddr>,
-        console: Option<&str>,
-    ) {
-        let (url, upstream) = (format!("http://{listen}"), setup.upstream.to_string());
+    fn started(&self, started: &Started<'_>) {
+        let Started { listen, admin, console, upstream, config, redis } = *started;
+        let (url, upstream) = (format!("http://{listen}"), upstream.to_string());
         let admin = admin.map(|admin| format!("http://{admin}"));
-        let address = network::reachable(listen);
+        let address = reachable(listen);
         let curl = config.enforced_rules().find_map(|rule| hint::curl(rule, address));
         let grpcurl = config.enforced_rules().find_map(|rule| hint::grpcurl(rule, address));
-        let (rate, capacity) = capacity(setup, config);
-        let mut notes = vec![store(setup)];
-        notes.extend(risks(setup));
+        let (rate, capacity) = capacity(redis, config);
+        let mut notes = vec![store(redis)];
+        notes.extend(risks(redis));
         notes.extend(capacity.into_iter().chain(after_a_crash(config)).chain(after_a_disconnect(config)));
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
@@ -98,43 +132,16 @@ impl Report {
             "admin": admin,
             "console": console,
             "upstream": upstream,
-            "store": if setup.redis.is_some() { "redis" } else { "embedded" },
+            "store": if redis.is_some() { "redis" } else { "embedded" },
             "sustained_keys_per_second": rate,
             "curl": curl,
             "grpcurl": grpcurl,
             "notes": notes,
         });
-        self.event("listening", fields, &text);
+        self.print("listening", fields, &text);
     }
 
-    /// Warns of the ports for operators that other machines reach.
-    pub fn open_ports(&self, setup: &Setup<'_>) {
-        let is_open =
-            |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
-        if is_open(setup.args.admin) {
-            self.warning("everybody who reaches --admin can stop Envoy: keep that address away from clients");
-        }
-        if is_open(setup.args.console) {
-            self.warning(
-                "--console has no TLS, so the network can read its token: use a tunnel to 127.0.0.1",
-            );
-        }
-    }
-
-    /// Prints the console's audit lines, which are JSON also without `--json`.
-    pub fn audit(&self) -> WriteAudit {
-        let express = self.printer.express();
-        Box::new(move |line| {
-            let line = format!("{line}\n");
-            express.print(move || io::stdout().write_all(line.as_bytes()))
-        })
-    }
-
-    pub fn owes_audit_lines(&self) -> bool {
-        self.printer.has_express_lines()
-    }
-
-    pub fn request(&self, request: &Request<'_>) {
+    fn request(&self, request: &Request<'_>) {
         let Request { time, method, path, status, duration_ms, outcome, .. } = request;
         let status = request.grpc_status.map(str::to_owned).or_else(|| status.map(|it| it.to_string()));
         let status = status.as_deref().unwrap_or("---");
@@ -154,11 +161,11 @@ impl Report {
                 let _ = write!(text, " {name}={value}");
             }
         }
-        self.event("request", json!(request), &format!("{text}{DIM:#}"));
+        self.print("request", json!(request), &format!("{text}{DIM:#}"));
     }
 
     /// Warns unless the service has answered.
-    pub fn contact(&self, upstream: &Address, contact: Contact) {
+    fn contact(&self, upstream: &Address, contact: Contact) {
         self.warning(&match contact {
             Contact::Answered => return,
             Contact::NoConnection => {
@@ -171,33 +178,33 @@ impl Report {
         });
     }
 
-    pub fn reloaded(&self, file: &str) {
-        self.event(
+    fn reloaded(&self, file: &str) {
+        self.print(
             "reloaded",
             json!({ "file": file }),
             &format!("{GOOD}applied{GOOD:#} the change of {file}"),
         );
     }
 
-    pub fn not_reloaded(&self, failure: &Failure) {
-        let text = format!("{ERROR}error:{ERROR:#} {failure}\nthe previous configuration stays in use");
-        self.problem("reload_failed", json!({ "error": failure.message }), &text);
+    fn not_reloaded(&self, error: &Error) {
+        let text = format!("{ERROR}error:{ERROR:#} {error}\nthe previous configuration stays in use");
+        self.problem("reload_failed", json!({ "error": error.message }), &text);
     }
 
-    pub fn stopping(&self) {
-        self.event(
+    fn stopping(&self) {
+        self.print(
             "stopping",
             json!({}),
             "stopping when the running requests have finished; Ctrl-C stops at once",
         );
     }
 
-    pub fn stopped(&self) {
-        self.event("stopped", json!({}), "stopped");
+    fn stopped(&self) {
+        self.print("stopped", json!({}), "stopped");
     }
 
-    pub fn warning(&self, message: &str) {
-        self.printer.print(Event::warning(message));
+    fn warning(&self, message: &str) {
+        self.printer.print(Line::warning(message));
     }
 
     /// Reports the failure that ends the command, and returns its exit code.
@@ -210,11 +217,11 @@ impl Report {
         failure.exit
     }
 
-    fn event(&self, name: &'static str, fields: Value, text: &str) {
-        self.printer.print(Event { name, fields, text: text.to_owned(), is_problem: false });
+    fn print(&self, name: &'static str, fields: Value, text: &str) {
+        self.printer.print(Line { name, fields, text: text.to_owned(), is_problem: false });
     }
 
     fn problem(&self, name: &'static str, fields: Value, text: &str) {
-        self.printer.print(Event { name, fields, text: text.to_owned(), is_problem: true });
+        self.printer.print(Line { name, fields, text: text.to_owned(), is_problem: true });
     }
 }

@@ -1,13 +1,14 @@
 //! What the start lines say about the store and the rules.
 
+use envoy_configuration::defaults::RATE;
 use idempotency::config::{Config, OnAbandoned, RecordFormat, StoreConfig};
 
-use super::Setup;
+use crate::run::Redis;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
-pub fn store(setup: &Setup<'_>) -> String {
-    match &setup.redis {
+pub fn store(redis: Option<&Redis>) -> String {
+    match redis {
         Some(redis) if redis.is_cluster => format!("records are in the Redis Cluster at {}", redis.address),
         Some(redis) => format!("records are in Redis at {}", redis.address),
         None => {
@@ -17,8 +18,8 @@ pub fn store(setup: &Setup<'_>) -> String {
 }
 
 /// The ways in which Redis can lose records.
-pub fn risks<'a>(setup: &'a Setup<'_>) -> impl Iterator<Item = String> + 'a {
-    setup.redis.iter().flat_map(|redis| &redis.risks).map(|risk| format!("warning: Redis: {risk}"))
+pub fn risks(redis: Option<&Redis>) -> impl Iterator<Item = String> {
+    redis.into_iter().flat_map(|redis| &redis.risks).map(|risk| format!("warning: Redis: {risk}"))
 }
 
 /// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
@@ -30,9 +31,9 @@ const fn redis_record_bytes(format: RecordFormat) -> f64 {
 }
 
 /// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
-pub fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<String>) {
+pub fn capacity(redis: Option<&Redis>, config: &Config) -> (Option<f64>, Option<String>) {
     let sentence = |rate: f64, note: &str| format!("the store sustains {rate:.1} new keys per second {note}");
-    let (Some(redis), StoreConfig::Redis(store)) = (&setup.redis, &config.store) else {
+    let (Some(redis), Some(store)) = (redis, config.redis()) else {
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
         return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));
     };
@@ -56,7 +57,7 @@ pub fn capacity(setup: &Setup<'_>, config: &Config) -> (Option<f64>, Option<Stri
     if let Some((rate, note)) = known.min_by(|one, other| one.0.total_cmp(&other.0)) {
         return (Some(rate), Some(sentence(rate, note)));
     }
-    let rate = f64::from(crate::init::RATE);
+    let rate = f64::from(RATE);
     let needed = rate / rate_of(GIBIBYTE / record_bytes);
     let note = format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
     (None, Some(sentence(rate, &note)))

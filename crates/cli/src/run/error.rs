@@ -1,0 +1,58 @@
+//! Why the runner can't start, can't apply a change, or didn't stop in order.
+
+use idempotency_manifest::InputError;
+
+/// Its message is for the user, and says what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub kind: ErrorKind,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// An option, a file or the machine is not as needed.
+    Usage,
+    /// Redis can't be reached or used.
+    Store,
+    /// A change of the configuration would be unsafe.
+    Refused,
+    /// Envoy has ended before its work was done.
+    Interrupted,
+}
+
+impl Error {
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Usage, message: message.into() }
+    }
+
+    pub(crate) fn store(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Store, message: message.into() }
+    }
+
+    pub(crate) fn refused(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Refused, message: message.into() }
+    }
+
+    pub(crate) fn interrupted(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Interrupted, message: message.into() }
+    }
+}
+
+impl From<InputError> for Error {
+    fn from(error: InputError) -> Self {
+        Self::usage(error.0)
+    }
+}
+
+impl From<idempotency_records::Error> for Error {
+    fn from(error: idempotency_records::Error) -> Self {
+        use idempotency_records::ErrorKind::{Changed, Denied, Invalid, Refused, Store};
+        match error.kind {
+            Invalid => Self::usage(error.message),
+            Store | Denied => Self::store(error.message),
+            Refused | Changed => Self::refused(error.message),
+        }
+    }
+}

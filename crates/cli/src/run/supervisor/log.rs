@@ -1,0 +1,81 @@
+//! Turns the lines that Envoy prints into events.
+
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use super::{Interruption, Supervisor};
+use crate::run::access_log::{Contact, Entry};
+use crate::run::envoy::Line;
+use crate::run::event::Event;
+use crate::run::network;
+
+/// The filter's warning that two filters may share a table. Here the second always replaces the first.
+const SHARED_TABLE: &str = "was opened by a configuration with other rules";
+
+impl Supervisor<'_> {
+    /// Reports Envoy's lines for this long.
+    pub(super) fn relay(&mut self, duration: Duration) -> Result<(), Interruption> {
+        let start = Instant::now();
+        while let Some(left) = duration.checked_sub(start.elapsed()) {
+            match self.envoy.next_line(left) {
+                Ok(Line::Access(line)) => self.report_access(&line),
+                Ok(Line::Log(line)) => self.report_log(&line),
+                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Disconnected) => return Err(Interruption::EnvoyEnded),
+            }
+        }
+        Ok(())
+    }
+
+    fn report_access(&mut self, line: &str) {
+        let Ok(entry) = serde_json::from_str::<Entry>(line) else { return };
+        if let Some(request) = entry.request() {
+            self.reporter.event(Event::Request(request));
+        }
+        if let Some(contact) = entry.contact() {
+            self.report_contact(contact);
+        }
+    }
+
+    pub(super) fn report_contact(&mut self, contact: Contact) {
+        if std::mem::replace(&mut self.contact, contact) == contact {
+            return;
+        }
+        // Of several addresses of a name, Envoy only reports how the last one failed.
+        let upstream = &self.setup.options.upstream;
+        let is_tls = contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
+        let contact = if is_tls { Contact::NoHandshake } else { contact };
+        self.reporter.event(Event::Contact { upstream, contact });
+    }
+
+    fn report_log(&mut self, line: &str) {
+        // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
+        let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
+        self.has_filter_run |= own.is_some();
+        let message = own.map_or(line, |(_, own)| own);
+        let is_known = self.plugin.warnings.iter().chain(&self.plugin.allowed).any(|it| it == message);
+        if is_known || message.trim().is_empty() || message.contains(SHARED_TABLE) {
+            return;
+        }
+        match &mut self.held_log {
+            Some(held) if held.iter().any(|earlier| earlier == message) => {}
+            Some(held) => held.push(message.to_owned()),
+            None => self.warn(message),
+        }
+    }
+
+    /// Reports the warnings about the configuration in use, except for those that are `known`.
+    pub(super) fn report_warnings(&mut self, known: &[String]) {
+        for warning in self.plugin.warnings.iter().filter(|warning| !known.contains(warning)) {
+            self.warn(warning);
+        }
+        for line in self.held_log.take().unwrap_or_default() {
+            self.report_log(&line);
+        }
+    }
+
+    /// What Envoy logged while it loaded a configuration, as the end of a message.
+    pub(super) fn reason(&mut self) -> String {
+        self.held_log.take().unwrap_or_default().iter().flat_map(|line| ["\n  ", line]).collect()
+    }
+}

@@ -1,0 +1,169 @@
+//! Accompanies the running Envoy: waits for its start, passes on changes of the configuration, and drains it.
+
+#![allow(clippy::disallowed_methods, reason = "a real process runs in real time")]
+
+mod drain;
+mod log;
+mod reload;
+mod start;
+
+use std::time::{Duration, Instant};
+
+use idempotency::config::Config;
+
+use crate::run::Setup;
+use crate::run::access_log::Contact;
+use crate::run::admin::Admin;
+use crate::run::change::History;
+use crate::run::console::{Console, ReservedConsole};
+use crate::run::envoy::Envoy;
+use crate::run::envoy_files::EnvoyFiles;
+use crate::run::error::Error;
+use crate::run::event::{Event, Reporter};
+use crate::run::plugin::Plugin;
+use crate::run::signals::Signals;
+use crate::run::watch::Watch;
+
+/// The time between two polls of the signals, the file or Envoy's statistics.
+const TICK: Duration = Duration::from_millis(100);
+/// How long Envoy may take to start, or to answer a change.
+const ENVOY_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUIREMENT: &str = "; it needs Envoy 1.36 or newer with V8, which ENVOY_PATH can name";
+const FILTER_STATS: &str = "^extension_config_discovery.http_filter.idempotency.";
+
+pub struct Supervisor<'a> {
+    setup: &'a Setup<'a>,
+    files: &'a EnvoyFiles,
+    reporter: &'a dyn Reporter,
+    envoy: Envoy,
+    admin: Admin,
+    console: Option<Console>,
+    signals: Signals,
+    /// The configuration with which Envoy started.
+    first: Config,
+    history: History,
+    plugin: Plugin,
+    /// How many filters Envoy was given after the first.
+    version: usize,
+    /// The longest time that a request may take, under any configuration so far.
+    longest: Duration,
+    /// The latest contact with the service, so that an outage is reported once.
+    contact: Contact,
+    /// While Envoy loads a configuration, its log is kept here, as the reason of a failure.
+    held_log: Option<Vec<String>>,
+    /// The filter has logged something, so this Envoy can run it.
+    has_filter_run: bool,
+}
+
+/// How many filters Envoy has taken, and how many it has not.
+#[derive(PartialEq, Eq)]
+struct FilterAnswers {
+    loaded: u64,
+    rejected: u64,
+}
+
+/// Why a wait ended without its result.
+enum Interruption {
+    Signal,
+    Deadline,
+    EnvoyEnded,
+    /// Envoy runs, but has rejected the first filter.
+    NoFilter,
+}
+
+impl<'a> Supervisor<'a> {
+    pub fn new(
+        setup: &'a Setup<'a>,
+        plugin: Plugin,
+        envoy: Envoy,
+        files: &'a EnvoyFiles,
+        signals: Signals,
+        admin: Admin,
+        reporter: &'a dyn Reporter,
+    ) -> Self {
+        let (first, longest) = (plugin.config.clone(), plugin.hang_timeout());
+        Self {
+            setup,
+            files,
+            reporter,
+            envoy,
+            admin,
+            console: None,
+            signals,
+            first,
+            history: History::default(),
+            plugin,
+            version: 0,
+            longest,
+            contact: Contact::Answered,
+            held_log: Some(Vec::new()),
+            has_filter_run: false,
+        }
+    }
+
+    /// Returns when Envoy has ended.
+    pub fn run(mut self, console: Option<ReservedConsole>, watch: Option<Watch>) -> Result<(), Error> {
+        match self.start(console).and_then(|()| self.serve(watch)) {
+            Ok(()) | Err(Interruption::Signal) => self.stop(),
+            Err(Interruption::Deadline) => Err(Error::usage(format!(
+                "Envoy did not start within {} s{}",
+                ENVOY_TIMEOUT.as_secs(),
+                self.reason()
+            ))),
+            Err(Interruption::NoFilter) => Err(Error::usage(format!(
+                "Envoy did not load the filter{}{}",
+                self.requirement(),
+                self.reason()
+            ))),
+            Err(Interruption::EnvoyEnded) => Err(self.ended()),
+        }
+    }
+
+    /// Calls `probe` once a tick until it has a result, and reports Envoy's lines in the meantime.
+    fn wait<T>(
+        &mut self,
+        limit: Option<Duration>,
+        mut probe: impl FnMut(&Admin) -> Option<T>,
+    ) -> Result<T, Interruption> {
+        let start = Instant::now();
+        loop {
+            if self.signals.take() {
+                return Err(Interruption::Signal);
+            }
+            if let Some(result) = probe(&self.admin) {
+                return Ok(result);
+            }
+            if limit.is_some_and(|limit| start.elapsed() > limit) {
+                return Err(Interruption::Deadline);
+            }
+            self.relay(TICK)?;
+        }
+    }
+
+    fn warn(&self, message: &str) {
+        self.reporter.event(Event::Warning(message));
+    }
+
+    /// Advice for a start that failed, unless Envoy's version can't be the reason.
+    const fn requirement(&self) -> &'static str {
+        if self.has_filter_run { "" } else { REQUIREMENT }
+    }
+
+    fn ended(&mut self) -> Error {
+        let status = self.envoy.kill().map_or_else(|error| error.to_string(), |status| status.to_string());
+        if self.held_log.is_some() && self.version == 0 {
+            return Error::usage(format!(
+                "Envoy did not start ({status}){}{}",
+                self.requirement(),
+                self.reason()
+            ));
+        }
+        Error::interrupted(format!("Envoy has ended ({status}): start the command again{}", self.reason()))
+    }
+}
+
+fn filter_answers(admin: &Admin) -> Option<FilterAnswers> {
+    let stats = admin.stats(FILTER_STATS)?;
+    let rejected = stats.sum(".update_rejected") + stats.sum(".update_failure");
+    Some(FilterAnswers { loaded: stats.sum(".config_reload"), rejected })
+}

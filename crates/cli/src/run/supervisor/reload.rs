@@ -1,0 +1,85 @@
+//! Gives the running Envoy each change of the configuration file.
+
+use idempotency_manifest::File;
+
+use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
+use crate::run::admin::Admin;
+use crate::run::error::Error;
+use crate::run::event::Event;
+use crate::run::plugin::Plugin;
+use crate::run::watch::Watch;
+use crate::run::{change, rights};
+
+const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
+
+impl Supervisor<'_> {
+    pub(super) fn serve(&mut self, mut watch: Option<Watch>) -> Result<(), Interruption> {
+        loop {
+            let changed = self.wait(None, |_| watch.as_mut()?.poll())?;
+            let loaded = changed.and_then(|file| Ok((self.prepare(&file)?, file.name)));
+            match loaded {
+                Ok((plugin, name)) => self.apply(plugin, &name)?,
+                Err(error) => self.reporter.event(Event::NotReloaded(&error)),
+            }
+        }
+    }
+
+    /// Loads a changed file, unless the running Envoy can't take it.
+    fn prepare(&self, file: &File) -> Result<Plugin, Error> {
+        let plugin = Plugin::load(file, self.setup)?;
+        if let Some(why) = change::refusal(&self.first, &self.history, &self.plugin.config, &plugin.config) {
+            return Err(Error::refused(format!("{}: {why}", file.name)));
+        }
+        rights::check_change(self.setup.redis.as_ref(), &self.plugin.config, &plugin.config)?;
+        Ok(plugin)
+    }
+
+    fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
+        self.longest = self.longest.max(plugin.hang_timeout());
+        self.held_log = Some(Vec::new());
+        let pushed = match self.push(&plugin) {
+            Err(Interruption::Deadline) => Err(Error::usage("Envoy did not answer")),
+            pushed => pushed?,
+        };
+        if let Err(error) = pushed {
+            let message = format!("{name}: {error}{}", self.reason());
+            self.reporter.event(Event::NotReloaded(&Error { message, ..error }));
+            return Ok(());
+        }
+        let old = std::mem::replace(&mut self.plugin, plugin);
+        if let Some(console) = &self.console {
+            console.follow(&self.plugin);
+        }
+        self.reporter.event(Event::Reloaded { file: name });
+        for consequence in change::consequences(&self.history, &old.config, &self.plugin.config) {
+            self.warn(&consequence);
+        }
+        self.report_warnings(&old.warnings);
+        self.history.add(old.config, self.longest);
+        Ok(())
+    }
+
+    /// Gives Envoy the filter and then its routes, and waits until it uses them.
+    fn push(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
+        let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
+        let (before, routes_before) =
+            self.wait(Some(ENVOY_TIMEOUT), |admin| filter_answers(admin).zip(route_updates(admin)))?;
+        self.version += 1;
+        if let Err(error) = self.files.write_filter(plugin, self.version) {
+            return Ok(Err(error));
+        }
+        let after =
+            self.wait(Some(ENVOY_TIMEOUT), |admin| filter_answers(admin).filter(|now| *now != before))?;
+        if after.rejected > before.rejected {
+            // The reason is in the log, which arrives by another way.
+            self.relay(TICK)?;
+            return Ok(Err(Error::usage("Envoy rejected it")));
+        }
+        if let Err(error) = self.files.write_routes(plugin) {
+            self.warn(&format!("the time limits stay as they were: {error}"));
+            return Ok(Ok(()));
+        }
+        self.wait(Some(ENVOY_TIMEOUT), |admin| route_updates(admin).filter(|now| *now >= routes_before + 2))?;
+        Ok(Ok(()))
+    }
+}

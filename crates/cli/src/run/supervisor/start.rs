@@ -1,0 +1,70 @@
+//! Waits until Envoy serves clients with the filter.
+
+use std::net::SocketAddr;
+
+use idempotency_console::reachable;
+
+use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
+use crate::run::access_log::Contact;
+use crate::run::admin::Admin;
+use crate::run::console::ReservedConsole;
+use crate::run::event::{Event, Started};
+use crate::run::network;
+
+impl Supervisor<'_> {
+    pub(super) fn start(&mut self, console: Option<ReservedConsole>) -> Result<(), Interruption> {
+        if self.setup.options.admin.is_some() {
+            // Only Envoy knows which port 0 stands for.
+            let files = self.files;
+            self.admin = self
+                .wait(Some(ENVOY_TIMEOUT), |_| Admin::from_address(reachable(files.admin_address()?)).ok())?;
+        }
+        let listen = self.wait(Some(ENVOY_TIMEOUT), |admin| admin.listener_address("ingress"))?;
+        if self.wait(Some(ENVOY_TIMEOUT), filter_answers)?.rejected > 0 {
+            self.relay(TICK)?;
+            return Err(Interruption::NoFilter);
+        }
+        if self.setup.redis.is_some() {
+            // Envoy doesn't wait for the slots of a Redis Cluster.
+            self.wait(Some(ENVOY_TIMEOUT), |admin| {
+                admin
+                    .stats("^cluster.redis.membership_total$")
+                    .filter(|stats| stats.sum("membership_total") > 0)
+            })?;
+        }
+        let opened =
+            console.map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
+        let url = opened.iter().flatten().map(|console| console.url.as_str()).next();
+        self.reporter.event(Event::Started(Started {
+            listen,
+            admin: self.files.admin_address(),
+            console: url,
+            upstream: &self.setup.options.upstream,
+            config: &self.plugin.config,
+            redis: self.setup.redis.as_ref(),
+        }));
+        // The service is protected without it, too.
+        self.console = opened.transpose().unwrap_or_else(|error| {
+            self.warn(&format!("the console can't start: {error}"));
+            None
+        });
+        self.report_warnings(&[]);
+        self.warn_of_open_ports();
+        if network::reach(&self.setup.options.upstream).is_err() {
+            self.report_contact(Contact::NoConnection);
+        }
+        Ok(())
+    }
+
+    /// Warns of the ports for operators that other machines reach.
+    fn warn_of_open_ports(&self) {
+        let is_open =
+            |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
+        if is_open(self.setup.options.admin) {
+            self.warn("everybody who reaches --admin can stop Envoy: keep that address away from clients");
+        }
+        if is_open(self.setup.options.console) {
+            self.warn("--console has no TLS, so the network can read its token: use a tunnel to 127.0.0.1");
+        }
+    }
+}

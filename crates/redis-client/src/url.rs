@@ -1,0 +1,148 @@
+//! Parses the address of a Redis, wherever a user writes one.
+
+use std::net::IpAddr;
+
+use percent_encoding::percent_decode_str;
+use redis::{ConnectionInfo, IntoConnectionInfo as _};
+use url::{Host, Url};
+
+const DEFAULT_PORT: u16 = 6379;
+
+/// `redis://USER:PASSWORD@HOST:PORT/DATABASE`, `rediss://` for TLS, `unix:///PATH`, or `HOST:PORT`.
+///
+/// It has no `Debug`, and no error repeats the text, because of the password.
+#[derive(Clone)]
+pub struct RedisUrl(Url);
+
+/// Why a text is not the address of a Redis.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    #[error("Redis URL did not parse")]
+    Malformed,
+    /// A part such as the database is wrong.
+    #[error("{0}")]
+    Part(String),
+}
+
+impl RedisUrl {
+    /// Parses a URL, or `HOST:PORT`.
+    pub fn parse(text: &str) -> Result<Self, UrlError> {
+        Self::parse_with_scheme(&with_scheme(text).unwrap_or_else(|| text.to_owned()))
+    }
+
+    /// Parses a URL, for places where `HOST:PORT` could mean something else.
+    pub fn parse_with_scheme(text: &str) -> Result<Self, UrlError> {
+        redis::parse_redis_url(text).map(Self).ok_or(UrlError::Malformed)
+    }
+
+    /// Parses addresses with commas between them.
+    pub fn parse_list(list: &str) -> Result<Vec<Self>, UrlError> {
+        split_list(list).iter().map(|text| Self::parse(text)).collect()
+    }
+
+    /// `None` for a Unix socket. An IPv6 address has no brackets.
+    pub fn host_and_port(&self) -> Option<(String, u16)> {
+        let host = match self.0.host().filter(|_| !self.0.scheme().ends_with("unix"))? {
+            Host::Ipv6(address) => address.to_string(),
+            name @ (Host::Domain(_) | Host::Ipv4(_)) => name.to_string(),
+        };
+        Some((host, self.0.port().unwrap_or(DEFAULT_PORT)))
+    }
+
+    pub fn is_tls(&self) -> bool {
+        matches!(self.0.scheme(), "rediss" | "valkeys")
+    }
+
+    pub fn user(&self) -> Option<String> {
+        decode(self.0.username())
+    }
+
+    pub fn password(&self) -> Option<String> {
+        self.0.password().and_then(decode)
+    }
+
+    pub fn has_default_database(&self) -> bool {
+        matches!(self.0.path().trim_matches('/'), "" | "0")
+    }
+
+    /// Whether it has a query or a fragment, such as `?protocol=3` or `#insecure`.
+    pub fn has_options(&self) -> bool {
+        self.0.query().is_some() || self.0.fragment().is_some()
+    }
+
+    /// What this crate's clients connect with.
+    pub fn connection_info(&self) -> Result<ConnectionInfo, UrlError> {
+        let info = self.0.clone().into_connection_info();
+        info.map_err(|error| UrlError::Part(error.detail().map_or_else(|| error.to_string(), str::to_owned)))
+    }
+}
+
+/// The URL for `HOST:PORT`; `None` for any other text.
+fn with_scheme(text: &str) -> Option<String> {
+    let (host, port) = text.rsplit_once(':')?;
+    let (host, port) = (host.trim_matches(['[', ']']), port.parse::<u16>().ok()?);
+    let is_name = !host.is_empty() && host.chars().all(|one| one.is_alphanumeric() || "-._".contains(one));
+    match host.parse() {
+        Ok(IpAddr::V6(_)) => Some(format!("redis://[{host}]:{port}")),
+        _ => is_name.then(|| format!("redis://{host}:{port}")),
+    }
+}
+
+fn decode(text: &str) -> Option<String> {
+    Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
+}
+
+/// Splits only at the commas before a scheme, because a password or a path may contain others.
+fn split_list(list: &str) -> Vec<String> {
+    let parts = list.split(',').map(str::trim_start);
+    if parts.clone().all(|part| with_scheme(part).is_some()) {
+        return parts.map(str::to_owned).collect();
+    }
+    let is_scheme = |word: &str| word.chars().all(|letter| letter.is_ascii_alphabetic() || letter == '+');
+    let mut urls = Vec::<String>::new();
+    for part in list.split(',') {
+        let begins_url = part.trim_start().split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme));
+        match urls.last_mut() {
+            Some(url) if !begins_url => url.extend([",", part]),
+            _ => urls.push(part.trim_start().to_owned()),
+        }
+    }
+    urls
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_comma_before_a_scheme_separates_urls() {
+        assert_eq!(
+            split_list("redis://a:1,rediss://b, redis+unix:///c"),
+            ["redis://a:1", "rediss://b", "redis+unix:///c"]
+        );
+        for one in ["redis://:pass,word@a:1", "unix:///a,b/redis.sock", ""] {
+            assert_eq!(split_list(one), [one]);
+        }
+        assert_eq!(split_list("a:1, [::1]:2"), ["a:1", "[::1]:2"]);
+    }
+
+    #[test]
+    fn each_spelling_names_its_server() {
+        for (text, host, port) in [
+            ("cache.internal:6380", "cache.internal", 6380),
+            ("redis:6380", "redis", 6380),
+            ("[::1]:6380", "::1", 6380),
+            ("::1:6380", "::1", 6380),
+            ("redis://10.0.0.1", "10.0.0.1", 6379),
+            ("valkeys://user:secret@[::1]:1/2", "::1", 1),
+        ] {
+            let url = RedisUrl::parse(text).unwrap();
+            assert_eq!(url.host_and_port(), Some((host.to_owned(), port)), "{text}");
+            assert_eq!(crate::endpoint::endpoint_of(&url.connection_info().unwrap()), url.host_and_port());
+        }
+        assert_eq!(RedisUrl::parse("unix:///redis.sock").unwrap().host_and_port(), None);
+        for text in ["", "cache", "user:secret@cache:6379", "http://cache:6379", "cache:65536", "a b:1"] {
+            assert_eq!(RedisUrl::parse(text).err(), Some(UrlError::Malformed), "{text}");
+        }
+    }
+}
