@@ -14,12 +14,12 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
+use idempotency_runner::Admin;
 
 use crate::args::address::parse_local;
 use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
-use crate::run::Admin;
 
 /// Serve pages on which to find, resolve, release and forget records.
 ///

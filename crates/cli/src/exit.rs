@@ -74,13 +74,13 @@ impl From<InputError> for Failure {
     }
 }
 
-impl From<crate::run::Error> for Failure {
-    fn from(error: crate::run::Error) -> Self {
+impl From<idempotency_runner::Error> for Failure {
+    fn from(error: idempotency_runner::Error) -> Self {
         let exit = match error.kind {
-            crate::run::ErrorKind::Usage => Exit::Usage,
-            crate::run::ErrorKind::Store => Exit::StoreUnreachable,
-            crate::run::ErrorKind::Refused => Exit::Refused,
-            crate::run::ErrorKind::Interrupted => Exit::Findings,
+            idempotency_runner::ErrorKind::Usage => Exit::Usage,
+            idempotency_runner::ErrorKind::Store => Exit::StoreUnreachable,
+            idempotency_runner::ErrorKind::Refused => Exit::Refused,
+            idempotency_runner::ErrorKind::Interrupted => Exit::Findings,
         };
         Self { exit, message: error.message }
     }

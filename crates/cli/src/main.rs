@@ -16,7 +16,6 @@ mod module;
 mod output;
 mod progress;
 mod records;
-mod run;
 mod run_command;
 mod schema;
 mod serve_store;

@@ -8,9 +8,9 @@ use idempotency_manifest::limits::read;
 use idempotency_records::session::{LOGIN_ADVICE, PASSWORD, Store, URL, is_tls};
 use idempotency_redis_client::{Access, Certificates, Redis, RedisUrl, Role, UrlError, password_in_file};
 use redis::ConnectionInfo;
+use idempotency_runner::RedisOptions;
 
 use crate::exit::Failure;
-use crate::run::RedisOptions;
 
 /// How long `run` waits for Redis, as the record commands do without `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);

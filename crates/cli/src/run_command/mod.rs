@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use idempotency_manifest::File;
+use idempotency_runner::Options;
 
 use self::report::Report;
 use crate::args::address::{parse_local, parse_upstream};
@@ -17,7 +18,6 @@ use crate::args::redis::RedisArgs;
 use crate::args::rules::{Execution, Scope};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::run::Options;
 use crate::{starter, wasm};
 
 const REDIS_HELP: &str = "Keep the records in Redis, where they survive a restart of this command: redis://USER@HOST:PORT, or \
@@ -66,7 +66,7 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let report = Report::new(output.clone());
-    let ended = options(args).and_then(|options| Ok(crate::run::run(&options, &report)?));
+    let ended = options(args).and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
     let exit = ended.map_or_else(|failure| report.failure(&failure), |()| Exit::Ok);
     report.finish();
     Ok(exit)

@@ -2,8 +2,7 @@
 
 use envoy_configuration::defaults::RATE;
 use idempotency::config::{Config, OnAbandoned, RecordFormat, StoreConfig};
-
-use crate::run::Redis;
+use idempotency_runner::Redis;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 

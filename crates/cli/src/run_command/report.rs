@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use envoy_configuration::address::Address;
 use idempotency_console::{WriteAudit, reachable};
 use serde_json::{Value, json};
+use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started};
 
 use super::hint;
 use super::notes::{after_a_crash, after_a_disconnect, capacity, risks, store};
@@ -14,7 +15,6 @@ use super::printer::Printer;
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 use crate::progress::Progress;
-use crate::run::{Contact, Error, Event, Reporter, Request, Started};
 
 const MEGABYTE: u64 = 1_000_000;
 

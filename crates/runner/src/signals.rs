@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
-use crate::run::error::Error;
+use crate::error::Error;
 
 pub struct Signals(Arc<AtomicBool>);
 

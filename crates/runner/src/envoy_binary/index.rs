@@ -10,7 +10,7 @@ use reqwest::blocking::{Client, Response};
 use rustls::RootCertStore;
 use url::Url;
 
-use crate::run::http::{self, describe};
+use crate::http::{self, describe};
 
 const PYPI: &str = "https://pypi.org/simple";
 

@@ -17,8 +17,8 @@ use etcetera::BaseStrategy as _;
 use self::index::Index;
 use self::version::Version;
 use self::wheel::{PINNED, Wheel};
-use crate::run::error::Error;
-use crate::run::event::Event;
+use crate::error::Error;
+use crate::event::Event;
 
 /// Gets what the search skips and what it downloads.
 type Notify<'a> = &'a dyn Fn(Event<'_>);

@@ -4,10 +4,10 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use super::{Interruption, Supervisor};
-use crate::run::access_log::{Contact, Entry};
-use crate::run::envoy::Line;
-use crate::run::event::Event;
-use crate::run::network;
+use crate::access_log::{Contact, Entry};
+use crate::envoy::Line;
+use crate::event::Event;
+use crate::network;
 
 /// The filter's warning that two filters may share a table. Here the second always replaces the first.
 const SHARED_TABLE: &str = "was opened by a configuration with other rules";

@@ -10,8 +10,8 @@ use std::time::Duration;
 use idempotency_records::session::{PASSWORD, URL};
 use rustix::process::{Pid, Signal};
 
-use super::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
-use crate::run::error::Error;
+use crate::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
+use crate::error::Error;
 
 /// How many lines may wait to be printed.
 const BACKLOG: usize = 4096;

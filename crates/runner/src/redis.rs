@@ -10,8 +10,8 @@ use idempotency_records::session::{Node, Session, Store};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 use idempotency_redis_client::{Certificates, Role};
 
-use super::error::Error;
-use super::options::RedisOptions;
+use crate::error::Error;
+use crate::options::RedisOptions;
 
 /// A Redis that has accepted the credentials.
 pub struct Redis {

@@ -7,9 +7,9 @@ use envoy_configuration::address::Address;
 use idempotency::config::Config;
 use idempotency_console::WriteAudit;
 
-use super::access_log::{Contact, Request};
-use super::error::Error;
-use super::redis::Redis;
+use crate::access_log::{Contact, Request};
+use crate::error::Error;
+use crate::redis::Redis;
 
 pub trait Reporter {
     /// While Envoy runs, this must not wait for a reader of the output.

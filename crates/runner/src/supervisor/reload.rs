@@ -3,12 +3,12 @@
 use idempotency_manifest::File;
 
 use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
-use crate::run::admin::Admin;
-use crate::run::error::Error;
-use crate::run::event::Event;
-use crate::run::plugin::Plugin;
-use crate::run::watch::Watch;
-use crate::run::{change, rights};
+use crate::admin::Admin;
+use crate::error::Error;
+use crate::event::Event;
+use crate::plugin::Plugin;
+use crate::watch::Watch;
+use crate::{change, rights};
 
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 

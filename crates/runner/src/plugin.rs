@@ -8,9 +8,9 @@ use idempotency_lint::allowed_warnings;
 use idempotency_manifest::{self as manifest, File};
 use serde_json::{Map, Value, json};
 
-use super::Setup;
-use super::error::Error;
-use super::redis::Redis;
+use crate::Setup;
+use crate::error::Error;
+use crate::redis::Redis;
 
 /// The names that the parts of Envoy's configuration give to these clusters.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";

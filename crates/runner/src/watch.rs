@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use idempotency_manifest::File;
 
-use crate::run::error::Error;
+use crate::error::Error;
 
 /// For how many polls a new content must stay the same, so that a file that is being written is not used.
 const STEADY_POLLS: u8 = 3;

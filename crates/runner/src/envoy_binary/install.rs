@@ -12,8 +12,8 @@ use super::Notify;
 use super::index::Index;
 use super::version::Version;
 use super::wheel::{BINARY, PACKAGE, PINNED, PUBLISHER, Wheel};
-use crate::run::event::Event;
-use crate::run::http::innermost_cause;
+use crate::event::Event;
+use crate::http::innermost_cause;
 
 const MEGABYTE: u64 = 1_000_000;
 

@@ -10,11 +10,11 @@ use idempotency_console::{Listener, Options, WriteAudit};
 use idempotency_records::session::Store;
 use tokio::sync::oneshot;
 
-use super::admin::Admin;
-use super::network;
-use super::plugin::Plugin;
-use super::redis::Redis;
-use crate::run::error::Error;
+use crate::admin::Admin;
+use crate::network;
+use crate::plugin::Plugin;
+use crate::redis::Redis;
+use crate::error::Error;
 
 /// A console that has its port, and waits for Envoy.
 pub struct ReservedConsole {

@@ -30,19 +30,19 @@ mod signals;
 mod supervisor;
 mod watch;
 
-pub use self::access_log::{Contact, Request};
-pub use self::admin::Admin;
-use self::console::ReservedConsole;
-use self::envoy::Envoy;
-use self::envoy_files::EnvoyFiles;
-pub use self::error::{Error, ErrorKind};
-pub use self::event::{Event, Reporter, Started};
-pub use self::options::{Options, RedisOptions};
-use self::plugin::Plugin;
-pub use self::redis::Redis;
-use self::signals::Signals;
-use self::supervisor::Supervisor;
-use self::watch::Watch;
+pub use crate::access_log::{Contact, Request};
+pub use crate::admin::Admin;
+use crate::console::ReservedConsole;
+use crate::envoy::Envoy;
+use crate::envoy_files::EnvoyFiles;
+use crate::plugin::Plugin;
+use crate::signals::Signals;
+use crate::supervisor::Supervisor;
+use crate::watch::Watch;
+pub use crate::error::{Error, ErrorKind};
+pub use crate::event::{Event, Reporter, Started};
+pub use crate::options::{Options, RedisOptions};
+pub use crate::redis::Redis;
 
 /// Everything that stays the same while Envoy runs.
 struct Setup<'a> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use envoy_configuration::address::Address;
 
-use crate::run::error::Error;
+use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -15,10 +15,10 @@ use idempotency_records::session::PASSWORD;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::Setup;
-use super::plugin::Plugin;
-use super::redis::Redis;
-use crate::run::error::Error;
+use crate::Setup;
+use crate::plugin::Plugin;
+use crate::redis::Redis;
+use crate::error::Error;
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
 pub const ADMIN_SOCKET: &str = "admin.sock";

@@ -9,7 +9,7 @@ use reqwest::blocking::{Client, ClientBuilder, Response};
 use reqwest::{Method, Url, redirect};
 use url::Position;
 
-use super::http::{self, describe};
+use crate::http::{self, describe};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

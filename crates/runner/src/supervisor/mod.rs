@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
 
-use crate::run::Setup;
-use crate::run::access_log::Contact;
-use crate::run::admin::Admin;
-use crate::run::change::History;
-use crate::run::console::{Console, ReservedConsole};
-use crate::run::envoy::Envoy;
-use crate::run::envoy_files::EnvoyFiles;
-use crate::run::error::Error;
-use crate::run::event::{Event, Reporter};
-use crate::run::plugin::Plugin;
-use crate::run::signals::Signals;
-use crate::run::watch::Watch;
+use crate::Setup;
+use crate::access_log::Contact;
+use crate::admin::Admin;
+use crate::change::History;
+use crate::console::{Console, ReservedConsole};
+use crate::envoy::Envoy;
+use crate::envoy_files::EnvoyFiles;
+use crate::error::Error;
+use crate::event::{Event, Reporter};
+use crate::plugin::Plugin;
+use crate::signals::Signals;
+use crate::watch::Watch;
 
 /// The time between two polls of the signals, the file or Envoy's statistics.
 const TICK: Duration = Duration::from_millis(100);

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Interruption, Supervisor, TICK};
-use crate::run::console::Console;
-use crate::run::error::Error;
-use crate::run::event::Event;
+use crate::console::Console;
+use crate::error::Error;
+use crate::event::Event;
 
 /// Requests at either listener, claims, and results that the store has not accepted.
 const WORK_STATS: &str =

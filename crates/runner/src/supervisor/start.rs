@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use idempotency_console::reachable;
 
 use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
-use crate::run::access_log::Contact;
-use crate::run::admin::Admin;
-use crate::run::console::ReservedConsole;
-use crate::run::event::{Event, Started};
-use crate::run::network;
+use crate::access_log::Contact;
+use crate::admin::Admin;
+use crate::console::ReservedConsole;
+use crate::event::{Event, Started};
+use crate::network;
 
 impl Supervisor<'_> {
     pub(super) fn start(&mut self, console: Option<ReservedConsole>) -> Result<(), Interruption> {
