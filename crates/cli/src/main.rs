@@ -4,24 +4,14 @@
 //! and the filter can't disagree.
 
 mod args;
-mod completions;
+mod commands;
 mod confirm;
-mod console;
 mod curl;
 mod exit;
-mod explain;
-mod init;
-mod man;
-mod module;
 mod output;
 mod progress;
 mod records;
-mod run_command;
-mod schema;
-mod serve_store;
-mod snippet;
 mod starter;
-mod validate;
 mod verify;
 mod wasm;
 
@@ -29,6 +19,10 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use crate::commands::{
+    completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module, resolve, run,
+    schema, serve_store, validate,
+};
 use crate::output::{Color, Output};
 
 /// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records in Redis.
@@ -47,19 +41,19 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Run(run_command::Args),
+    Run(run::Args),
     Init(init::Args),
     Validate(validate::Args),
     #[command(alias = "snippet")]
-    EnvoySnippet(snippet::Args),
+    EnvoySnippet(envoy_snippet::Args),
     Module(module::Args),
     Schema(schema::Args),
     Explain(explain::Args),
     Verify(verify::Args),
-    Inspect(records::inspect::Args),
-    List(records::list::Args),
-    Forget(records::forget::Args),
-    Resolve(records::resolve::Args),
+    Inspect(inspect::Args),
+    List(list::Args),
+    Forget(forget::Args),
+    Resolve(resolve::Args),
     Console(console::Args),
     ServeStore(serve_store::Args),
     Completions(completions::Args),
@@ -70,18 +64,18 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let output = Output::new(cli.json, cli.color);
     let ended = match &cli.command {
-        Command::Run(args) => run_command::run(args, &output),
+        Command::Run(args) => run::run(args, &output),
         Command::Init(args) => init::run(args, &output),
         Command::Validate(args) => validate::run(args, &output),
-        Command::EnvoySnippet(args) => snippet::run(args, &output),
+        Command::EnvoySnippet(args) => envoy_snippet::run(args, &output),
         Command::Module(args) => module::run(args, &output),
         Command::Schema(args) => schema::run(args, &output),
         Command::Explain(args) => explain::run(args, &output),
         Command::Verify(args) => verify::run(args, &output),
-        Command::Inspect(args) => records::inspect::run(args, &output),
-        Command::List(args) => records::list::run(args, &output),
-        Command::Forget(args) => records::forget::run(args, &output),
-        Command::Resolve(args) => records::resolve::run(args, &output),
+        Command::Inspect(args) => inspect::run(args, &output),
+        Command::List(args) => list::run(args, &output),
+        Command::Forget(args) => forget::run(args, &output),
+        Command::Resolve(args) => resolve::run(args, &output),
         Command::Console(args) => console::run(args, &output),
         Command::ServeStore(args) => serve_store::run(args, &output),
         Command::Completions(args) => completions::run(args, &output),

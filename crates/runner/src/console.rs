@@ -11,10 +11,10 @@ use idempotency_records::session::Store;
 use tokio::sync::oneshot;
 
 use crate::admin::Admin;
+use crate::error::Error;
 use crate::network;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
-use crate::error::Error;
 
 /// A console that has its port, and waits for Envoy.
 pub struct ReservedConsole {

@@ -16,9 +16,9 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::Setup;
+use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
-use crate::error::Error;
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
 pub const ADMIN_SOCKET: &str = "admin.sock";

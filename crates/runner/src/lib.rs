@@ -35,14 +35,14 @@ pub use crate::admin::Admin;
 use crate::console::ReservedConsole;
 use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
-use crate::plugin::Plugin;
-use crate::signals::Signals;
-use crate::supervisor::Supervisor;
-use crate::watch::Watch;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::event::{Event, Reporter, Started};
 pub use crate::options::{Options, RedisOptions};
+use crate::plugin::Plugin;
 pub use crate::redis::Redis;
+use crate::signals::Signals;
+use crate::supervisor::Supervisor;
+use crate::watch::Watch;
 
 /// Everything that stays the same while Envoy runs.
 struct Setup<'a> {

@@ -3,8 +3,8 @@
 use idempotency::config::{Config, RecordFormat};
 use idempotency_records::session::Node;
 
-use crate::redis::Redis;
 use crate::error::Error;
+use crate::redis::Redis;
 
 /// The commands that only compact records need, with arguments that leave an absent key absent.
 const PROBES: [(&str, &[&str]); 4] =

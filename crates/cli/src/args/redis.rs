@@ -7,8 +7,8 @@ use envoy_configuration::address::{Address, NO_OPTIONS, Protocol};
 use idempotency_manifest::limits::read;
 use idempotency_records::session::{LOGIN_ADVICE, PASSWORD, Store, URL, is_tls};
 use idempotency_redis_client::{Access, Certificates, Redis, RedisUrl, Role, UrlError, password_in_file};
-use redis::ConnectionInfo;
 use idempotency_runner::RedisOptions;
+use redis::ConnectionInfo;
 
 use crate::exit::Failure;
 

@@ -7,7 +7,6 @@ use idempotency_records::session::Session;
 use serde_json::json;
 
 use super::batch::Keys;
-use super::list::table;
 use super::show;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
@@ -77,7 +76,7 @@ pub fn run(
     let text = match wanted.as_slice() {
         [one] if !several => show::to_text(one, false),
         [] => return Err(Failure::refused("none of these records can be changed")),
-        all => table(all),
+        all => show::table(all),
     };
     if output.json {
         anstream::eprint!("{text}");

@@ -1,13 +1,8 @@
-//! The subcommands that read and change records in Redis.
+//! What `inspect`, `list`, `forget` and `resolve` share: finding records, showing them, and changing them.
 
-mod answer;
-mod batch;
-mod change;
-mod scan;
-mod show;
-mod target;
-
-pub mod forget;
-pub mod inspect;
-pub mod list;
-pub mod resolve;
+pub mod answer;
+pub mod batch;
+pub mod change;
+pub mod scan;
+pub mod show;
+pub mod target;

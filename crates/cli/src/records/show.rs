@@ -1,6 +1,7 @@
 //! Formats a record as text or JSON. The body is shown only on request.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
@@ -127,4 +128,38 @@ pub fn state(state: &State) -> String {
         State::Failed { reason } => format!("{ERROR}failed{ERROR:#} ({})", reason.as_str()),
         State::Unreadable { why } => format!("{WARNING}unreadable{WARNING:#}: {why}"),
     }
+}
+
+/// Formats one row per record.
+pub fn table(records: &[Found]) -> String {
+    let width = |of: fn(&Found) -> usize| records.iter().map(of).max().unwrap_or_default();
+    let (key, rule) = (width(|found| found.redis_key.len()), width(|found| found.rule.len()).max(4));
+    let mut out = format!(
+        "{STRONG}{:<key$}  {:>11}  {:>8}  {:>7}  {:<rule$}  STATE{STRONG:#}\n",
+        "KEY IN REDIS", "CLAIMED", "EXPIRES", "ATTEMPT", "RULE"
+    );
+    for found in records {
+        let ago = format!("{} ago", coarse(found.age));
+        let expires = found.expires_in.map_or_else(|| "never".to_owned(), coarse);
+        let _ = writeln!(
+            out,
+            "{:<key$}  {ago:>11}  {expires:>8}  {:>7}  {:<rule$}  {}",
+            found.redis_key,
+            found.attempt,
+            if found.rule.is_empty() { "-" } else { &found.rule },
+            state(&found.state)
+        );
+    }
+    out
+}
+
+/// Shows only the largest unit, to keep the table narrow.
+pub fn coarse(span: Duration) -> String {
+    let seconds = span.as_secs();
+    for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
+        if seconds >= length * 2 {
+            return format!("{} {unit}", seconds / length);
+        }
+    }
+    format!("{seconds} s")
 }

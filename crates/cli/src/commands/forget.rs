@@ -2,11 +2,11 @@
 
 use idempotency_records::change::Change;
 
-use super::change::{self, Job};
-use super::target;
 use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::records::change::{self, Job};
+use crate::records::target;
 
 /// Delete a record, so that the next request with its key runs.
 #[derive(Debug, clap::Args)]

@@ -3,10 +3,10 @@
 use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use super::{show, target};
 use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::records::{show, target};
 
 /// Show the record of a key.
 #[derive(Debug, clap::Args)]

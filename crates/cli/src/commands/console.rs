@@ -9,12 +9,12 @@ use std::sync::Arc;
 use idempotency::config::{Config, DEFAULT_KEY_PREFIX};
 use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token, WriteAudit};
 use idempotency_manifest::{self as manifest, limits};
+use idempotency_runner::Admin;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
-use idempotency_runner::Admin;
 
 use crate::args::address::parse_local;
 use crate::args::session;

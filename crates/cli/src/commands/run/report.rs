@@ -6,8 +6,8 @@ use std::io::{self, Write as _};
 
 use envoy_configuration::address::Address;
 use idempotency_console::{WriteAudit, reachable};
-use serde_json::{Value, json};
 use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started};
+use serde_json::{Value, json};
 
 use super::hint;
 use super::notes::{after_a_crash, after_a_disconnect, capacity, risks, store};

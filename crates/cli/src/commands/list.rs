@@ -13,11 +13,11 @@ use idempotency_records::record::{Found, State};
 use idempotency_records::scan::pasted;
 use serde_json::json;
 
-use super::{scan, show};
 use crate::args::duration::parse_duration;
 use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
+use crate::records::{scan, show};
 
 /// List records, oldest first.
 #[derive(Debug, clap::Args)]
@@ -154,7 +154,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else if args.summary {
         output.print(&summary(&groups));
     } else if !found.is_empty() {
-        output.print(&table(&found));
+        output.print(&show::table(&found));
     }
     let limited = if left_out > 0 && !args.summary {
         format!(", {left_out} more left out by --limit")
@@ -220,46 +220,12 @@ impl Args {
     }
 }
 
-/// Formats one row per record.
-pub fn table(records: &[Found]) -> String {
-    let width = |of: fn(&Found) -> usize| records.iter().map(of).max().unwrap_or_default();
-    let (key, rule) = (width(|found| found.redis_key.len()), width(|found| found.rule.len()).max(4));
-    let mut out = format!(
-        "{STRONG}{:<key$}  {:>11}  {:>8}  {:>7}  {:<rule$}  STATE{STRONG:#}\n",
-        "KEY IN REDIS", "CLAIMED", "EXPIRES", "ATTEMPT", "RULE"
-    );
-    for found in records {
-        let ago = format!("{} ago", coarse(found.age));
-        let expires = found.expires_in.map_or_else(|| "never".to_owned(), coarse);
-        let _ = writeln!(
-            out,
-            "{:<key$}  {ago:>11}  {expires:>8}  {:>7}  {:<rule$}  {}",
-            found.redis_key,
-            found.attempt,
-            if found.rule.is_empty() { "-" } else { &found.rule },
-            show::state(&found.state)
-        );
-    }
-    out
-}
-
 fn summary(groups: &Groups) -> String {
     let width = groups.keys().map(|(state, _)| state.len()).max().unwrap_or_default().max(5);
     let mut out = format!("{STRONG}{:>8}  {:>8}  {:<width$}  RULE{STRONG:#}\n", "RECORDS", "OLDEST", "STATE");
     for ((state, rule), (count, oldest)) in groups {
         let rule = if rule.is_empty() { "-" } else { rule };
-        let _ = writeln!(out, "{count:>8}  {:>8}  {state:<width$}  {rule}", coarse(*oldest));
+        let _ = writeln!(out, "{count:>8}  {:>8}  {state:<width$}  {rule}", show::coarse(*oldest));
     }
     out
-}
-
-/// Shows only the largest unit, to keep the table narrow.
-fn coarse(span: Duration) -> String {
-    let seconds = span.as_secs();
-    for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
-        if seconds >= length * 2 {
-            return format!("{} {unit}", seconds / length);
-        }
-    }
-    format!("{seconds} s")
 }

@@ -11,12 +11,12 @@ use idempotency_records::session::Session;
 use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use super::batch::Keys;
-use super::change::{self, Job};
-use super::{answer, target};
 use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::records::batch::Keys;
+use crate::records::change::{self, Job};
+use crate::records::{answer, target};
 
 /// Record how an execution of unknown outcome ended.
 #[derive(Debug, clap::Args)]

@@ -1,0 +1,17 @@
+//! One module for each subcommand, with its `Args` and its `run`. None imports another.
+
+pub mod completions;
+pub mod console;
+pub mod envoy_snippet;
+pub mod explain;
+pub mod forget;
+pub mod init;
+pub mod inspect;
+pub mod list;
+pub mod man;
+pub mod module;
+pub mod resolve;
+pub mod run;
+pub mod schema;
+pub mod serve_store;
+pub mod validate;
