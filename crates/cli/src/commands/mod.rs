@@ -15,3 +15,4 @@ pub mod run;
 pub mod schema;
 pub mod serve_store;
 pub mod validate;
+pub mod verify;

@@ -1,6 +1,6 @@
 //! Parses a curl command line. Errors quote no value, since any may be a credential.
 
-mod given;
+mod request;
 mod shell;
 mod url;
 mod words;
@@ -12,12 +12,12 @@ use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
 use idempotency_manifest::File;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-pub use self::given::Given;
+pub use self::request::ClientRequest;
 
 /// A parsed command.
 #[derive(Debug, Default)]
 pub struct Curl {
-    pub request: Given,
+    pub request: ClientRequest,
     pub transfer: Transfer,
     /// An option that changes how the request travels, and that `transfer` lacks.
     pub unread_transfer: Option<String>,

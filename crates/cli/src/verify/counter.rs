@@ -6,9 +6,9 @@ use reqwest::{Client, Url};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::args::Args;
 use super::client::{client, describe, plain_url};
 use super::exchange::receive;
+use super::options::Options;
 use crate::curl::{Protocol, Transfer};
 
 /// How many waits a number gets to arrive, and then to come to rest.
@@ -25,15 +25,15 @@ pub struct Counter {
 
 impl Counter {
     /// It takes from `transfer` whom to trust and how to get there, but not the client certificate.
-    pub fn new(url: &str, args: &Args, transfer: &Transfer) -> Result<Self, String> {
-        let (url, pointer) = (plain_url(url)?, args.count_pointer.clone().unwrap_or_default());
+    pub fn new(url: &str, options: &Options, transfer: &Transfer) -> Result<Self, String> {
+        let (url, pointer) = (plain_url(url)?, options.count_pointer.clone().unwrap_or_default());
         let transfer =
             Transfer { certificate_file: None, protocol: Protocol::Negotiated, ..transfer.clone() };
         Ok(Self {
-            client: client(&transfer, &url, args.timeout)?,
+            client: client(&transfer, &url, options.timeout)?,
             url,
             pointer,
-            wait: args.count_wait,
+            wait: options.count_wait,
             last: 0,
         })
     }

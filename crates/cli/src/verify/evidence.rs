@@ -39,7 +39,7 @@ impl Distinct {
         }
     }
 
-    pub fn of(&self, response: &Response) -> Option<String> {
+    pub fn value_in(&self, response: &Response) -> Option<String> {
         match self {
             Self::Pointer(pointer) => {
                 let json: Value = serde_json::from_slice(&response.body).ok()?;
@@ -51,7 +51,7 @@ impl Distinct {
 
     /// `None` if either response lacks it.
     pub fn differs(&self, one: &Response, other: &Response) -> Option<bool> {
-        Some(self.of(one)? != self.of(other)?)
+        Some(self.value_in(one)? != self.value_in(other)?)
     }
 }
 

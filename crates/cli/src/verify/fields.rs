@@ -17,7 +17,7 @@ pub struct Field {
 }
 
 /// The fields of a query or a form.
-pub fn of_form(form: &[u8]) -> Vec<Field> {
+pub fn parse_form(form: &[u8]) -> Vec<Field> {
     let (mut fields, mut start) = (Vec::new(), 0);
     for pair in form.split(|byte| *byte == b'&') {
         let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default();
@@ -32,7 +32,7 @@ pub fn of_form(form: &[u8]) -> Vec<Field> {
 }
 
 /// The members of valid JSON, at any depth.
-fn of_json(json: &[u8]) -> Vec<Field> {
+fn parse_json(json: &[u8]) -> Vec<Field> {
     let (mut fields, mut at, mut previous, mut name) = (Vec::new(), 0, 0..0, None);
     // For each open object the name of its last member, and for each open list the index of its last item.
     let mut path: Vec<Result<String, usize>> = Vec::new();
@@ -90,7 +90,7 @@ pub enum Syntax {
 
 impl Syntax {
     /// The content decides first, because `curl -d` calls JSON a form.
-    pub fn of(body: &[u8], content_type: &[u8]) -> Self {
+    pub fn new(body: &[u8], content_type: &[u8]) -> Self {
         if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok() {
             Self::Json
         } else if content_type.starts_with(b"application/x-www-form-urlencoded")
@@ -105,8 +105,8 @@ impl Syntax {
 
     pub fn fields(self, body: &[u8]) -> Vec<Field> {
         match self {
-            Self::Json => of_json(body),
-            Self::Form => of_form(body),
+            Self::Json => parse_json(body),
+            Self::Form => parse_form(body),
             Self::Opaque => Vec::new(),
         }
     }

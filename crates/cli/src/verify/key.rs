@@ -17,7 +17,7 @@ pub struct Format {
 
 impl Format {
     /// The format of `own`; a UUID if that is empty. The random part is long enough never to meet a real key.
-    pub fn of(own: &str) -> Self {
+    pub fn new(own: &str) -> Self {
         let bare = own.trim_matches('"');
         let quote = if bare.len() < own.len() { "\"" } else { "" };
         let is_uuid = |text: &str| {
@@ -44,11 +44,11 @@ impl Format {
         Self { before: format!("{quote}{before}"), pattern, after: format!("{after}{quote}") }
     }
 
-    /// Like [`Self::of`], for a rule that may take only some keys.
+    /// Like [`Self::new`], for a rule that may take only some keys.
     pub fn within(own: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
-        let mut format = Self::of(if policy.format == KeyFormat::Uuid { "" } else { own });
+        let mut format = Self::new(if policy.format == KeyFormat::Uuid { "" } else { own });
         if format.before.len() + format.pattern.len() + format.after.len() > policy.max_length {
-            format = Self::of("x");
+            format = Self::new("x");
         }
         if is_in_header && policy.syntax == KeySyntax::Strict && !format.before.starts_with('"') {
             format.before.insert(0, '"');

@@ -24,6 +24,10 @@ impl Verdict {
             Self::Skipped => "skipped",
         }
     }
+
+    pub fn in_words(self) -> String {
+        self.name().replace('-', " ")
+    }
 }
 
 #[derive(Clone)]
@@ -35,7 +39,7 @@ pub struct Outcome {
     pub is_double_execution: bool,
     /// A pass that is safe, but not all that the check asks for.
     pub is_weak: bool,
-    pub exchanges: Vec<Exchange>,
+    pub(crate) exchanges: Vec<Exchange>,
 }
 
 impl Outcome {
@@ -117,7 +121,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn number_of(&self, verdict: Verdict) -> usize {
+    pub fn count(&self, verdict: Verdict) -> usize {
         self.checks.iter().filter(|checked| checked.outcome.verdict == verdict).count()
     }
 

@@ -5,8 +5,8 @@ use idempotency::request::key_sources::places;
 use idempotency::request::payload::Pointer;
 use reqwest::header::HeaderName;
 
-use super::args::Args;
 use super::fields::{self, Field, Syntax};
+use super::options::Options;
 use super::request::Request;
 
 /// How the name of a key ends. Others, such as `idempotency_ttl`, are settings.
@@ -54,7 +54,7 @@ fn doubtful_place(request: &Request, only_headers: bool, doubtful: fn(&str) -> b
     }
     let is_inner_id = |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
     let mut fields =
-        fields::of_form(request.query()).into_iter().chain(request.syntax().fields(&request.body));
+        fields::parse_form(request.query()).into_iter().chain(request.syntax().fields(&request.body));
     let field = fields.find(|field| doubtful(&field.name) && !is_inner_id(field));
     let is_in_text =
         matches!(request.syntax(), Syntax::Opaque) && is_related(&String::from_utf8_lossy(&request.body));
@@ -64,12 +64,12 @@ fn doubtful_place(request: &Request, only_headers: bool, doubtful: fn(&str) -> b
 
 impl Places {
     /// The places that the rule reads. Of several that make a key together, only one is replaced.
-    pub fn of_rule(request: &Request, rule: &Rule) -> Result<Self, String> {
+    pub fn from_rule(request: &Request, rule: &Rule) -> Result<Self, String> {
         let own = [KeySource(vec![KeyPart::Header(rule.header.clone())])];
         let sources = if rule.key_from.is_empty() { &own[..] } else { &rule.key_from };
         let (mut all, mut taken) = (Self::default(), Vec::<&KeyPart>::new());
         for KeySource(parts) in sources {
-            let found: Option<Vec<_>> = parts.iter().map(|part| Self::of_part(request, part)).collect();
+            let found: Option<Vec<_>> = parts.iter().map(|part| Self::from_key_part(request, part)).collect();
             let Some(mut found) = found.filter(|_| !parts.iter().all(|part| taken.contains(&part))) else {
                 continue;
             };
@@ -102,14 +102,14 @@ impl Places {
     }
 
     /// The name and the place of a part of a key, if the request has it.
-    fn of_part(request: &Request, part: &KeyPart) -> Option<(String, Self)> {
+    fn from_key_part(request: &Request, part: &KeyPart) -> Option<(String, Self)> {
         match part {
             KeyPart::Header(name) => {
                 let header = request.headers.keys().find(|it| it.as_str().eq_ignore_ascii_case(name))?;
                 Some((name.clone(), Self { headers: vec![header.clone()], ..Self::default() }))
             }
             KeyPart::Query(name) => {
-                let field = fields::of_form(request.query()).into_iter().find(|it| it.name == *name)?;
+                let field = fields::parse_form(request.query()).into_iter().find(|it| it.name == *name)?;
                 Some((name.clone(), Self { in_query: vec![field], ..Self::default() }))
             }
             KeyPart::Body(pointer) => {
@@ -123,17 +123,17 @@ impl Places {
     }
 
     /// Fails where a guess could send the user's key, or overwrite another value.
-    pub fn find(request: &Request, args: &Args) -> Result<Self, String> {
+    pub fn find(request: &Request, options: &Options) -> Result<Self, String> {
         let headers = &request.headers;
         let (mut in_query, mut in_body) =
-            (fields::of_form(request.query()), request.syntax().fields(&request.body));
-        let is_named = |field: &Field| args.key_field.as_ref() == Some(&field.name);
+            (fields::parse_form(request.query()), request.syntax().fields(&request.body));
+        let is_named = |field: &Field| options.key_field.as_ref() == Some(&field.name);
         for fields in [&mut in_query, &mut in_body] {
             fields.retain(|field| is_named(field) || is_key(&field.name));
         }
         let (named, usual): (Vec<&Field>, Vec<&Field>) =
             in_query.iter().chain(&in_body).partition(|field| is_named(field));
-        if args.key_field.is_some() && named.is_empty() {
+        if options.key_field.is_some() && named.is_empty() {
             return Err(
                 "the request has no query parameter, form field or JSON member that --key-field names"
                     .to_owned(),
@@ -145,8 +145,8 @@ impl Places {
                 one.name, other.name
             ));
         }
-        if args.key_header.is_none()
-            && args.key_field.is_none()
+        if options.key_header.is_none()
+            && options.key_field.is_none()
             && let Some(name) =
                 headers.keys().find(|name| is_related(name.as_str()) && !is_key(name.as_str()))
         {
@@ -155,18 +155,18 @@ impl Places {
             ));
         }
         let own =
-            headers.keys().filter(|name| is_key(name.as_str()) && args.key_header.as_ref() != Some(*name));
-        let mut names: Vec<_> = args.key_header.iter().chain(own).cloned().collect();
+            headers.keys().filter(|name| is_key(name.as_str()) && options.key_header.as_ref() != Some(*name));
+        let mut names: Vec<_> = options.key_header.iter().chain(own).cloned().collect();
         if names.is_empty() && named.is_empty() && usual.is_empty() {
             names.push(HeaderName::from_static("idempotency-key"));
         }
         let added = names.iter().find(|name| !headers.contains_key(*name)).cloned();
-        let doubt = doubtful_place(request, args.key_header.is_some(), is_ordinary);
+        let doubt = doubtful_place(request, options.key_header.is_some(), is_ordinary);
         let found = Self { headers: names, in_query, in_body, added, doubt };
         let replaces_nothing = found.is_only_headers() && found.headers.len() == 1 && found.added.is_some();
-        let is_stated = args.key_header.as_ref().is_some_and(|name| is_key(name.as_str()));
+        let is_stated = options.key_header.as_ref().is_some_and(|name| is_key(name.as_str()));
         let likely = |name: &str| may_be_key(name) && !is_ordinary(name);
-        match doubtful_place(request, args.key_header.is_some(), likely)
+        match doubtful_place(request, options.key_header.is_some(), likely)
             .filter(|_| replaces_nothing && !is_stated)
         {
             Some(place) => Err(format!(

@@ -3,13 +3,13 @@
 use idempotency::config::Config;
 use reqwest::header::HeaderMap;
 
-use super::args::Args;
 use super::check::Check;
 use super::exchange::Step;
+use super::options::Options;
 use super::outcome::Outcome;
 use super::request::{Request, Template, header_map};
 use super::rule;
-use crate::curl::{self, Given};
+use crate::curl::{self, ClientRequest};
 
 pub struct Plan {
     pub first: Step,
@@ -77,8 +77,8 @@ fn not_testable(why: &str) -> Task {
 }
 
 impl Plan {
-    pub fn new(template: &Template, args: &Args, config: Option<&Config>) -> Result<Self, String> {
-        if args.skip.contains(&Check::Retry) || args.skip.contains(&Check::NewKey) {
+    pub fn new(template: &Template, options: &Options, config: Option<&Config>) -> Result<Self, String> {
+        if options.skip.contains(&Check::Retry) || options.skip.contains(&Check::NewKey) {
             return Err("--skip: the other checks need retry and new-key".to_owned());
         }
         let rule = template.rule.as_deref();
@@ -117,7 +117,8 @@ impl Plan {
             retry: Step { times: 3, ..once("retry after the hang-up", abandoned) },
             is_detached: rule.map(|rule| rule.execute_timeout().is_some()),
         };
-        let failing = args.failing.as_deref().map(|command| Template::new(command, args, config)).transpose();
+        let failing =
+            options.failing.as_deref().map(|command| Template::new(command, options, config)).transpose();
         let failing = failing.map_err(|why| format!("--failing: {why}"))?;
         let mut later = vec![
             (Check::OtherBody, other_body),
@@ -127,20 +128,26 @@ impl Plan {
                 Check::MalformedKey,
                 Task::MalformedKey(Step { times: 2, ..once("request with an overlong key", malformed) }),
             ),
-            (Check::OtherCaller, other_caller(&first, args).map_err(|why| format!("--other-caller: {why}"))?),
+            (
+                Check::OtherCaller,
+                other_caller(&first, options).map_err(|why| format!("--other-caller: {why}"))?,
+            ),
             (
                 Check::SecondProxy,
-                second_proxy(template, &first, args).map_err(|why| format!("--also: {why}"))?,
+                second_proxy(template, &first, options).map_err(|why| format!("--also: {why}"))?,
             ),
             (Check::HangUp, hang_up),
             (
                 Check::Race,
-                Task::Race(Step { times: args.concurrency.into(), ..once("request of the race", fresh()?) }),
+                Task::Race(Step {
+                    times: options.concurrency.into(),
+                    ..once("request of the race", fresh()?)
+                }),
             ),
             (Check::ServerError, server_error(failing.as_ref())?),
         ];
         for (check, task) in &mut later {
-            let by_hand = args.skip.contains(check).then_some("left out by --skip");
+            let by_hand = options.skip.contains(check).then_some("left out by --skip");
             if let Some(why) = by_hand.or_else(|| rule::lets_run(rule?, *check)) {
                 *task = skipped(why);
             }
@@ -179,12 +186,12 @@ impl Plan {
     }
 }
 
-fn other_caller(first: &Request, args: &Args) -> Result<Task, String> {
-    if args.other_caller.is_empty() {
+fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
+    if options.other_caller.is_empty() {
         return Ok(skipped("needs --other-caller"));
     }
-    let mut given = Given::default();
-    for value in &args.other_caller {
+    let mut given = ClientRequest::default();
+    for value in &options.other_caller {
         for line in
             String::from_utf8_lossy(&curl::content(value)?).lines().filter(|line| !line.trim().is_empty())
         {
@@ -208,17 +215,17 @@ fn other_caller(first: &Request, args: &Args) -> Result<Task, String> {
     Ok(Task::OtherCaller(once("other caller's request", request)))
 }
 
-fn second_proxy(template: &Template, first: &Request, args: &Args) -> Result<Task, String> {
-    if args.also.is_empty() {
+fn second_proxy(template: &Template, first: &Request, options: &Options) -> Result<Task, String> {
+    if options.also.is_empty() {
         return Ok(skipped("needs --also"));
     }
     if first.is_call() {
         return Ok(not_testable("a gRPC call would reach the other proxy with another authority"));
     }
     let step = |address: &String| {
-        Ok(once("retry at another proxy", template.through(first, address, args.timeout)?))
+        Ok(once("retry at another proxy", template.through(first, address, options.timeout)?))
     };
-    args.also.iter().map(step).collect::<Result<_, _>>().map(Task::SecondProxy)
+    options.also.iter().map(step).collect::<Result<_, _>>().map(Task::SecondProxy)
 }
 
 fn server_error(failing: Option<&Template>) -> Result<Task, String> {

@@ -1,29 +1,79 @@
-//! What a run will send: the statement before the confirmation, and `--dry-run`.
+//! What a run will send, as it may be shown: for the statement before the confirmation, and for `--dry-run`.
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::check::Check;
 use super::exchange::Step;
 use super::plan::{Plan, Task};
-use super::redact;
-use super::report::request_lines;
-use crate::output::{STRONG, WARNING};
+use super::redact::{self, ShownRequest};
+
+pub struct Preview {
+    /// The method and the URL.
+    pub request: String,
+    pub most_executions: usize,
+    /// Sentences about where the keys go, and about other addresses that get a request.
+    pub remarks: Vec<String>,
+    pub checks: Vec<PlannedCheck>,
+}
+
+pub struct PlannedCheck {
+    pub check: Check,
+    /// Why it sends nothing.
+    pub skipped: Option<String>,
+    pub requests: Vec<PlannedRequest>,
+}
+
+#[derive(Serialize)]
+pub struct PlannedRequest {
+    pub label: &'static str,
+    /// How often it is sent at most.
+    pub times: usize,
+    pub request: ShownRequest,
+}
+
+impl Preview {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        let checks = plan.checks().into_iter().map(|(check, steps, reason)| PlannedCheck {
+            check,
+            skipped: reason.map(|reason| reason.to_string()),
+            requests: steps.into_iter().map(PlannedRequest::new).collect(),
+        });
+        Self {
+            request: headline(&plan.first),
+            most_executions: plan.most_executions(),
+            remarks: remarks(plan),
+            checks: checks.collect(),
+        }
+    }
+
+    pub fn to_json(&self) -> Value {
+        let checks = self.checks.iter().map(|PlannedCheck { check, skipped, requests }| {
+            json!({
+                "name": check.name(),
+                "most_executions": requests.iter().map(|request| request.times).sum::<usize>(),
+                "skipped": skipped,
+                "requests": requests,
+            })
+        });
+        json!({"dry_run": true, "most_executions": self.most_executions, "checks": checks.collect::<Vec<_>>()})
+    }
+}
+
+impl PlannedRequest {
+    fn new(step: &Step) -> Self {
+        Self { label: step.label, times: step.times, request: redact::request(&step.request) }
+    }
+}
 
 /// The method and the URL.
-pub fn headline(step: &Step) -> String {
+pub(crate) fn headline(step: &Step) -> String {
     let shown = redact::request(&step.request);
     format!("{} {}", shown.method, shown.url)
 }
 
-pub fn statement(plan: &Plan) -> String {
-    let mut lines = vec![
-        format!("{WARNING}This sends real requests:{WARNING:#} {}", headline(&plan.first)),
-        format!(
-            "They cause {STRONG}at most {} executions{STRONG:#}, and more only if a proxy repeats requests by itself. It stops at the \
-             first double execution.",
-            plan.most_executions()
-        ),
-        plan.key_places.clone(),
-    ];
+fn remarks(plan: &Plan) -> Vec<String> {
+    let mut lines = vec![plan.key_places.clone()];
     for (_, task) in &plan.later {
         if let Task::SecondProxy(steps) = task {
             let origins = steps.iter().map(|step| step.request.url.origin().ascii_serialization());
@@ -35,34 +85,5 @@ pub fn statement(plan: &Plan) -> String {
             lines.push(plan.failing_key_places.clone());
         }
     }
-    lines.join("\n")
-}
-
-pub fn to_text(plan: &Plan) -> String {
-    let mut lines = Vec::new();
-    for (check, steps, reason) in plan.checks() {
-        let reason = reason.map(|reason| format!(": nothing; {reason}")).unwrap_or_default();
-        lines.push(format!("{STRONG}{}{STRONG:#}{reason}", check.name()));
-        for step in steps {
-            let times = if step.times > 1 { format!(", up to {} times", step.times) } else { String::new() };
-            lines.push(format!("  {}{times}", step.label));
-            lines.extend(
-                request_lines(&redact::request(&step.request)).iter().map(|line| format!("    {line}")),
-            );
-        }
-    }
-    format!("{}\n\nA retry that is refused as in flight is repeated. Nothing was sent.\n", lines.join("\n"))
-}
-
-pub fn to_json(plan: &Plan) -> Value {
-    let request = |step: &&Step| json!({"label": step.label, "times": step.times, "request": redact::request(&step.request)});
-    let checks = plan.checks().into_iter().map(|(check, steps, reason)| {
-        json!({
-            "name": check.name(),
-            "most_executions": steps.iter().map(|step| step.times).sum::<usize>(),
-            "skipped": reason,
-            "requests": steps.iter().map(request).collect::<Vec<_>>(),
-        })
-    });
-    json!({"dry_run": true, "most_executions": plan.most_executions(), "checks": checks.collect::<Vec<_>>()})
+    lines
 }

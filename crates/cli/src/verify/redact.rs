@@ -47,6 +47,15 @@ pub struct ShownRequest {
     pub body: String,
 }
 
+impl ShownRequest {
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = vec![format!("> {} {}", self.method, self.url)];
+        lines.extend(self.headers.iter().map(|(name, value)| format!("> {name}: {value}")));
+        lines.push(format!("> ({})", self.body));
+        lines
+    }
+}
+
 #[derive(Serialize)]
 pub struct ShownResponse {
     pub version: String,
@@ -81,7 +90,7 @@ impl Redactor {
     ) -> Self {
         let requests: Vec<_> = requests.collect();
         let has_opaque_body = requests.iter().any(|request| body_values(request).is_none());
-        let mut secrets: Vec<_> = requests.into_iter().flat_map(secrets_of).collect();
+        let mut secrets: Vec<_> = requests.into_iter().flat_map(find_secrets).collect();
         secrets.retain(|secret| secret.len() >= SHORTEST_SECRET);
         secrets.sort_by(|one, other| (Reverse(one.len()), one).cmp(&(Reverse(other.len()), other)));
         secrets.dedup();
@@ -123,7 +132,7 @@ impl Redactor {
             digest(&response.body)
         };
         let distinct = self.distinct.as_ref().and_then(|distinct| {
-            let value = distinct.of(response)?;
+            let value = distinct.value_in(response)?;
             let is_hidden = is_sensitive(distinct.name()) || value.starts_with(['{', '[']);
             Some(format!(
                 "{} = {}",
@@ -161,7 +170,7 @@ pub fn request(request: &Request) -> ShownRequest {
     ShownRequest { method: request.method.to_string(), url, headers: headers.collect(), body }
 }
 
-fn secrets_of(request: &Request) -> Vec<String> {
+fn find_secrets(request: &Request) -> Vec<String> {
     let headers = request.headers.iter().filter(|(name, _)| !HARMLESS.contains(&name.as_str()));
     let mut values: Vec<_> = headers.map(|(_, value)| text(value)).collect();
     let query = request.url.query().unwrap_or_default().split('&');

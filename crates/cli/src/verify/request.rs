@@ -9,11 +9,11 @@ use idempotency::request::key_sources::places;
 use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Method, Url};
 
-use super::args::Args;
 use super::call;
 use super::client::{client, plain_url};
 use super::fields::{self, Field, PROBE, Syntax};
 use super::key::Format;
+use super::options::Options;
 use super::places::Places;
 use super::rule;
 use crate::curl::{self, Curl, Protocol, Transfer};
@@ -40,7 +40,7 @@ impl Request {
 
     pub fn syntax(&self) -> Syntax {
         let content_type = self.headers.get(header::CONTENT_TYPE);
-        Syntax::of(&self.body, content_type.map(HeaderValue::as_bytes).unwrap_or_default())
+        Syntax::new(&self.body, content_type.map(HeaderValue::as_bytes).unwrap_or_default())
     }
 
     pub fn query(&self) -> &[u8] {
@@ -82,26 +82,28 @@ pub struct Template {
 
 impl Template {
     /// `command` is a curl command line, or `@FILE`.
-    pub fn new(command: &str, args: &Args, config: Option<&Config>) -> Result<Self, String> {
-        let (request, transfer) = parse(command, args.timeout)?;
-        if request.is_call() && args.key_field.is_some() {
+    pub fn new(command: &str, options: &Options, config: Option<&Config>) -> Result<Self, String> {
+        let (request, transfer) = parse(command, options.timeout)?;
+        if request.is_call() && options.key_field.is_some() {
             return Err(
                 "a key in a gRPC message can't be replaced: send it in metadata, and leave out --key-field"
                     .to_owned(),
             );
         }
-        let rule = config.map(|config| rule::covering(config, args.rule.as_deref(), &request)).transpose()?;
-        let places = match rule.as_ref().filter(|_| args.key_header.is_none() && args.key_field.is_none()) {
-            Some(rule) => Places::of_rule(&request, rule)?,
-            None => Places::find(&request, args)?,
-        };
+        let rule =
+            config.map(|config| rule::covering(config, options.rule.as_deref(), &request)).transpose()?;
+        let places =
+            match rule.as_ref().filter(|_| options.key_header.is_none() && options.key_field.is_none()) {
+                Some(rule) => Places::from_rule(&request, rule)?,
+                None => Places::find(&request, options)?,
+            };
         let in_header = places.headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
         let own = (places.in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
             .or_else(|| places.in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
             .or(in_header.map(str::to_owned));
         let key_format = match &rule {
             Some(rule) => Format::within(&own.unwrap_or_default(), &rule.key, places.is_only_headers()),
-            None => Format::of(&own.unwrap_or_default()),
+            None => Format::new(&own.unwrap_or_default()),
         };
         let template = Self { request, transfer, key_format, rule, places };
         template.check_replaced()?;

@@ -5,11 +5,11 @@ use std::path::Path;
 use idempotency_manifest::File;
 use serde_json::Value;
 
-use crate::curl::Given;
+use crate::curl::ClientRequest;
 use crate::exit::Failure;
 
 /// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method.
-pub fn read(path: &Path, has_other_body: bool) -> Result<Given, Failure> {
+pub fn read(path: &Path, has_other_body: bool) -> Result<ClientRequest, Failure> {
     let file = File::read(path)?;
     let wrong = |what: &str| Failure::usage(format!("{}: {what}", file.name));
     let har: Value = serde_json::from_slice(file.text_bytes()?).map_err(|error| wrong(&error.to_string()))?;
@@ -23,7 +23,7 @@ pub fn read(path: &Path, has_other_body: bool) -> Result<Given, Failure> {
         wrong("expected an entry of a HAR file, or a file with a POST or another unsafe request")
     })?;
     let text = |pointer: &str| request.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let mut given = Given { method: text("/method").to_owned(), ..Given::default() };
+    let mut given = ClientRequest { method: text("/method").to_owned(), ..ClientRequest::default() };
     given.url(text("/url")).ok_or_else(|| wrong("the request has no URL with a host"))?;
     for header in request.get("headers").and_then(Value::as_array).into_iter().flatten() {
         let part = |name| header.get(name).and_then(Value::as_str).unwrap_or_default();

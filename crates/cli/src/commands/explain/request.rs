@@ -9,26 +9,26 @@ use idempotency_manifest::File;
 
 use super::args::Args;
 use super::har;
-use crate::curl::{Curl, Given};
+use crate::curl::{ClientRequest, Curl};
 use crate::exit::Failure;
 
 /// The request as the filter would see it.
 pub struct Request {
     pub headers: HeaderBlock,
     pub body: Vec<u8>,
-    pub attributes: Attested,
+    pub attributes: ConnectionFacts,
     pub route: RouteOverride,
 }
 
 /// Attributes from the command line.
 #[derive(Debug, Default)]
-pub struct Attested {
+pub struct ConnectionFacts {
     claims: Vec<(String, String)>,
     certificates: Vec<(String, String)>,
     properties: Vec<(String, String)>,
 }
 
-impl Attributes for Attested {
+impl Attributes for ConnectionFacts {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
         let find = |list: &[(String, String)], wanted: &dyn Fn(&str) -> bool| {
             list.iter().find(|(name, _)| wanted(name)).map(|(_, value)| value.clone().into_bytes())
@@ -46,13 +46,13 @@ impl Attributes for Attested {
 impl Request {
     pub fn new(args: &Args) -> Result<Self, Failure> {
         let mut given = match (&args.curl, &args.har) {
-            (Some(line), _) => of_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?,
+            (Some(line), _) => parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?,
             (None, Some(file)) => har::read(file, args.body.is_some() || args.data.is_some())?,
-            (None, None) => Given {
+            (None, None) => ClientRequest {
                 method: args.method.clone(),
                 authority: args.authority.clone(),
                 path: args.path.clone().unwrap_or_default(),
-                ..Given::default()
+                ..ClientRequest::default()
             },
         };
         let body = match (&args.body, &args.data) {
@@ -63,7 +63,7 @@ impl Request {
         for line in &args.headers {
             given.header(line).ok_or_else(|| Failure::usage(format!("-H {line:?}: expected NAME: VALUE")))?;
         }
-        let Given { method, scheme, authority, path, headers: mut lines, .. } = given;
+        let ClientRequest { method, scheme, authority, path, headers: mut lines, .. } = given;
         let host = lines.extract_if(.., |(name, _)| name == "host").last();
         let authority = host.map_or(authority, |(_, value)| value);
         let says_length =
@@ -88,7 +88,7 @@ impl Request {
         Ok(Self {
             headers: HeaderBlock::from_pairs(all),
             body,
-            attributes: Attested {
+            attributes: ConnectionFacts {
                 claims: pairs("--claim", &args.claims)?,
                 certificates: pairs("--certificate", &args.certificates)?,
                 properties,
@@ -111,7 +111,7 @@ impl Request {
     }
 }
 
-fn of_curl(line: &str) -> Result<Given, String> {
+fn parse_curl(line: &str) -> Result<ClientRequest, String> {
     let request = Curl::parse(line)?.request;
     // Versions of curl differ in what they send for these.
     if !request.path.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -18,40 +18,41 @@ use super::counter::Counter;
 use super::evidence::{Distinct, Evidence};
 use super::outcome::{Checked, Findings, Outcome, Verdict};
 use super::plan::{Plan, Task};
-use crate::exit::Failure;
-use crate::progress::Progress;
+use super::progress::Progress;
 
 const ONLY_MARKER: &str = "Only the replay marker was used. It is the server's own word: it can't show that the service ran \
     behind a marked response, after a hang-up, or by a proxy's own retry. --distinct or --count shows more.";
 
-/// The means to recognise an execution that the user gave.
-pub struct Means {
+/// The ways to tell an execution from a replay that the user has named.
+pub struct ExecutionDetectors {
     pub distinct: Option<Distinct>,
     pub counter: Option<Counter>,
     pub markers: Vec<String>,
 }
 
-pub async fn run(plan: &Plan, means: Means, timeout: Duration) -> Result<Findings, Failure> {
-    let evidence = Evidence { distinct: means.distinct, marker: None };
+pub async fn run(
+    plan: &Plan,
+    detectors: ExecutionDetectors,
+    timeout: Duration,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Findings, String> {
+    let evidence = Evidence { distinct: detectors.distinct, marker: None };
     let mut session = Session {
         evidence,
-        counter: means.counter,
+        counter: detectors.counter,
         timeout,
         notes: Vec::new(),
         requests_sent: 0,
         repeated: None,
     };
     if let Some(counter) = &mut session.counter {
-        counter
-            .begin()
-            .await
-            .map_err(|why| Failure::store(format!("--count: {why}. Nothing was sent to the service")))?;
+        counter.begin().await.map_err(|why| format!("--count: {why}. Nothing was sent to the service"))?;
         if let Err(why) = counter.expect_rest().await {
             session.distrust_counter(&why);
         }
     }
     let (Opening { retry, new_key, baseline }, took) =
-        timed(Check::Retry, replay::open(&mut session, plan, &means.markers)).await;
+        timed(Check::Retry, progress, replay::open(&mut session, plan, &detectors.markers)).await;
     let is_unreachable = retry.exchanges.first().is_some_and(|first| first.response.is_err());
     let mut checks = vec![Checked { check: Check::Retry, outcome: retry, took }];
     let outcome = new_key.unwrap_or_else(|| not_sent(&checks));
@@ -59,7 +60,7 @@ pub async fn run(plan: &Plan, means: Means, timeout: Duration) -> Result<Finding
     for (check, task) in &plan.later {
         let (outcome, took) = match (&baseline, task) {
             (Some(baseline), _) if !has_double(&checks) => {
-                timed(*check, perform(&mut session, baseline, *check, task)).await
+                timed(*check, progress, perform(&mut session, baseline, *check, task)).await
             }
             (_, Task::Nothing(outcome)) => (outcome.clone(), Duration::ZERO),
             _ => (not_sent(&checks), Duration::ZERO),
@@ -67,12 +68,12 @@ pub async fn run(plan: &Plan, means: Means, timeout: Duration) -> Result<Finding
         checks.push(Checked { check: *check, outcome, took });
     }
     let Session { evidence, counter, mut notes, requests_sent, .. } = session;
-    let means = [
+    let kinds = [
         ("distinct", evidence.distinct.is_some()),
         ("count", counter.is_some()),
         ("marker", evidence.marker.is_some()),
     ];
-    let evidence: Vec<_> = means.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect();
+    let evidence: Vec<_> = kinds.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect();
     if evidence == ["marker"] {
         notes.push(ONLY_MARKER.to_owned());
     }
@@ -114,17 +115,21 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
     session.repeated.take().filter(|_| !outcome.is_double_execution).unwrap_or(outcome)
 }
 
-/// Awaits a check, and shows progress meanwhile.
-async fn timed<T>(check: Check, work: impl Future<Output = T>) -> (T, Duration) {
-    let (began, mut progress, mut work) = (Instant::now(), Progress::default(), std::pin::pin!(work));
+/// Awaits a check, and reports progress meanwhile.
+async fn timed<T>(
+    check: Check,
+    progress: &mut dyn FnMut(Progress),
+    work: impl Future<Output = T>,
+) -> (T, Duration) {
+    let (began, mut work) = (Instant::now(), std::pin::pin!(work));
     loop {
         tokio::select! {
             result = &mut work => {
-                progress.end();
+                progress(Progress::Ended);
                 return (result, began.elapsed());
             }
             () = sleep(Duration::from_millis(100)) => {
-                progress.tell(|| format!("checking {}: {} s", check.name(), began.elapsed().as_secs()));
+                progress(Progress::Running { check, elapsed: began.elapsed() });
             }
         }
     }

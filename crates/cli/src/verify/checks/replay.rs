@@ -61,7 +61,8 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         };
         return Outcome::inconclusive(&first).noting(advice).into();
     };
-    if let Some(distinct) = session.evidence.distinct.take_if(|distinct| distinct.of(&result).is_none()) {
+    if let Some(distinct) = session.evidence.distinct.take_if(|distinct| distinct.value_in(&result).is_none())
+    {
         session.notes.push(format!("--distinct was given up: the response has no {}.", distinct.name()));
     }
     let (retry, counted) = session.retry(&plan.retry, plan.retry.times, 0, Response::is_in_flight).await;

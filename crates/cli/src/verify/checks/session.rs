@@ -1,4 +1,4 @@
-//! What the checks share: the way to send, and the means to recognise an execution.
+//! What the checks share: the way to send, and what recognises an execution.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 /// A request as its client sends it.
 #[derive(Debug, Default)]
-pub struct Given {
+pub struct ClientRequest {
     pub method: String,
     /// Empty without a URL. It decides which port is the default one.
     pub scheme: String,
@@ -13,7 +13,7 @@ pub struct Given {
     pub body: Vec<u8>,
 }
 
-impl Given {
+impl ClientRequest {
     pub fn header(&mut self, line: &str) -> Option<()> {
         let (name, value) = line.split_once(':').filter(|(name, _)| !name.is_empty())?;
         self.headers.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));

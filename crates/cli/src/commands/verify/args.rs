@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reqwest::header::HeaderName;
 
-use super::check::Check;
+use crate::verify::{Check, Options};
 
 /// Test a running endpoint from outside, with a request of your own.
 ///
@@ -76,7 +77,7 @@ pub struct Args {
     )]
     pub failing: Option<String>,
     /// Checks to leave out. The others need retry and new-key.
-    #[arg(long, value_name = "CHECK", value_delimiter = ',')]
+    #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check_parser())]
     pub skip: Vec<Check>,
     /// How many requests the race sends at once.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(2..=200))]
@@ -96,6 +97,35 @@ pub struct Args {
     /// Don't ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
+}
+
+impl Args {
+    pub fn options(&self) -> Options {
+        Options {
+            curl: self.curl.clone(),
+            rule: self.rule.clone(),
+            key_header: self.key_header.clone(),
+            key_field: self.key_field.clone(),
+            distinct: self.distinct.clone(),
+            count: self.count.clone(),
+            count_pointer: self.count_pointer.clone(),
+            count_wait: self.count_wait,
+            replay_header: self.replay_header.clone(),
+            other_caller: self.other_caller.clone(),
+            also: self.also.clone(),
+            failing: self.failing.clone(),
+            skip: self.skip.clone(),
+            concurrency: self.concurrency,
+            timeout: self.timeout,
+            strict: self.strict,
+        }
+    }
+}
+
+fn check_parser() -> impl TypedValueParser<Value = Check> {
+    let find =
+        |name: String| Check::ALL.into_iter().find(|check| check.name() == name).ok_or("no such check");
+    PossibleValuesParser::new(Check::ALL.map(Check::name)).try_map(find)
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

@@ -1,0 +1,75 @@
+//! `idempotency verify`: tests a running endpoint from outside, with the user's own request.
+
+mod args;
+mod text;
+
+use std::path::Path;
+
+use idempotency_manifest as manifest;
+
+pub use self::args::Args;
+use crate::confirm::confirm;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::progress;
+use crate::verify::{Progress, Report, Verification};
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let loaded =
+        args.config.as_deref().map(|file| manifest::load(file, args.filter.as_deref())).transpose()?;
+    let config = loaded.as_ref().map(|loaded| &loaded.config);
+    let verification = Verification::plan(&args.options(), config).map_err(Failure::usage)?;
+    let preview = verification.preview();
+    output.print_error(&text::statement(&preview));
+    if args.dry_run {
+        if output.json {
+            output.print_json(&preview.to_json());
+        } else {
+            output.print(&text::dry_run(&preview));
+        }
+        return Ok(Exit::Ok);
+    }
+    let is_stdin_taken = [&args.curl]
+        .into_iter()
+        .chain(&args.failing)
+        .chain(&args.other_caller)
+        .any(|text| text.contains("@-"))
+        || args.config.as_deref() == Some(Path::new("-"));
+    confirm("Send them?", args.yes, is_stdin_taken)?;
+    // A wrong path must not cost any executions.
+    write_junit(args.junit.as_deref(), || Ok(String::new()))?;
+
+    let report = send(verification)?;
+    if output.json {
+        output.print_json(&report.to_json());
+    } else {
+        output.print(&text::report(&report));
+    }
+    write_junit(args.junit.as_deref(), || report.to_junit())?;
+    Ok(match (report.is_ok(), report.findings.is_unreachable) {
+        (true, _) => Exit::Ok,
+        (false, true) => Exit::StoreUnreachable,
+        (false, false) => Exit::Findings,
+    })
+}
+
+fn send(verification: Verification) -> Result<Report, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::usage(format!("the HTTP client can't start: {error}")))?;
+    let mut line = progress::Progress::default();
+    let report = runtime.block_on(verification.run(&mut |progress| match progress {
+        Progress::Running { check, elapsed } => {
+            line.tell(|| format!("checking {}: {} s", check.name(), elapsed.as_secs()));
+        }
+        Progress::Ended => std::mem::take(&mut line).end(),
+    }));
+    // A name lookup that has timed out may still be running.
+    runtime.shutdown_background();
+    report.map_err(Failure::store)
+}
+
+fn write_junit(path: Option<&Path>, xml: impl FnOnce() -> Result<String, String>) -> Result<(), Failure> {
+    let Some(path) = path else { return Ok(()) };
+    let written = xml().and_then(|xml| std::fs::write(path, xml).map_err(|error| error.to_string()));
+    written.map_err(|why| Failure::usage(format!("--junit {}: {why}", path.display())))
+}

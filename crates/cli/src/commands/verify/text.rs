@@ -1,0 +1,63 @@
+//! What `verify` prints for people.
+
+use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
+use crate::verify::{Checked, PlannedCheck, PlannedRequest, Preview, Report, Verdict};
+
+/// What the user confirms.
+pub fn statement(preview: &Preview) -> String {
+    let Preview { request, most_executions, remarks, .. } = preview;
+    format!(
+        "{WARNING}This sends real requests:{WARNING:#} {request}\n\
+         They cause {STRONG}at most {most_executions} executions{STRONG:#}, and more only if a proxy repeats requests by itself. \
+         It stops at the first double execution.\n{}",
+        remarks.join("\n")
+    )
+}
+
+pub fn dry_run(preview: &Preview) -> String {
+    let mut lines = Vec::new();
+    for PlannedCheck { check, skipped, requests } in &preview.checks {
+        let reason = skipped.as_ref().map(|reason| format!(": nothing; {reason}")).unwrap_or_default();
+        lines.push(format!("{STRONG}{}{STRONG:#}{reason}", check.name()));
+        for PlannedRequest { label, times, request } in requests {
+            let times = if *times > 1 { format!(", up to {times} times") } else { String::new() };
+            lines.push(format!("  {label}{times}"));
+            lines.extend(request.lines().iter().map(|line| format!("    {line}")));
+        }
+    }
+    format!("{}\n\nA retry that is refused as in flight is repeated. Nothing was sent.\n", lines.join("\n"))
+}
+
+pub fn report(report: &Report) -> String {
+    let mut lines = Vec::new();
+    for Checked { check, outcome, .. } in &report.findings.checks {
+        let style = match outcome.verdict {
+            Verdict::Pass => GOOD,
+            Verdict::Fail => ERROR,
+            Verdict::NotTestable => WARNING,
+            Verdict::Skipped => DIM,
+        };
+        lines.push(format!(
+            "{style}{:<12}{style:#}  {:<13}  {}",
+            outcome.verdict.in_words(),
+            check.name(),
+            outcome.detail
+        ));
+        lines.extend(report.explanation(outcome).iter().map(|line| format!("    {line}")));
+    }
+    lines.push(String::new());
+    lines.extend(report.findings.notes.iter().cloned());
+    let (style, result) = match (report.is_ok(), report.findings.count(Verdict::Fail)) {
+        (true, _) => (GOOD, "ok"),
+        (false, 0) => (ERROR, "not shown"),
+        (false, _) => (ERROR, "failed"),
+    };
+    let numbers =
+        Verdict::ALL.map(|verdict| format!("{} {}", report.findings.count(verdict), verdict.in_words()));
+    lines.push(format!(
+        "{style}{result}:{style:#} {}; requests sent: {}\n",
+        numbers.join(", "),
+        report.findings.requests_sent
+    ));
+    lines.join("\n")
+}
