@@ -6,13 +6,11 @@
 mod args;
 mod commands;
 mod confirm;
-mod curl;
 mod exit;
 mod output;
 mod progress;
 mod records;
 mod starter;
-mod verify;
 mod wasm;
 
 use std::process::ExitCode;
@@ -21,7 +19,7 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::{
     completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module, resolve, run,
-    schema, serve_store, validate,
+    schema, serve_store, validate, verify,
 };
 use crate::output::{Color, Output};
 
@@ -49,7 +47,7 @@ enum Command {
     Module(module::Args),
     Schema(schema::Args),
     Explain(explain::Args),
-    Verify(commands::verify::Args),
+    Verify(verify::Args),
     Inspect(inspect::Args),
     List(list::Args),
     Forget(forget::Args),
@@ -71,7 +69,7 @@ fn main() -> ExitCode {
         Command::Module(args) => module::run(args, &output),
         Command::Schema(args) => schema::run(args, &output),
         Command::Explain(args) => explain::run(args, &output),
-        Command::Verify(args) => commands::verify::run(args, &output),
+        Command::Verify(args) => verify::run(args, &output),
         Command::Inspect(args) => inspect::run(args, &output),
         Command::List(args) => list::run(args, &output),
         Command::Forget(args) => forget::run(args, &output),

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use idempotency_manifest::File;
+use idempotency_verify::curl::ClientRequest;
 use serde_json::Value;
 
-use crate::curl::ClientRequest;
 use crate::exit::Failure;
 
 /// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method.

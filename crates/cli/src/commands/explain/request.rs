@@ -6,10 +6,10 @@ use idempotency::config::Rule;
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
 use idempotency_manifest::File;
+use idempotency_verify::curl::{ClientRequest, Curl};
 
 use super::args::Args;
 use super::har;
-use crate::curl::{ClientRequest, Curl};
 use crate::exit::Failure;
 
 /// The request as the filter would see it.

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use idempotency_verify::{Check, Options};
 use reqwest::header::HeaderName;
-
-use crate::verify::{Check, Options};
 
 /// Test a running endpoint from outside, with a request of your own.
 ///

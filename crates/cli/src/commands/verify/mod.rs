@@ -6,13 +6,14 @@ mod text;
 use std::path::Path;
 
 use idempotency_manifest as manifest;
+use idempotency_verify::{Progress, Report, Verification};
 
-pub use self::args::Args;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::progress;
-use crate::verify::{Progress, Report, Verification};
+
+pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let loaded =

@@ -1,7 +1,8 @@
 //! What `verify` prints for people.
 
+use idempotency_verify::{Checked, PlannedCheck, PlannedRequest, Preview, Report, Verdict};
+
 use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
-use crate::verify::{Checked, PlannedCheck, PlannedRequest, Preview, Report, Verdict};
 
 /// What the user confirms.
 pub fn statement(preview: &Preview) -> String {

@@ -14,10 +14,10 @@ use reqwest::{StatusCode, Version};
 use tokio::sync::{Barrier, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::call;
-use super::client::describe;
-use super::request::Request;
-use super::timed_body::TimedBody;
+use crate::call;
+use crate::client::describe;
+use crate::request::Request;
+use crate::timed_body::TimedBody;
 
 const MAX_BODY_MIB: usize = 8;
 /// How long the requests of a race wait for one that can't connect.

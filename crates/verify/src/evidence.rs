@@ -3,7 +3,7 @@
 use reqwest::header::HeaderName;
 use serde_json::Value;
 
-use super::exchange::Response;
+use crate::exchange::Response;
 
 const USUAL_MARKERS: [&str; 7] = [
     "idempotent-replayed",

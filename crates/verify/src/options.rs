@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::header::HeaderName;
 
-use super::check::Check;
+use crate::check::Check;
 
 /// The fields are the arguments of `idempotency verify`, which docs/verify.md explains. Messages name them as arguments.
 #[derive(Debug, Clone)]

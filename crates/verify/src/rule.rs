@@ -9,9 +9,9 @@ use idempotency::request::payload::Selection;
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
 use reqwest::header::HOST;
 
-use super::check::Check;
-use super::fields::PROBE;
-use super::request::Request;
+use crate::check::Check;
+use crate::fields::PROBE;
+use crate::request::Request;
 
 /// Only Envoy knows them.
 struct NoAttributes;

@@ -9,14 +9,13 @@ use idempotency::request::key_sources::places;
 use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Method, Url};
 
-use super::call;
-use super::client::{client, plain_url};
-use super::fields::{self, Field, PROBE, Syntax};
-use super::key::Format;
-use super::options::Options;
-use super::places::Places;
-use super::rule;
+use crate::client::{client, plain_url};
 use crate::curl::{self, Curl, Protocol, Transfer};
+use crate::fields::{self, Field, PROBE, Syntax};
+use crate::key::Format;
+use crate::options::Options;
+use crate::places::Places;
+use crate::{call, rule};
 
 /// Headers that belong to one connection or one body; the client sets its own.
 const OF_THE_TRANSFER: [&str; 5] = ["content-length", "transfer-encoding", "connection", "expect", "te"];

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::outcome::{Checked, Findings, Outcome, Verdict};
-use super::redact::Redactor;
+use crate::outcome::{Checked, Findings, Outcome, Verdict};
+use crate::redact::Redactor;
 
 pub struct Report {
     pub findings: Findings,

@@ -6,8 +6,8 @@ use idempotency_records::grpc::{self, Status};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue, TE};
 
-use super::fields::PROBE;
 use crate::curl::{Protocol, Transfer};
+use crate::fields::PROBE;
 
 /// Protobuf reserves this number, so no service has a field with it.
 const PROBE_FIELD: u32 = 19_999;

@@ -2,10 +2,10 @@
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::verify::evidence::{Distinct, Marker, Source};
-use crate::verify::exchange::{Exchange, Response, Step};
-use crate::verify::outcome::Outcome;
-use crate::verify::plan::Plan;
+use crate::evidence::{Distinct, Marker, Source};
+use crate::exchange::{Exchange, Response, Step};
+use crate::outcome::Outcome;
+use crate::plan::Plan;
 
 /// Headers that are part of a result. Any other may be set anew for each response by a proxy in front.
 const OF_THE_RESULT: [&str; 7] = [

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::check::Check;
-use super::exchange::Exchange;
+use crate::check::Check;
+use crate::exchange::Exchange;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {

@@ -3,13 +3,13 @@
 use idempotency::config::Config;
 use reqwest::header::HeaderMap;
 
-use super::check::Check;
-use super::exchange::Step;
-use super::options::Options;
-use super::outcome::Outcome;
-use super::request::{Request, Template, header_map};
-use super::rule;
+use crate::check::Check;
 use crate::curl::{self, ClientRequest};
+use crate::exchange::Step;
+use crate::options::Options;
+use crate::outcome::Outcome;
+use crate::request::{Request, Template, header_map};
+use crate::rule;
 
 pub struct Plan {
     pub first: Step,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::causes;
-use crate::verify::counter::Counter;
-use crate::verify::evidence::Evidence;
-use crate::verify::exchange::{self, Exchange, Response, Step, Timing};
-use crate::verify::outcome::Outcome;
+use crate::counter::Counter;
+use crate::evidence::Evidence;
+use crate::exchange::{self, Exchange, Response, Step, Timing};
+use crate::outcome::Outcome;
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 

@@ -3,9 +3,9 @@
 use super::causes;
 use super::replay::{compare, seeming_rerun};
 use super::session::{Baseline, Session};
-use crate::verify::evidence::Source;
-use crate::verify::exchange::{Exchange, Response, Step};
-use crate::verify::outcome::{Outcome, Verdict};
+use crate::evidence::Source;
+use crate::exchange::{Exchange, Response, Step};
+use crate::outcome::{Outcome, Verdict};
 
 /// `cause` explains a replay of the first response.
 pub async fn mismatch(

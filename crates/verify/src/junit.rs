@@ -2,8 +2,8 @@
 
 use quick_junit::{NonSuccessKind, TestCase, TestCaseStatus, TestSuite};
 
-use super::outcome::{Checked, Findings, Verdict};
-use super::report::Report;
+use crate::outcome::{Checked, Findings, Verdict};
+use crate::report::Report;
 
 impl Report {
     pub fn to_junit(&self) -> Result<String, String> {

@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::evidence::Distinct;
-use super::exchange::{Exchange, Response};
-use super::fields::{self, PROBE, Syntax};
-use super::request::Request;
+use crate::evidence::Distinct;
+use crate::exchange::{Exchange, Response};
+use crate::fields::{self, PROBE, Syntax};
+use crate::request::Request;
 
 const HIDDEN: &str = "***";
 const HARMLESS: [&str; 14] = [

@@ -3,10 +3,10 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::check::Check;
-use super::exchange::Step;
-use super::plan::{Plan, Task};
-use super::redact::{self, ShownRequest};
+use crate::check::Check;
+use crate::exchange::Step;
+use crate::plan::{Plan, Task};
+use crate::redact::{self, ShownRequest};
 
 pub struct Preview {
     /// The method and the URL.

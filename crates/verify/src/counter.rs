@@ -6,10 +6,10 @@ use reqwest::{Client, Url};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::client::{client, describe, plain_url};
-use super::exchange::receive;
-use super::options::Options;
+use crate::client::{client, describe, plain_url};
 use crate::curl::{Protocol, Transfer};
+use crate::exchange::receive;
+use crate::options::Options;
 
 /// How many waits a number gets to arrive, and then to come to rest.
 const ROUNDS: u32 = 4;

@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use self::replay::Opening;
 use self::session::{Baseline, Session};
-use super::check::Check;
-use super::counter::Counter;
-use super::evidence::{Distinct, Evidence};
-use super::outcome::{Checked, Findings, Outcome, Verdict};
-use super::plan::{Plan, Task};
-use super::progress::Progress;
+use crate::check::Check;
+use crate::counter::Counter;
+use crate::evidence::{Distinct, Evidence};
+use crate::outcome::{Checked, Findings, Outcome, Verdict};
+use crate::plan::{Plan, Task};
+use crate::progress::Progress;
 
 const ONLY_MARKER: &str = "Only the replay marker was used. It is the server's own word: it can't show that the service ran \
     behind a marked response, after a hang-up, or by a proxy's own retry. --distinct or --count shows more.";

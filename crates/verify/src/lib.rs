@@ -13,6 +13,7 @@ mod check;
 mod checks;
 mod client;
 mod counter;
+pub mod curl;
 mod evidence;
 mod exchange;
 mod fields;
@@ -35,19 +36,19 @@ use std::time::Duration;
 use idempotency::config::Config;
 use reqwest::header::HeaderName;
 
-use self::checks::ExecutionDetectors;
-use self::counter::Counter;
-use self::evidence::{Distinct, Marker};
-use self::plan::Plan;
-use self::redact::Redactor;
-use self::request::Template;
+use crate::checks::ExecutionDetectors;
+use crate::counter::Counter;
+use crate::evidence::{Distinct, Marker};
+use crate::plan::Plan;
+use crate::redact::Redactor;
+use crate::request::Template;
 
-pub use self::check::Check;
-pub use self::options::Options;
-pub use self::outcome::{Checked, Verdict};
-pub use self::preview::{PlannedCheck, PlannedRequest, Preview};
-pub use self::progress::Progress;
-pub use self::report::Report;
+pub use crate::check::Check;
+pub use crate::options::Options;
+pub use crate::outcome::{Checked, Verdict};
+pub use crate::preview::{PlannedCheck, PlannedRequest, Preview};
+pub use crate::progress::Progress;
+pub use crate::report::Report;
 
 /// The requests of one run, of which none is sent yet.
 pub struct Verification {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::check::Check;
+use crate::check::Check;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Progress {

@@ -3,9 +3,9 @@
 use super::causes;
 use super::replay::{compare, seeming_rerun};
 use super::session::{Baseline, Session};
-use crate::verify::evidence::Source;
-use crate::verify::exchange::{Response, Step};
-use crate::verify::outcome::{Outcome, Verdict};
+use crate::evidence::Source;
+use crate::exchange::{Response, Step};
+use crate::outcome::{Outcome, Verdict};
 
 fn is_mismatch(response: &Response) -> bool {
     response.refusal() == Some("mismatch")

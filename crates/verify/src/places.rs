@@ -5,9 +5,9 @@ use idempotency::request::key_sources::places;
 use idempotency::request::payload::Pointer;
 use reqwest::header::HeaderName;
 
-use super::fields::{self, Field, Syntax};
-use super::options::Options;
-use super::request::Request;
+use crate::fields::{self, Field, Syntax};
+use crate::options::Options;
+use crate::request::Request;
 
 /// How the name of a key ends. Others, such as `idempotency_ttl`, are settings.
 const ENDINGS: [&str; 5] = ["key", "token", "id", "idempotency", "idempotence"];

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::verify::evidence::Source;
-use crate::verify::exchange::{self, Exchange, HUNG_UP, Response, Step, Timing};
-use crate::verify::outcome::Outcome;
+use crate::evidence::Source;
+use crate::exchange::{self, Exchange, HUNG_UP, Response, Step, Timing};
+use crate::outcome::Outcome;
 
 /// Below this, the duration of an execution is lost in the jitter of the network.
 const SHORTEST_WORK: Duration = Duration::from_millis(10);
