@@ -39,6 +39,7 @@ pub mod service_stream;
 pub mod shipped;
 pub mod store_service;
 pub mod tls;
+pub mod verify;
 pub mod wait;
 pub mod wire;
 

@@ -1,16 +1,17 @@
 //! The filter in Envoy: set up well, and in the ways that leave a service unprotected.
 
 use serde_json::json;
+use testkit::verify::{Service, curl};
 use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
 
+use super::command;
 use super::rules::recipe;
-use super::service::{Service, curl};
 use crate::configuration::Scratch;
 use crate::run::running::{Running, url};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     let rules = [
         rule_for("good", json!({})),
         rule_for("detached", json!({"execution": "detached", "execute_timeout": "20s"})),
@@ -90,7 +91,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unchanged_recipe_passes_with_its_configuration() {
-    let (service, scratch) = (Service::start().await, Scratch::new());
+    let (service, scratch) = (Service::start(command).await, Scratch::new());
     service.slow("/webhooks");
     let file = recipe(&scratch, "stripe");
     let running = Running::start(&url(&service.origin), &["--config", &file]).await;

@@ -6,9 +6,10 @@ use std::sync::Mutex;
 
 use serde_json::json;
 use testkit::grpc::{field, frame};
+use testkit::verify::{Service, WORK};
 use testkit::{Behaviour, Envoy, Origin, Reply, rule_for, unique_key};
 
-use super::service::{Service, WORK};
+use super::command;
 use crate::records::command::{Config, run};
 
 const UNTIMED: &str = "--skip=hang-up,race";
@@ -34,7 +35,7 @@ impl Call {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     let rules = [("protect", "good"), ("pass", "passing"), ("reject", "refusing")]
         .map(|(grpc, name)| rule_for(name, json!({"grpc": grpc})));
     let plugin = json!({"store": {"shared_data": {}}, "rules": rules});
@@ -87,7 +88,7 @@ async fn lossy_server() -> Origin {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
-    let (service, server) = tokio::join!(Service::start(), lossy_server());
+    let (service, server) = tokio::join!(Service::start(command), lossy_server());
     let call = Call::of(&frame(field(1, "card 4111")));
     let also = format!("--also=http://{}", service.origin.addr());
     let verify = |path| service.verify(&call.curl(server.addr(), path), &[UNTIMED, &also]);

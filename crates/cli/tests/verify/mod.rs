@@ -2,10 +2,20 @@
 
 mod envoys;
 mod grpc;
-mod mock;
 mod requests;
 mod restraint;
 mod rules;
-mod service;
 mod transport;
-mod verdicts;
+
+use serde_json::Value;
+
+use crate::records::command::run;
+
+/// Runs the command, and asserts that it states its bound.
+fn command(curl: &str, more: &[&str]) -> (i32, Value) {
+    let ended = run(&[&["verify", "--json", "--yes", "--curl", curl], more].concat());
+    let report = ended.json();
+    let bound = report["most_executions"].as_u64().unwrap_or_else(|| panic!("{ended:?}"));
+    assert!(ended.err.contains(&format!("at most {bound} executions")), "{ended:?}");
+    (ended.code, report)
+}

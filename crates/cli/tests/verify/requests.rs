@@ -1,8 +1,8 @@
 //! What is sent, when it is sent, and what is shown of it.
 
+use testkit::verify::curl;
 use testkit::{Behaviour, Origin, Port, Reply};
 
-use super::service::curl;
 use crate::configuration::{Scratch, read};
 use crate::records::command::{ask, run, run_watched, run_with};
 

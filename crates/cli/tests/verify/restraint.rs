@@ -1,9 +1,9 @@
 //! Where a run must stop, refuse or hold back, because its requests are real.
 
+use testkit::verify::{Run, Service, curl, mock};
 use testkit::{Behaviour, Reply};
 
-use super::mock;
-use super::service::{Run, Service, curl};
+use super::command;
 use crate::records::command::run;
 
 const MARKER: &str = "--replay-header=x-seen-before";
@@ -31,7 +31,7 @@ async fn hang_up(service: &Service, path: &str, more: &[&str], verdict: &str, sa
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_stops_at_each_sign_of_a_second_execution() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     service.origin.on("/conflict", Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]));
     service
         .verify(&curl(service.origin.addr(), "/conflict"), &["COUNT"])
@@ -54,7 +54,7 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn misleading_responses_decide_no_verdict() {
-    let (service, untimed) = (Service::start().await, "--skip=hang-up,race");
+    let (service, untimed) = (Service::start(command).await, "--skip=hang-up,race");
     verify(&service, "/leaking", &["COUNT", untimed]).await.fails("malformed-key", "but it ran").ended(1, 3);
 
     let single = verify(&service, "/single", &["--skip=race"]).await;
@@ -70,7 +70,7 @@ async fn misleading_responses_decide_no_verdict() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     hang_up(&service, "/slow-conflicting", &[], "fail", "got 409").await.ended(1, 6);
     hang_up(&service, "/slow-conflicting", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
     hang_up(&service, "/slow-dropping", &["COUNT"], "not-testable", "not seen to run").await.ended(0, 3);
@@ -80,7 +80,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
     hang_up(&service, "/slow-freeing-kept", &["COUNT"], "pass", "ran once").await.ended(0, 3);
     hang_up(&service, "/slow-broken", &[], "not-testable", "got 502").await.ended(0, 6);
@@ -89,7 +89,7 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     let ran = |rest: &str, more: &[&str], code, says: &str, executions| {
         let (request, before) =
             (format!("curl http://{}/ {rest}", service.origin.addr()), service.origin.requests().len());
@@ -132,7 +132,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
-    let service = Service::start().await;
+    let service = Service::start(command).await;
     let repeat = Behaviour::func(async |seen, _| {
         Reply::status(422).chunk(format!("wrong: {}", String::from_utf8_lossy(&seen.body)))
     });

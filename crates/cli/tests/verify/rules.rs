@@ -1,9 +1,10 @@
 //! With `--config`, the checks expect what the request's rule promises.
 
 use serde_json::json;
+use testkit::verify::{Service, curl};
 use testkit::{Behaviour, Reply};
 
-use super::service::{Service, curl};
+use super::command;
 use crate::configuration::Scratch;
 use crate::records::command::run;
 
@@ -13,7 +14,7 @@ pub fn recipe(scratch: &Scratch, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
-    let (service, scratch) = (Service::start().await, Scratch::new());
+    let (service, scratch) = (Service::start(command).await, Scratch::new());
     let item = json!({"eventCode": "KEPT", "pspReference": "REAL", "success": "true"});
     let adyen = json!({"notificationItems": [{"NotificationRequestItem": item}]});
     for (name, rest) in [
@@ -55,7 +56,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails() {
-    let (service, scratch) = (Service::start().await, Scratch::new());
+    let (service, scratch) = (Service::start(command).await, Scratch::new());
     let rule = json!({
         "name": "a", "scope": "shared", "header": "x-op", "replay_header": "x-again", "missing_key": "pass",
         "key": {"format": "uuid", "syntax": "strict"}, "fingerprint": {"body": false},

@@ -1,14 +1,15 @@
 //! TLS, HTTP/2, redirects and proxies.
 
 use serde_json::json;
+use testkit::verify::{Service, curl};
 use testkit::{Envoy, Origin, Reply, Tls};
 
-use super::service::{Service, curl};
+use super::command;
 use crate::records::command::run_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_verified_and_each_request_has_its_own_connection() {
-    let (service, tls) = (Service::start().await, Tls::new("DNS:localhost"));
+    let (service, tls) = (Service::start(command).await, Tls::new("DNS:localhost"));
     let (certificate, key) = (tls.certificate(), tls.key());
     let socket = json!({"name": "envoy.transport_sockets.tls", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use testkit::{Behaviour, Origin, Reply, Seen};
+use crate::{Behaviour, Origin, Reply, Seen};
 use tokio::sync::OnceCell;
 
-use super::service::{Service, WORK};
+use super::{Service, WORK};
 
 /// The request that claimed a key, and its response.
 type Records = Mutex<HashMap<Vec<u8>, (Seen, Arc<OnceCell<Reply>>)>>;
@@ -100,7 +100,7 @@ async fn respond(seen: Seen, records: Arc<Records>, service: Origin, is_freed: A
         reply = execute().await;
     }
     if has("traced") {
-        reply = reply.header("x-trace", testkit::unique_key());
+        reply = reply.header("x-trace", crate::unique_key());
     }
     if is_replay && has("lossy") {
         reply.status = 200;

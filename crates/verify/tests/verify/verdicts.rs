@@ -2,17 +2,17 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use testkit::verify::{Service, curl, mock};
 use testkit::{Behaviour, Origin, Reply};
 
-use super::mock;
-use super::service::{Service, curl};
+use super::in_process;
 
 const MARKER: &str = "--replay-header=x-seen-before";
 const UNTIMED: &str = "--skip=hang-up,race";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
-    let service = Service::start().await;
+    let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
     let at = |path| curl(front.addr(), path);
     service
@@ -41,7 +41,7 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_passes_without_evidence() {
-    let service = Service::start().await;
+    let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
     let at = |path| curl(front.addr(), path);
     service.verify(&at("/"), &[]).has("retry", "not-testable", "--distinct").ended(1, 1);
@@ -91,7 +91,7 @@ async fn nothing_passes_without_evidence() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
-    let service = Service::start().await;
+    let service = Service::start(in_process).await;
     let refusal = |status, kind: &str| Reply::status(status).header("x-idempotency-refusal", kind);
     let after = |path: &str, retry| {
         service.origin.on(path, Behaviour::Sequence(vec![Reply::ok("paid"), retry]));
@@ -105,7 +105,7 @@ async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
 /// The replay is the slow response here, so no execution is long enough, however loaded the machine is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_race_without_overlap_and_a_late_hang_up_are_not_testable() {
-    let service = Service::start().await;
+    let service = Service::start(in_process).await;
     let replay =
         Reply::ok("paid").header("idempotent-replayed", "true").after(std::time::Duration::from_secs(2));
     service.origin.on("/", Behaviour::Sequence(vec![Reply::ok("paid"), replay]));

@@ -1,17 +1,21 @@
 //! A service that counts its executions, and runs of `verify` against it.
 
+pub mod mock;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::{Behaviour, Origin, Reply, Seen};
 use serde_json::Value;
-use testkit::{Behaviour, Origin, Reply, Seen};
-
-use crate::records::command::run;
 
 /// Long enough to hang up on, and to overlap with.
 pub const WORK: Duration = Duration::from_millis(400);
 
+/// Runs `verify` with a curl command line and further arguments. Returns the exit code and the report.
+pub type Verifier = fn(&str, &[&str]) -> (i32, Value);
+
 pub struct Service {
+    verifier: Verifier,
     pub origin: Origin,
     counter: Origin,
 }
@@ -33,14 +37,14 @@ fn is_payment(seen: &Seen) -> bool {
 }
 
 impl Service {
-    pub async fn start() -> Self {
+    pub async fn start(verifier: Verifier) -> Self {
         let (origin, counter) = (Origin::start().await, Origin::start().await);
         let counted = origin.clone();
         let count = move |_, _| {
             std::future::ready(Reply::ok(format!("{{\"n\":{}}}", counted.executions(is_payment))))
         };
         counter.on("/", Behaviour::func(count));
-        Self { origin, counter }
+        Self { verifier, origin, counter }
     }
 
     pub fn slow(&self, path: &str) {
@@ -51,17 +55,12 @@ impl Service {
     pub fn verify(&self, curl: &str, more: &[&str]) -> Run {
         let url = format!("http://{}/", self.counter.addr());
         let count = ["--count", &url, "--count-pointer", "/n", "--count-wait", "20ms"];
-        let mut arguments = vec!["verify", "--json", "--yes", "--curl", curl];
-        arguments
-            .extend(more.iter().flat_map(|word| if *word == "COUNT" { count.to_vec() } else { vec![*word] }));
+        let expand = |word| if word == "COUNT" { count.to_vec() } else { vec![word] };
+        let arguments: Vec<&str> = more.iter().copied().flat_map(expand).collect();
         let before = self.origin.executions(is_payment);
-        let ended = run(&arguments);
-        let (report, executions) = (ended.json(), self.origin.executions(is_payment) - before);
-        let bound = report["most_executions"].as_u64().unwrap_or_else(|| panic!("{ended:?}"));
-        assert!(
-            ended.err.contains(&format!("at most {bound} executions")) && executions as u64 <= bound,
-            "{ended:?}"
-        );
+        let (code, report) = (self.verifier)(curl, &arguments);
+        let executions = self.origin.executions(is_payment) - before;
+        assert!(Some(executions as u64) <= report["most_executions"].as_u64(), "{executions}: {report:#}");
         for seen in self.counter.requests() {
             assert!(
                 seen.headers
@@ -70,7 +69,7 @@ impl Service {
                 "{seen:?}"
             );
         }
-        Run { code: ended.code, report, executions }
+        Run { code, report, executions }
     }
 
     /// Like `verify`, but again if a stall of the machine made a check not testable.

@@ -1,0 +1,20 @@
+//! Each line of `curl/` beside the request that it is read as. `INSTA_UPDATE=always` writes the snapshots.
+
+use idempotency_verify::curl::{ClientRequest, Curl};
+
+#[test]
+fn each_command_line_is_read_as_its_snapshot_says() {
+    insta::glob!("curl/*.txt", |path| {
+        let read = Curl::parse(&std::fs::read_to_string(path).unwrap())
+            .map_or_else(|why| format!("error: {why}"), show);
+        insta::with_settings!({ snapshot_path => "curl", prepend_module_to_snapshot => false, omit_expression => true }, {
+            insta::assert_snapshot!("request", read);
+        });
+    });
+}
+
+fn show(Curl { request, transfer, .. }: Curl) -> String {
+    let ClientRequest { method, scheme, authority, path, headers, body } = request;
+    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
+    format!("{method} {scheme}://{authority}{path}\n{headers}\n{}\n\n{transfer:?}", body.escape_ascii())
+}
