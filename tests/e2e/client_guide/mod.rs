@@ -1,10 +1,11 @@
-//! Runs the code from `docs/clients.md` against a real Envoy and against an upstream that imitates every refusal, and
+//! Runs the programs of `examples/clients/` against a real Envoy and against an upstream that imitates every refusal, and
 //! checks the execution counts.
 //!
-//! The examples run unmodified. The Rust one is compiled from `client_guide/send.rs`. Go and Java run only if `GO_PATH` and
+//! The examples run unmodified. Go and Java run only if `GO_PATH` and
 //! `JAVAC_PATH` are set, as `make clients` does.
 
 mod sdks;
+#[path = "../../../examples/clients/send.rs"]
 mod send;
 
 use std::collections::HashMap;
@@ -26,6 +27,10 @@ fn code(section: &str, fence: &str) -> String {
     let section = page.split(&format!("\n### {section}\n")).nth(1).unwrap();
     let block = section.split(&format!("\n```{fence}\n")).nth(1).unwrap();
     format!("{}\n", block.split("\n```").next().unwrap())
+}
+
+fn example(file: &str) -> String {
+    testkit::files::read(format!("examples/clients/{file}"))
 }
 
 /// An operation that a client retries until it settles or times out.
@@ -191,9 +196,9 @@ fn languages(folder: &Path) -> Vec<Language> {
         std::fs::write(&path, text).unwrap();
         path
     };
-    place("intent.sh", &code("curl", "bash"));
-    place("intent.py", &code("Python", "python"));
-    place("intent.mjs", &code("JavaScript", "js"));
+    place("intent.sh", &example("intent.sh"));
+    place("intent.py", &example("intent.py"));
+    place("intent.mjs", &example("intent.mjs"));
     let curl = place("driver.sh", include_str!("driver.sh"));
     let python = place("driver.py", include_str!("driver.py"));
     let node = place("driver.mjs", include_str!("driver.mjs"));
@@ -206,7 +211,7 @@ fn languages(folder: &Path) -> Vec<Language> {
     ];
     if let Some(go) = std::env::var_os("GO_PATH") {
         place("go.mod", "module guide\n\ngo 1.21\n");
-        place("intent/intent.go", &code("Go", "go"));
+        place("intent/intent.go", &example("intent.go"));
         place("main.go", include_str!("driver.go"));
         let binary = folder.join("guide");
         let go = |program: &str| Path::new(&go).with_file_name(program);
@@ -216,7 +221,7 @@ fn languages(folder: &Path) -> Vec<Language> {
         languages.push(Language::Program("Go", binary, vec![]));
     }
     if let Some(javac) = std::env::var_os("JAVAC_PATH") {
-        place("Intent.java", &code("Java", "java"));
+        place("Intent.java", &example("Intent.java"));
         place("Driver.java", include_str!("Driver.java"));
         let lints = ["--release", "17", "-Xlint:all,-serial", "-Werror", "Intent.java", "Driver.java"];
         compile(Path::new(&javac), &lints);
@@ -244,8 +249,17 @@ fn answered(outcome: &Value) -> (u64, bool) {
 }
 
 #[test]
-fn the_guides_rust_is_what_is_compiled_here() {
-    assert_eq!(code("Rust", "rust"), include_str!("send.rs"));
+fn the_guide_shows_the_programs_that_run_here() {
+    for (section, fence, file) in [
+        ("curl", "bash", "intent.sh"),
+        ("Python", "python", "intent.py"),
+        ("JavaScript", "js", "intent.mjs"),
+        ("Go", "go", "intent.go"),
+        ("Java", "java", "Intent.java"),
+        ("Rust", "rust", "send.rs"),
+    ] {
+        assert_eq!(code(section, fence), example(file), "{file}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

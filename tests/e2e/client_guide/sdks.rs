@@ -156,7 +156,7 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
     let example = format!("from intent import Unsettled\n{}", code(sdk, "python"));
     let driver = include_str!("sdk_driver.py").to_owned();
     for (name, text) in
-        [("intent.py", code("Python", "python")), ("example.py", example), ("driver.py", driver)]
+        [("intent.py", super::example("intent.py")), ("example.py", example), ("driver.py", driver)]
     {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
