@@ -1,7 +1,7 @@
 //! The `idempotency` command: runs Envoy with the filter, checks and explains configurations, and manages the records in Redis.
 //!
-//! This crate only handles arguments and output. The library interprets settings, keys and records, so the command
-//! and the filter can't disagree.
+//! This crate only handles arguments and output: `commands/` has one module for each subcommand, and `args/` the arguments that
+//! several have. Libraries do the work. The core interprets settings, keys and records, so the command and the filter can't disagree.
 
 mod args;
 mod commands;

@@ -20,7 +20,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(next_help_heading = "Redis")]
 #[group(skip)]
 pub struct RedisArgs {
-    /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, or unix:///PATH. Put the password into the
+    /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or HOST:PORT. Put the password into the
     /// environment variable REDIS_PASSWORD or a file: every user of the machine can read the arguments of a process.
     /// For several Sentinels or nodes of a cluster, repeat the option or separate the URLs with commas.
     #[arg(long, value_name = "URL", env = "IDEMPOTENCY_REDIS_URL", hide_env_values = true, required = true)]

@@ -189,3 +189,20 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
     inspect(&gone).expect(3, "Redis at");
     run(&["list", "--cluster", "--redis", &nodes[0].url()]).expect(3, "Redis at");
 }
+
+#[test]
+fn every_subcommand_reads_an_address_and_a_password_file_alike() {
+    let (redis, config) =
+        (RedisServer::start_with(&["--requirepass", "sesame"]), Config::payments(json!({})));
+    let (address, file) = (redis.addr().to_string(), config.put("password", "\u{feff}sesame\r\n".as_bytes()));
+    for address in [address.clone(), format!("redis://{address}/0"), format!("valkey://{address}")] {
+        let options = ["--redis", &address, "--redis-password-file", &file];
+        run(&[&["list"], &options[..]].concat()).expect(0, "");
+        // Redis has accepted the password before the search for Envoy begins.
+        let start = ["run", "--upstream", "127.0.0.1:1", "--listen", "0", "--scope", "shared"];
+        run_with(&[&start[..], &options].concat(), b"", |command| {
+            command.env("ENVOY_PATH", "/nowhere/envoy");
+        })
+        .expect(2, "ENVOY_PATH is /nowhere/envoy");
+    }
+}
