@@ -8,22 +8,12 @@ set -euo pipefail
 
 fail() { echo "build-commands: $*" >&2; exit 1; }
 
-zig=0.15.2 zigbuild=0.24.0
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-tools=$root/.tools/zigbuild-$zigbuild-$zig
 target_dir=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
 out=$target_dir/$([ "${1:-}" = --native ] && echo modules || echo commands)
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
 
-if [ ! -d "$tools" ]; then
-    echo "installing ziglang==$zig and cargo-zigbuild==$zigbuild from PyPI (about 100 MB)" >&2
-    mkdir -p "$root/.tools"
-    work=$(mktemp -d "$root/.tools/.installing-XXXXXX")
-    trap 'rm -rf "$work"' EXIT
-    PIP_BREAK_SYSTEM_PACKAGES=1 PIP_USER=0 python3 -m pip install --disable-pip-version-check --quiet --root-user-action ignore \
-        --target "$work/packages" "ziglang==$zig" "cargo-zigbuild==$zigbuild" >&2 || fail 'pip could not install zig'
-    [ -d "$tools" ] || mv "$work/packages" "$tools"
-fi
+tools=$("$root/scripts/tool.sh" zigbuild)
 export PATH=$tools/bin:$PATH PYTHONPATH=$tools${PYTHONPATH:+:$PYTHONPATH}
 # The paths of this machine must not go into the binaries.
 export RUSTFLAGS="--remap-path-prefix=$root=. --remap-path-prefix=$cargo_home=cargo"

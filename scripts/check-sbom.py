@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks a bill of materials against the JSON schema of CycloneDX 1.5.
 
-    PYTHONPATH=$(scripts/install-cyclonedx.sh) scripts/check-sbom.py dist/sbom.cdx.json
+    PYTHONPATH=$(scripts/tool.sh cyclonedx) scripts/check-sbom.py dist/sbom.cdx.json
 """
 
 import importlib.util
@@ -12,7 +12,7 @@ import sys
 import jsonschema
 import referencing
 
-# Found without importing the package, whose dependencies are not there.
+# Found without importing the package, of which only the schemas are used.
 package = pathlib.Path(importlib.util.find_spec("cyclonedx").submodule_search_locations[0])
 schemas = package / "schema" / "_res"
 

@@ -152,9 +152,10 @@ pub fn run(command: &mut Command) -> String {
     out.into_owned()
 }
 
-/// Runs `scripts/install-NAME.sh`, and returns the path that it prints.
+/// Runs `scripts/tool.sh NAME`, and returns the path that it prints.
 pub async fn installed(name: &str) -> String {
-    let mut install = Command::new(format!("{}/../../scripts/install-{name}.sh", env!("CARGO_MANIFEST_DIR")));
+    let mut install = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tool.sh"));
+    install.arg(name);
     let output = blocking(move || run(&mut install)).await;
     output.lines().next().expect("a path").to_owned()
 }

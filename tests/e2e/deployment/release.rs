@@ -248,7 +248,7 @@ fn of_scope(bom: &Value, scope: &str) -> BTreeSet<String> {
 fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     let out = packed(|_| ());
     let path = out.path().join("sbom.cdx.json");
-    let packages = run(&mut Command::new(repository().join("scripts/install-cyclonedx.sh")));
+    let packages = run(Command::new(repository().join("scripts/tool.sh")).arg("cyclonedx"));
     let check =
         |path: &Path| script("check-sbom.py").arg(path).env("PYTHONPATH", packages.trim()).output().unwrap();
     let checked = check(&path);

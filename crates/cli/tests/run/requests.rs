@@ -15,7 +15,7 @@ use crate::records::command::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
-    let sdk = process::run(&mut Command::new(project("scripts/install-stripe.sh")));
+    let sdk = process::run(Command::new(project("scripts/tool.sh")).arg("stripe"));
     let origin = Origin::start().await;
     let charge =
         Reply::ok(r#"{"id": "ch_1", "object": "charge"}"#).header("content-type", "application/json");

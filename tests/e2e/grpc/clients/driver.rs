@@ -99,7 +99,7 @@ pub struct Driver {
 impl Driver {
     pub async fn start(library: Library) -> Driver {
         let (program, script, variable, package) = match library {
-            Library::Grpcio => ("python3", "driver.py", "PYTHONPATH", "grpcio"),
+            Library::Grpcio => ("python3", "driver.py", "PYTHONPATH", "grpcio-status"),
             Library::GrpcJs => ("node", "driver.cjs", "NODE_PATH", "grpc-js"),
         };
         let mut command = Command::new(program);

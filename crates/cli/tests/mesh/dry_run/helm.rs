@@ -35,7 +35,7 @@ pub fn example(target: &str) -> PathBuf {
     project(CHART).join(format!("examples/{target}.yaml"))
 }
 
-/// One of the programs of `scripts/install-kubernetes.sh`, without the variables that could lead it to a user's cluster.
+/// One of the programs of `scripts/tool.sh kubernetes`, without the variables that could lead it to a user's cluster.
 pub fn tool(name: &str) -> Command {
     let folder = std::env::var_os("KUBERNETES_TOOLS").expect("KUBERNETES_TOOLS, which `make test-mesh` sets");
     let mut command = Command::new(PathBuf::from(folder).join(name));
