@@ -118,7 +118,7 @@ cli: build ## build dist/idempotency, the command; CLI_PROFILE=release as `cargo
 	@mkdir -p dist && install -m 0755 "$(TARGET_DIR)/$(CLI_PROFILE)/idempotency" dist/idempotency
 
 .PHONY: dist
-dist: build ## pack a release into dist/; RUNBOOKS=https://…
+dist: licences build ## pack a release into dist/; RUNBOOKS=https://…
 	@commands=$$(scripts/build-commands.sh); native=$$(scripts/build-commands.sh --native); run="$$commands/idempotency-linux-x86_64"; \
 	"$$run" module - | cmp - dist/idempotency.wasm; \
 	add="$(TARGET_DIR)/release-files"; rm -rf "$$add"; mkdir -p "$$add/man" "$$add/completions"; \
@@ -186,6 +186,10 @@ lint-rest:
 	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev scripts tests
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py scripts/tiers*.py
 	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev tests
+
+.PHONY: licences
+licences: ## check the licences of the crates that ship against deny.toml
+	@scripts/dist.py check-licences
 
 .PHONY: cli-test
 cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, and the fixtures of the releases
@@ -376,7 +380,7 @@ cli-and-native-test: cli-test native-test
 # What `make test-full` adds to `make test`. The steps after a `+` depend on no clock.
 .PHONY: test-rest
 test-rest: full-tools setup setup-prometheus
-	@$(STEPS) test-rest build-test-hooks+lint-workflows validate-native story tier-test-full+lint-rest+planted
+	@$(STEPS) test-rest build-test-hooks+lint-workflows+licences validate-native story tier-test-full+lint-rest+planted
 
 .PHONY: tier-quick
 tier-quick: any-module

@@ -4,8 +4,10 @@
     scripts/dist.py pack --wasm dist/idempotency.wasm --out dist [--commands FOLDER [--certifi FOLDER]] [--native FOLDER] [--schema FILE] [--add FOLDER] [--runbooks https://…/runbooks]
     scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands FOLDER --certifi FOLDER      only what the chart needs
     scripts/dist.py licence 'MIT OR Apache-2.0'      exit status 0 if the release may carry it
+    scripts/dist.py check-licences      exit status 0 if it may carry all its crates
 
-Needs Python 3.9 and cargo, nothing else. The same inputs give the same bytes: no time, user or path goes in.
+Needs Python 3.9 and cargo, and micromamba to install cargo-deny for the last two.
+The same inputs give the same bytes: no time, user or path goes in.
 """
 
 import argparse
@@ -23,25 +25,12 @@ from collections.abc import Collection, Iterable, Iterator
 from dist_chart import packaged_chart
 from dist_files import files_below, gzipped, mode_of, sha256, tar_of, to_json
 from dist_images import Layout, command_image, module_image
+from dist_licences import is_allowed
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 MODULE = ("envoy-idempotency", ["wasm32-wasip1"])
 NATIVE = ("idempotency-native", ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"])
 COMMAND = ("idempotency-cli", ["x86_64-unknown-linux-musl", "aarch64-unknown-linux-musl"])
-
-# What a release may be made of: licences that ask for no more than their text, or are the project's own.
-ALLOWED = {
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "BSL-1.0",
-    "ISC",
-    "MIT",
-    "Unicode-3.0",
-    "Unlicense",
-    "Zlib",
-}
 
 
 # --- licences -------------------------------------------------------------------------------------------------------
@@ -52,54 +41,16 @@ def spdx(expression):
     return re.sub(r"\s*/\s*", " OR ", expression.strip())
 
 
-def is_allowed(expression):
-    """Whether one choice that the expression offers is made of allowed licences only. AND binds stronger than OR."""
-    tokens = re.findall(r"[()]|[^\s()]+", spdx(expression))
-    at = 0
-
-    def peek():
-        return tokens[at] if at < len(tokens) else None
-
-    def take():
-        nonlocal at
-        at += 1
-        return tokens[at - 1]
-
-    def chain(word, part):
-        results = [part()]
-        while peek() == word:
-            take()
-            results.append(part())
-        return results
-
-    def one():
-        if peek() == "(":
-            take()
-            inner = any_of()
-            if peek() != ")":
-                raise ValueError(f"a parenthesis is left open in {expression!r}")
-            take()
-            return inner
-        if peek() in (None, ")", "AND", "OR", "WITH"):
-            raise ValueError(f"a licence is missing in {expression!r}")
-        name = take()
-        if peek() == "WITH":
-            take()
-            if peek() is None:
-                raise ValueError(f"an exception is missing in {expression!r}")
-            name = f"{name} WITH {take()}"
-        return name in ALLOWED
-
-    def all_of():
-        return all(chain("AND", one))
-
-    def any_of():
-        return any(chain("OR", all_of))
-
-    allowed = any_of()
-    if peek() is not None:
-        raise ValueError(f"{peek()!r} is out of place in {expression!r}")
-    return allowed
+def check_licences() -> None:
+    """Covers every crate of the three bills of materials, also those that only the compiler runs."""
+    crates: dict[str, set[str]] = {}
+    for part in (MODULE, NATIVE, COMMAND):
+        dependencies = Dependencies(*part)
+        for package in dependencies.sorted(dependencies.all):
+            crates.setdefault(package["license"] or "", set()).add(f"{package['name']} {package['version']}")
+    for expression, names in crates.items():
+        if not is_allowed(expression):
+            sys.exit(f"dist: deny.toml doesn't allow {expression!r}, the licence of {', '.join(sorted(names))}")
 
 
 def licence_files(package):
@@ -258,16 +209,13 @@ def third_party_licences(parts, musl):
         listed = []
         for package in dependencies.sorted(dependencies.all):
             named = f"{package['name']} {package['version']}"
-            expression = package["license"]
-            if not expression or not is_allowed(expression):
-                sys.exit(f"dist: {named} is under {expression!r}: not among {sorted(ALLOWED)}")
             # The project's own crates are under its LICENSE.
             if package["id"] not in dependencies.linked or not package["source"]:
                 continue
             files = licence_files(package)
             if not files:
                 sys.exit(f"dist: {named} ships no licence text")
-            listed.append(f"{named}: {spdx(expression)}")
+            listed.append(f"{named}: {spdx(package['license'])}")
             for path in files:
                 text = path.read_text(encoding="utf-8").replace("\r\n", "\n").strip()
                 users = texts.setdefault(text, [])
@@ -500,11 +448,14 @@ def main():
     for option in ("--wasm", "--out", "--commands", "--certifi"):
         imaging.add_argument(option, type=pathlib.Path, required=True)
     commands.add_parser("licence").add_argument("expression")
+    commands.add_parser("check-licences")
     options = parser.parse_args()
     if options.command == "pack":
         pack(options)
     elif options.command == "images":
         pack_images(options)
+    elif options.command == "check-licences":
+        check_licences()
     elif not is_allowed(options.expression):
         sys.exit(f"dist: {options.expression!r} is not allowed")
 

@@ -25,4 +25,9 @@ jobs:
         with:
           # `compat` builds the released commits.
           fetch-depth: 0
+      # `dist` installs cargo-deny with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: make release-check PARTS='${{ matrix.parts }}'
