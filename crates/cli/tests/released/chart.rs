@@ -6,11 +6,16 @@ use testkit::{deep_merge, documents_of};
 use crate::build::Build;
 use crate::fixture::{Facts, assert_kept, fixture};
 
-const TARGETS: [&str; 4] = ["istio-gateway", "istio-sidecar", "istio-waypoint", "envoy-gateway"];
-
 fn values(build: Build, file: &str) -> Value {
     let path = build.source().join("deploy/helm/envoy-idempotency").join(file);
     documents_of(path.to_str().unwrap()).remove(0)
+}
+
+/// The targets that the chart's schema allows.
+fn targets(build: Build) -> Vec<String> {
+    let schema = values(build, "values.schema.json");
+    let names = schema["properties"]["target"]["enum"].as_array().unwrap().iter();
+    names.filter_map(Value::as_str).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 fn add_defaults(path: &str, values: &Value, facts: &mut Facts) {
@@ -39,10 +44,11 @@ async fn the_chart_has_an_example_for_every_released_target() {
         deep_merge(&mut all, &values(build, &format!("examples/{target}.yaml")));
         all
     };
-    let record =
-        async |build| TARGETS.map(|target| format!("{target} {}\n", with_example(build, target))).concat();
+    let record = async |build| {
+        targets(build).iter().map(|target| format!("{target} {}\n", with_example(build, target))).collect()
+    };
     let released = fixture("0.3.0", "chart-values", record).await;
-    assert_eq!(released.lines().count(), TARGETS.len());
+    assert_eq!(released.lines().count(), 4);
     for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
         assert_eq!(with_example(Build::Today, target)["target"], target);
     }
