@@ -12,17 +12,19 @@ export CARGO_TERM_COLOR ?= auto
 export IDEMPOTENCY_HOST := $(if $(filter command,$(origin HOST)),$(HOST),wasm)
 MODULE := $(if $(filter wasm,$(IDEMPOTENCY_HOST)),,native)
 WASM_ONLY = $(shell sed -n 's/^[a-z]/--skip &/p' tests/e2e/wasm-only.txt)
-# These load the native module whatever HOST is.
-NATIVE_ONLY := the_native_module_protects redis::replicas::
+# The tests of the suite `native` load the native module whatever HOST is.
+NATIVE_ONLY = $(subst *,,$(patsubst e2e/%,%,$(filter e2e/%,$(shell sed -n '/^\[native\]/,/^$$/p' tests/tiers.ini))))
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 # The command embeds this file, so each target that builds the command depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
 WASM_BUILD := cargo build --profile optimized --lib --target wasm32-wasip1 --locked
 
-# With one selection of packages and features, Cargo compiles each dependency once for all tests.
+# With one selection of packages and features, Cargo compiles each dependency once for all tests. scripts/tiers_cargo.py reads this line.
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
 CARGO_TEST := cargo test $(WORKSPACE)
-LIBRARY_TESTS := $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
+LIBRARY_TEST_MAINS := $(wildcard tests/*/main.rs $(patsubst %,crates/%/tests/*/main.rs,lint manifest verify))
+LIBRARY_TESTS := $(basename $(notdir $(wildcard tests/*.rs))) $(notdir $(LIBRARY_TEST_MAINS:/main.rs=))
+COMMAND_CRATES := $(wildcard $(addprefix crates/,cli lint manifest runner verify))
 TEST_BUILD := $(WORKSPACE) --lib --tests
 DEMO_BUILD ?= --locked --profile demo --package idempotency-demo --package idempotency-cli
 DEMO_FOLDER ?= demo
@@ -192,8 +194,8 @@ licences: ## check the licences of the crates that ship against deny.toml
 	@scripts/dist.py check-licences
 
 .PHONY: cli-test
-cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, and the fixtures of the releases
-	@$(WITH_TEST_MODULE) $(CARGO_TEST) --bins --test main --test released
+cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, its libraries, and the fixtures of the releases
+	@LIFTOFF_ENVOY=$$(scripts/tool.sh envoy) $(SUITES) unit product command history $(COMMAND_CRATES)
 
 .PHONY: native-test
 native-test: setup setup-redis build build-test-hooks validate-native ## test the native module, alone and on one Redis with the Wasm module

@@ -3,6 +3,7 @@
 
     scripts/tiers.py                  only checks
     scripts/tiers.py quick test       runs these tiers or suites
+    scripts/tiers.py test crates/cli  runs only their tests of the packages in these folders
 
 Call it through make, which builds the modules and installs the tools. target/test-times/ gets the time of each test.
 """
@@ -29,18 +30,23 @@ NOTICE = "NOT CHECKED"
 PROGRESS_SECONDS = 30
 
 
-def main(names: Sequence[str]) -> None:
+def main(arguments: Sequence[str]) -> None:
+    names = [argument for argument in arguments if "/" not in argument]
+    folders = [ROOT / argument for argument in arguments if "/" in argument]
     try:
         suites = tiers_table.read(TABLE)
     except (configparser.Error, ValueError) as error:
         sys.exit(f"tiers: {error}")
     if unknown := set(names) - {*TIERS, *(suite.name for suite in suites)}:
         sys.exit(f"tiers: no tier or suite is named {', '.join(sorted(unknown))}")
+    if unknown := {str(folder) for folder in folders if not (folder / "Cargo.toml").is_file()}:
+        sys.exit(f"tiers: no package is in {', '.join(sorted(unknown))}")
     tests = tiers_cargo.build()
     check(suites, tests)
     if not names:
         print(f"Each of the {len(tests):,} tests is in a tier.")
         return
+    tests = [test for test in tests if not folders or test.program.folder in folders]
     chosen = [suite for suite in suites if suite.tier in names or suite.name in names]
     started = time.monotonic()
     # Tests that wait for processes leave cores idle, so one more of them runs at a time.

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-# As WORKSPACE in the Makefile. With another selection, Cargo would compile the dependencies again.
-WORKSPACE = ["--locked", "--workspace", "--features", "idempotency-native/test-hooks"]
+# The Makefile's selection of packages and features. With another, Cargo would compile the dependencies again.
+WORKSPACE = re.findall(r"^WORKSPACE := (.*)", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)[0].split()
 TEST_FUNCTION = re.compile(r"^ *#\[(?:tokio::)?test\b.*\n(?: *#\[.*\n)* *(?:pub )?(?:async )?fn (\w+)", re.MULTILINE)
 
 
