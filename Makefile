@@ -185,9 +185,10 @@ lint-rest:
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
-	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev scripts tests
+	shellcheck --shell bash examples/clients/*.sh
+	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py scripts/tiers*.py
-	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev tests
+	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples tests
 
 .PHONY: licences
 licences: ## check the licences of the crates that ship against deny.toml
