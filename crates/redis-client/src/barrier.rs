@@ -4,26 +4,10 @@
 //! its record and writes nothing, so `WAIT` would return at once. Replication is one ordered stream, so a replica that has a new write
 //! has all earlier ones.
 
-use std::cell::Cell;
-use std::time::Duration;
-
 use redis::{ErrorKind, RedisError, RedisResult, ServerErrorKind, Value};
-use tokio::time::Instant;
 
+use crate::context::Context;
 use crate::node::Node;
-
-/// The least time for the replicas, however short the timeouts are.
-const MIN_WAIT: Duration = Duration::from_millis(75);
-/// `WAIT` ends before the cluster client gives the reply up.
-const MAX_WAIT: Duration = Duration::from_millis(800);
-/// How long a timeout counts as recent.
-const RECENT: Duration = Duration::from_secs(10);
-
-thread_local! {
-    /// The longest recent timeout of a script, and when it was seen. A shorter one, of a retry or of another filter, must not make
-    /// healthy replicas count as missing for all.
-    static LONGEST_TIMEOUT: Cell<Option<(Duration, Instant)>> = Cell::default();
-}
 
 /// A write that leaves the record as it is: a compact one gets its first byte again. A full Redis allows `HSET` and `SETRANGE` only
 /// after another write of the same script, even one that failed.
@@ -43,24 +27,12 @@ pub enum Verdict {
     NoWrite(RedisError),
 }
 
-pub fn note_timeout(timeout: Duration) {
-    let now = Instant::now();
-    if LONGEST_TIMEOUT.get().is_none_or(|(longest, seen_at)| timeout >= longest || now - seen_at > RECENT) {
-        LONGEST_TIMEOUT.set(Some((timeout, now)));
-    }
-}
-
-/// How long the replicas may take. `WAIT` blocks its connection, so it ends before the commands behind it time out.
-pub fn time_limit() -> Duration {
-    LONGEST_TIMEOUT.get().map_or(MAX_WAIT, |(timeout, _)| (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT))
-}
-
 /// `key` is any key of this server, with a record or without. An error is one of the connection.
-pub async fn pass(node: &mut Node, key: &[u8], min_replicas: u32) -> RedisResult<Verdict> {
-    match write_and_wait(node, key, min_replicas, false).await? {
+pub async fn pass(context: &Context, node: &mut Node, key: &[u8]) -> RedisResult<Verdict> {
+    match write_and_wait(context, node, key, false).await? {
         // A node that imports the key's slot serves it only after `ASKING`.
         Verdict::NoWrite(error) if error.kind() == ErrorKind::Server(ServerErrorKind::Moved) => {
-            write_and_wait(node, key, min_replicas, true).await
+            write_and_wait(context, node, key, true).await
         }
         verdict @ (Verdict::Replicated
         | Verdict::TooFewReplicas
@@ -70,17 +42,17 @@ pub async fn pass(node: &mut Node, key: &[u8], min_replicas: u32) -> RedisResult
 }
 
 async fn write_and_wait(
+    context: &Context,
     node: &mut Node,
     key: &[u8],
-    min_replicas: u32,
     is_asking: bool,
 ) -> RedisResult<Verdict> {
-    let mut commands = redis::pipe();
+    let (min_replicas, mut commands) = (context.min_replicas, redis::pipe());
     if is_asking {
         commands.cmd("ASKING");
     }
     commands.cmd("EVAL").arg(WRITE).arg(1).arg(key);
-    commands.cmd("WAIT").arg(min_replicas).arg(time_limit().as_millis());
+    commands.cmd("WAIT").arg(min_replicas).arg(context.wait_limit.get().as_millis());
     let replies: Vec<Value> = commands.ignore_errors().query_async(node.unchecked()).await?;
     match replies.as_slice() {
         [.., Value::ServerError(error), _] => Ok(Verdict::NoWrite(error.clone().into())),

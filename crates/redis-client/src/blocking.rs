@@ -2,20 +2,23 @@
 
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, RedisError, RedisResult};
 use tokio::runtime::Runtime;
 
 use crate::access::Access;
-use crate::node::{self, Node};
+use crate::context::Context;
+use crate::lock;
+use crate::node::Node;
 use crate::sentinel::{Sentinels, WaitFor};
-use crate::tls_socket::take_refusal;
 
-/// Opens connections on the calling thread. A thread uses one [`Access`] at a time.
+/// Opens connections on the calling thread.
 #[derive(Clone)]
 pub struct Client {
     runtime: Rc<Runtime>,
+    context: Arc<Context>,
     timeout: Duration,
 }
 
@@ -28,25 +31,24 @@ pub struct Connection {
 impl Client {
     /// `timeout` limits the wait for each connection and each reply.
     pub fn new(access: &Access, timeout: Duration) -> io::Result<Self> {
-        node::prepare_thread(access);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { runtime: Rc::new(runtime), timeout })
+        Ok(Self { runtime: Rc::new(runtime), context: Context::new(access, 0), timeout })
     }
 
     /// Asks all Sentinels, and returns the primary of the newest failover.
     pub fn find_primary(&self, name: &str, sentinels: &[ConnectionInfo]) -> RedisResult<ConnectionInfo> {
         let mut sentinels = Sentinels::new(name.to_owned(), sentinels.to_vec(), self.timeout);
-        self.runtime.block_on(sentinels.primary(WaitFor::All))
+        self.runtime.block_on(sentinels.primary(&self.context, WaitFor::All))
     }
 
     pub fn connect(&self, server: &ConnectionInfo) -> RedisResult<Connection> {
-        Ok(Connection { node: self.wait_for(Node::open_once(server))?, client: self.clone() })
+        Ok(Connection { node: self.wait_for(Node::open_once(&self.context, server))?, client: self.clone() })
     }
 
     fn wait_for<T>(&self, result: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
         let in_time = async { tokio::time::timeout(self.timeout, result).await };
         let result = self.runtime.block_on(in_time).map_err(io::Error::from)?;
-        result.map_err(|error| take_refusal().map_or(error, RedisError::from))
+        result.map_err(|error| lock(&self.context.tls_refusal).take().map_or(error, RedisError::from))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Keeps a connection to a Redis or a cluster open, and replaces it when it fails.
 
 use std::io;
+use std::sync::Arc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -9,8 +10,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::cluster::{Cluster, learn};
 use crate::connection::Connection;
+use crate::context::Context;
 use crate::topology::Topology;
-use crate::warnings::{Topic, warn};
+use crate::warnings::Topic;
 use crate::{LOOK_AGAIN, PATIENCE, PAUSE};
 
 /// A connection that waits for its replacement is closed once commands of this total size have timed out on it. The cluster client
@@ -43,10 +45,10 @@ pub enum DisconnectReason {
 }
 
 impl ConnectionSlot {
-    pub fn open(topology: Topology, cluster: watch::Sender<Cluster>) -> Self {
+    pub fn open(context: &Arc<Context>, topology: Topology, cluster: watch::Sender<Cluster>) -> Self {
         let (publisher, state) = watch::channel(None);
         let (disconnects, reports) = unbounded_channel();
-        tokio::spawn(maintain(topology, cluster, publisher, reports));
+        tokio::spawn(maintain(Arc::clone(context), topology, cluster, publisher, reports));
         Self { state, disconnects }
     }
 
@@ -72,6 +74,7 @@ impl ConnectionSlot {
 
 /// Maintains a connection, and reports whether the server is part of a cluster.
 async fn maintain(
+    context: Arc<Context>,
     mut topology: Topology,
     cluster: watch::Sender<Cluster>,
     state: watch::Sender<State>,
@@ -86,13 +89,13 @@ async fn maintain(
         let patience = if matches!(topology, Topology::Cluster(_)) { 4 * PATIENCE } else { PATIENCE };
         let primaries = cluster.borrow().primaries.clone();
         let made = tokio::select! {
-            made = timeout(patience, topology.connect(primaries)) => made,
+            made = timeout(patience, topology.connect(&context, primaries)) => made,
             () = limit_timed_out(&state, &mut disconnects, &mut timed_out) => return,
         };
         let (connection, addresses) = match made.unwrap_or_else(|late| Err(io::Error::from(late).into())) {
             Ok(made) => made,
             Err(error) => {
-                warn(Topic::Connection, format_args!("no connection: {error}"));
+                context.warnings.warn(Topic::Connection, format_args!("no connection: {error}"));
                 if probe.as_ref().is_none_or(JoinHandle::is_finished) {
                     probe = Some(tokio::spawn(close_if_dead(state.clone())));
                 }
@@ -109,7 +112,7 @@ async fn maintain(
             let report = tokio::select! {
                 report = disconnects.recv() => report,
                 () = connection.closed() => break DisconnectReason::Dead,
-                () = topology.moved_from(&addresses) => break DisconnectReason::Dead,
+                () = topology.moved_from(&context, &addresses) => break DisconnectReason::Dead,
             };
             match report {
                 // This state can last, and the nodes of a cluster redirect to a new primary.

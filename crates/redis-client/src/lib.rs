@@ -12,6 +12,7 @@ pub mod blocking;
 mod cluster;
 mod connection;
 mod connection_slot;
+mod context;
 pub mod endpoint;
 mod lookup;
 mod node;
@@ -25,8 +26,10 @@ mod tls;
 mod tls_socket;
 mod topology;
 mod url;
+mod wait_limit;
 mod warnings;
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -40,6 +43,7 @@ use tokio::time::Instant;
 pub use self::access::{Access, Role};
 use self::cluster::{Cluster, Shards};
 use self::connection_slot::ConnectionSlot;
+use self::context::Context;
 pub use self::password::password_in_file;
 pub use self::request::{OnOutcome, Outcome};
 use self::request::{Request, carry};
@@ -81,7 +85,7 @@ impl Redis {
         let topology = Topology::of(&access).ok_or("Redis has no address")?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
-        let serve = serve(topology, access, min_replicas, inbox, shards.clone());
+        let serve = serve(Context::new(&access, min_replicas), topology, inbox, shards.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let thread = thread::Builder::new().name("idempotency-redis".to_owned());
         let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
@@ -130,27 +134,27 @@ impl Redis {
 }
 
 async fn serve(
+    context: Arc<Context>,
     topology: Topology,
-    access: Access,
-    min_replicas: u32,
     mut requests: UnboundedReceiver<Request>,
     shards: Shards,
 ) {
-    node::prepare_thread(&access);
-    primary::prepare_thread(min_replicas);
+    primary::set_cluster_context(&context);
     let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
-    let mut connection_slots = vec![ConnectionSlot::open(topology, cluster.clone())];
+    let mut connection_slots = vec![ConnectionSlot::open(&context, topology, cluster.clone())];
     while let Some(request) = requests.recv().await {
-        if min_replicas > 0
+        if context.min_replicas > 0
             && node::nonce_of(&request.command).is_some()
             && let Some(timeout) = request.timeout
         {
-            barrier::note_timeout(timeout);
+            context.wait_limit.note_timeout(timeout);
         }
         let Cluster { seeds, primaries, shards } = &*known.borrow();
         let missing = connection_slots.len()..MAX_CLUSTER_CONNECTIONS.min(primaries.len());
-        connection_slots
-            .extend(missing.map(|_| ConnectionSlot::open(Topology::Cluster(seeds.clone()), cluster.clone())));
+        connection_slots.extend(
+            missing
+                .map(|_| ConnectionSlot::open(&context, Topology::Cluster(seeds.clone()), cluster.clone())),
+        );
         // The first connection stands in for one that is still opening, but not for one that failed: its shard may hang.
         let own = connection_slots
             .get(shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS)
@@ -159,4 +163,8 @@ async fn serve(
             tokio::spawn(carry(request, connection_slot.clone()));
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,7 @@
 //! One connection to one server: a single Redis, a Sentinel or a node of a cluster.
 
-use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::{FutureExt as _, select_ok};
@@ -19,34 +17,11 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::access::Access;
-use crate::endpoint::endpoint_of;
-use crate::lookup::{Addresses, addresses_of};
-use crate::password::password_in_file;
+use crate::context::Context;
+use crate::lookup::Addresses;
 use crate::tls_socket::TlsSocket;
-use crate::warnings::{Topic, warn};
-use crate::{NONCE_WORD, PATIENCE, PAUSE, tls};
-
-// The cluster client passes no state to the connections that it opens, and each configuration has its own thread.
-thread_local! {
-    static LOGIN_ADVICE: Cell<&'static str> = Cell::default();
-    static PASSWORD_FILE: RefCell<Option<PathBuf>> = RefCell::default();
-}
-
-/// Applies `access` to the connections that this thread opens.
-pub fn prepare_thread(access: &Access) {
-    let hosts = access.servers.iter().filter_map(endpoint_of).map(|(host, _)| host);
-    tls::prepare_thread(hosts.collect(), access.certificates.clone());
-    LOGIN_ADVICE.set(access.login_advice);
-    PASSWORD_FILE.set(access.password_file.clone());
-}
-
-/// What the password file has now. `None` for a pipe, which can be read only once, and for a file that is being replaced.
-fn current_password() -> Option<String> {
-    let text = PASSWORD_FILE
-        .with_borrow(|path| std::fs::read_to_string(path.as_ref().filter(|path| path.is_file())?).ok())?;
-    Some(password_in_file(&text).to_owned()).filter(|password| !password.is_empty())
-}
+use crate::warnings::Topic;
+use crate::{NONCE_WORD, PATIENCE, PAUSE};
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
@@ -72,29 +47,37 @@ impl Drop for Driver {
 
 impl Node {
     /// Connects. The caller sets the timeouts, also those of the commands.
-    pub async fn open(info: &ConnectionInfo) -> RedisResult<Self> {
-        Self::open_with(info, &AsyncConnectionConfig::new().set_response_timeout(None)).await
+    pub async fn open(context: &Arc<Context>, info: &ConnectionInfo) -> RedisResult<Self> {
+        Self::open_with(context, info, &AsyncConnectionConfig::new().set_response_timeout(None)).await
     }
 
     /// Like [`Self::open`], with a single attempt.
-    pub async fn open_once(info: &ConnectionInfo) -> RedisResult<Self> {
+    pub async fn open_once(context: &Arc<Context>, info: &ConnectionInfo) -> RedisResult<Self> {
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
-        Self::attempt(info, &addresses_of(info).await?, &config).await
+        Self::attempt(context, info, &context.resolver.resolve(info).await?, &config).await
     }
 
     /// Connects for the cluster client, which sets no timeout for that.
-    pub async fn open_in_cluster(info: &ConnectionInfo, config: &AsyncConnectionConfig) -> RedisResult<Self> {
-        let opened = timeout(PATIENCE / 2, Self::open_with(info, config)).await;
+    pub async fn open_in_cluster(
+        context: &Arc<Context>,
+        info: &ConnectionInfo,
+        config: &AsyncConnectionConfig,
+    ) -> RedisResult<Self> {
+        let opened = timeout(PATIENCE / 2, Self::open_with(context, info, config)).await;
         fail_slowly(opened.unwrap_or_else(|late| Err(io::Error::from(late).into()))).await
     }
 
     /// Starts an attempt every [`PAUSE`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
     /// an attempt early would never let a slow one succeed.
-    async fn open_with(info: &ConnectionInfo, config: &AsyncConnectionConfig) -> RedisResult<Self> {
-        let addresses = addresses_of(info).await?;
+    async fn open_with(
+        context: &Arc<Context>,
+        info: &ConnectionInfo,
+        config: &AsyncConnectionConfig,
+    ) -> RedisResult<Self> {
+        let addresses = context.resolver.resolve(info).await?;
         let mut attempts = FuturesUnordered::new();
         loop {
-            attempts.push(Self::attempt(info, &addresses, config));
+            attempts.push(Self::attempt(context, info, &addresses, config));
             if let Ok(Some(result)) = timeout(PAUSE, attempts.next()).await {
                 return result;
             }
@@ -102,6 +85,7 @@ impl Node {
     }
 
     async fn attempt(
+        context: &Arc<Context>,
         info: &ConnectionInfo,
         addresses: &Addresses,
         config: &AsyncConnectionConfig,
@@ -111,18 +95,18 @@ impl Node {
         } else if addresses.is_empty() {
             return Err(io::Error::other("the host has no address").into());
         } else {
-            select_ok(addresses.iter().map(|address| open_socket(info, *address).boxed())).await?.0
+            select_ok(addresses.iter().map(|address| open_socket(context, info, *address).boxed())).await?.0
         };
         let settings = info.redis_settings().clone();
-        let settings = match current_password() {
+        let settings = match context.current_password() {
             Some(password) => settings.set_password(password),
             None => settings,
         };
         let opened = MultiplexedConnection::new_with_config(&settings, socket, config.clone()).await;
         let (connection, driver) = opened.inspect_err(|error| {
             if error.kind() == ErrorKind::AuthenticationFailed {
-                let (server, advice) = (info.addr(), LOGIN_ADVICE.get());
-                warn(
+                let (server, advice) = (info.addr(), context.login_advice);
+                context.warnings.warn(
                     Topic::Authentication,
                     format_args!("no connection to {server}: authentication failed: {advice}"),
                 );
@@ -159,18 +143,28 @@ impl Node {
     }
 }
 
-async fn open_socket(info: &ConnectionInfo, address: SocketAddr) -> io::Result<Box<dyn Socket>> {
+async fn open_socket(
+    context: &Arc<Context>,
+    info: &ConnectionInfo,
+    address: SocketAddr,
+) -> io::Result<Box<dyn Socket>> {
     let server @ TcpTls { host, .. } = info.addr() else { return Ok(Box::new(open_tcp(address).await?)) };
     let mut errors = Vec::new();
-    for name in tls::names_of(host) {
-        match tls::handshake(open_tcp(address).await?, name).await {
-            Ok(stream) => return Ok(Box::new(TlsSocket { stream, server: server.to_string() })),
+    for name in context.tls.accepted_names(host) {
+        match context.tls.handshake(open_tcp(address).await?, name, &context.warnings).await {
+            Ok(stream) => {
+                return Ok(Box::new(TlsSocket {
+                    stream,
+                    server: server.to_string(),
+                    context: Arc::clone(context),
+                }));
+            }
             Err(error) => errors.push(error.to_string()),
         }
     }
     errors.dedup();
     let error = format!("TLS failed: {}", errors.join("; "));
-    warn(Topic::Tls, format_args!("no connection to {server}: {error}"));
+    context.warnings.warn(Topic::Tls, format_args!("no connection to {server}: {error}"));
     Err(io::Error::other(error))
 }
 

@@ -1,8 +1,10 @@
 //! The connection to a primary, which holds the reply to a write back until `min_replicas` replicas have the write.
 
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS};
@@ -15,8 +17,9 @@ use redis::{
 use tokio::sync::Mutex;
 
 use crate::barrier::{self, Verdict};
+use crate::context::Context;
 use crate::node::{Node, nonce_of, word_of};
-use crate::warnings::{Topic, warn};
+use crate::warnings::Topic;
 use crate::{KEY_WORD, PAUSE, SCRIPT_WORD, shortage};
 
 /// The replies that don't wait: with them nothing runs, and no owner takes a write for stored. An error in their place would hide the
@@ -38,11 +41,12 @@ const READS: [&[u8]; 13] = [
     b"no_outcome",
 ];
 
-thread_local!(static MIN_REPLICAS: Cell<u32> = Cell::default());
+// The cluster client passes no state to the connections that it opens. Each context that uses it has a thread of its own.
+thread_local!(static CLUSTER_CONTEXT: RefCell<Option<Arc<Context>>> = RefCell::default());
 
-/// Applies `min_replicas` to the connections that this thread opens.
-pub fn prepare_thread(min_replicas: u32) {
-    MIN_REPLICAS.set(min_replicas);
+/// Gives `context` to the connections that the cluster client opens on this thread.
+pub fn set_cluster_context(context: &Arc<Context>) {
+    CLUSTER_CONTEXT.set(Some(Arc::clone(context)));
 }
 
 #[derive(Clone)]
@@ -54,8 +58,8 @@ pub struct Primary {
 
 /// The barriers of one connection. They run one at a time, and each covers all replies that arrived before it began.
 struct Replication {
+    context: Arc<Context>,
     server: ConnectionInfo,
-    min_replicas: u32,
     /// The number of the latest barrier that has begun.
     begun: AtomicU64,
     /// The number of the latest barrier that the replicas have passed. Whoever holds the lock runs the next one.
@@ -63,11 +67,14 @@ struct Replication {
 }
 
 impl Primary {
-    pub fn new(node: Node, server: ConnectionInfo) -> Self {
-        let min_replicas = MIN_REPLICAS.get();
-        let replication =
-            Replication { server, min_replicas, begun: AtomicU64::new(0), passed: Mutex::new(0) };
-        Self { node, replication: (min_replicas > 0).then(|| Arc::new(replication)) }
+    pub fn new(context: &Arc<Context>, node: Node, server: ConnectionInfo) -> Self {
+        let replication = Replication {
+            context: Arc::clone(context),
+            server,
+            begun: AtomicU64::new(0),
+            passed: Mutex::new(0),
+        };
+        Self { node, replication: (context.min_replicas > 0).then(|| Arc::new(replication)) }
     }
 }
 
@@ -75,7 +82,7 @@ impl Replication {
     async fn request(&self, node: &mut Node, command: &Cmd, key: &[u8]) -> RedisResult<Value> {
         // A claim that gets no answer blocks its key until it is released, and releases are slow in an outage. The result of an
         // unprotected request has no record either, but must be written: it keeps the retries from running.
-        if shortage::exists(&self.server)
+        if shortage::exists(&self.context, &self.server)
             && is_claim(command)
             && node.req_packed_command(redis::cmd("EXISTS").arg(key)).await? == Value::Int(0)
         {
@@ -91,14 +98,14 @@ impl Replication {
         if *passed > earlier {
             return Ok(reply);
         }
-        if shortage::exists(&self.server) {
+        if shortage::exists(&self.context, &self.server) {
             return self.too_few_replicas();
         }
         // The other replies of the same read from the socket join this barrier.
         tokio::task::yield_now().await;
         let number = self.begun.fetch_add(1, Relaxed) + 1;
         let mut unanswered = Unanswered(Some((self, key)));
-        let verdict = barrier::pass(node, key, self.min_replicas).await?;
+        let verdict = barrier::pass(&self.context, node, key).await?;
         unanswered.0 = None;
         match verdict {
             Verdict::Replicated => {
@@ -109,11 +116,14 @@ impl Replication {
             Verdict::NoWrite(error) => return refusal(error.code().unwrap_or_default()),
             Verdict::NoWait(error) => {
                 let server = self.server.addr();
-                warn(Topic::Wait, format_args!("{server} refuses WAIT; an ACL user needs +wait: {error}"));
+                self.context.warnings.warn(
+                    Topic::Wait,
+                    format_args!("{server} refuses WAIT; an ACL user needs +wait: {error}"),
+                );
             }
             Verdict::TooFewReplicas => {}
         }
-        shortage::begin(&self.server, key, self.min_replicas, Duration::ZERO);
+        shortage::begin(&self.context, &self.server, key, Duration::ZERO);
         self.too_few_replicas()
     }
 
@@ -123,8 +133,8 @@ impl Replication {
     }
 
     fn warn_of_shortage(&self) {
-        let (server, count) = (self.server.addr(), self.min_replicas);
-        warn(
+        let (server, count) = (self.server.addr(), self.context.min_replicas);
+        self.context.warnings.warn(
             Topic::Replicas,
             format_args!(
                 "too few replicas of {server} confirm its writes in time ({count} required): new keys are refused"
@@ -139,7 +149,7 @@ struct Unanswered<'a>(Option<(&'a Replication, &'a [u8])>);
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some((replication, key)) = self.0 {
-            shortage::begin(&replication.server, key, replication.min_replicas, PAUSE);
+            shortage::begin(&replication.context, &replication.server, key, PAUSE);
         }
     }
 }
@@ -171,7 +181,10 @@ impl Connect for Primary {
     {
         Box::pin(async move {
             let server = info.into_connection_info()?;
-            Ok(Self::new(Node::open_in_cluster(&server, &config).await?, server))
+            let context = CLUSTER_CONTEXT.with_borrow(Clone::clone);
+            let context =
+                context.ok_or_else(|| io::Error::other("the cluster client runs on a foreign thread"))?;
+            Ok(Self::new(&context, Node::open_in_cluster(&context, &server, &config).await?, server))
         })
     }
 }

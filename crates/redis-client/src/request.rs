@@ -66,12 +66,7 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     let reason = match &reply {
         Err(_) => Some(DisconnectReason::TimedOut(request.size)),
         Ok(Some(Err(error))) if error.is_timeout() => Some(DisconnectReason::TimedOut(request.size)),
-        Ok(Some(Err(error))) if refusal_of(error) == Some(DisconnectReason::ReadOnly) => {
-            Some(DisconnectReason::ReadOnly)
-        }
-        Ok(Some(Err(error))) if error.is_cluster_error() => Some(DisconnectReason::Cluster),
-        Ok(Some(Err(error))) if error.is_unrecoverable_error() => Some(DisconnectReason::Dead),
-        Ok(Some(Err(error))) => refusal_of(error),
+        Ok(Some(Err(error))) => disconnect_reason(error),
         Ok(_) => None,
     };
     if let (Some(number), Some(reason)) = (used, reason) {
@@ -79,6 +74,15 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     }
     if let Some(reply) = reply.ok().flatten().and_then(encode) {
         request.outcome = Outcome::Reply(reply);
+    }
+}
+
+fn disconnect_reason(error: &RedisError) -> Option<DisconnectReason> {
+    match refusal_of(error) {
+        read_only @ Some(DisconnectReason::ReadOnly) => read_only,
+        _ if error.is_cluster_error() => Some(DisconnectReason::Cluster),
+        _ if error.is_unrecoverable_error() => Some(DisconnectReason::Dead),
+        refusal => refusal,
     }
 }
 

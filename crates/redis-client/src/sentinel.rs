@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::timeout;
 
+use crate::context::Context;
 use crate::endpoint::{Endpoint, moved_to};
 use crate::node::Node;
 
@@ -47,13 +49,17 @@ impl Sentinels {
     }
 
     /// Returns the primary of the newest failover.
-    pub async fn primary(&mut self, wait_for: WaitFor) -> RedisResult<ConnectionInfo> {
+    pub async fn primary(
+        &mut self,
+        context: &Arc<Context>,
+        wait_for: WaitFor,
+    ) -> RedisResult<ConnectionInfo> {
         let Self { name, sentinels, epoch: known, patience } = self;
         let is_awaited = |sentinel: &Sentinel| wait_for == WaitFor::All || !sentinel.hangs;
         let (count, mut awaited) = (sentinels.len(), sentinels.iter().filter(|one| is_awaited(one)).count());
         let mut requests = FuturesUnordered::new();
         for sentinel in sentinels {
-            requests.push(sentinel.primary(name, *patience));
+            requests.push(sentinel.primary(context, name, *patience));
         }
         let (mut replies, mut error) = (Vec::new(), io::Error::other("no Sentinel").into());
         while let Some((sentinel, reply)) = requests.next().await {
@@ -82,19 +88,20 @@ impl Sentinel {
     /// Returns this Sentinel's failover epoch and primary.
     async fn primary(
         &mut self,
+        context: &Arc<Context>,
         name: &str,
         patience: Duration,
     ) -> (&mut Self, RedisResult<(Epoch, ConnectionInfo)>) {
-        let reply = timeout(patience, self.request(name)).await;
+        let reply = timeout(patience, self.request(context, name)).await;
         (self, reply.unwrap_or_else(|late| Err(io::Error::from(late).into())))
     }
 
-    async fn request(&mut self, name: &str) -> RedisResult<(Epoch, ConnectionInfo)> {
+    async fn request(&mut self, context: &Arc<Context>, name: &str) -> RedisResult<(Epoch, ConnectionInfo)> {
         // During a failover only the second reply has the new address.
         let mut commands = redis::pipe();
         commands.cmd("SENTINEL").arg("MASTER").arg(name);
         commands.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(name);
-        let mut connection = self.take_connection().await?;
+        let mut connection = self.take_connection(context).await?;
         let (state, primary): (HashMap<String, String>, Endpoint) =
             commands.query_async(&mut connection).await?;
         self.connection = Some(connection);
@@ -103,15 +110,15 @@ impl Sentinel {
     }
 
     /// A Sentinel uses the Redis password or none, and has no databases.
-    async fn take_connection(&mut self) -> RedisResult<Node> {
+    async fn take_connection(&mut self, context: &Arc<Context>) -> RedisResult<Node> {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);
         }
         let with = |settings| self.info.clone().set_redis_settings(settings);
-        let mut open = Node::open(&with(Default::default())).await?;
+        let mut open = Node::open(context, &with(Default::default())).await?;
         match redis::cmd("PING").exec_async(&mut open).await {
             Ok(()) => Ok(open),
-            Err(_) => Node::open(&with(self.info.redis_settings().clone().set_db(0))).await,
+            Err(_) => Node::open(context, &with(self.info.redis_settings().clone().set_db(0))).await,
         }
     }
 }

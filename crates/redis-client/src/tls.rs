@@ -1,9 +1,8 @@
 //! Opens TLS connections to Redis, and decides which certificates are trusted.
 
-use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject as _;
@@ -14,16 +13,11 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::warnings::{Topic, warn};
+use crate::lock;
+use crate::warnings::{Topic, Warnings};
 
 /// How long the loaded certificates are reused. Loading takes milliseconds, and a replaced file must count without a restart.
 const CERTIFICATES_TTL: Duration = Duration::from_secs(1);
-
-thread_local! {
-    static CONFIGURED_HOSTS: RefCell<Vec<String>> = RefCell::default();
-    static CERTIFICATES: RefCell<Certificates> = RefCell::default();
-    static CONNECTOR: RefCell<Option<(Instant, TlsConnector)>> = RefCell::default();
-}
 
 /// The PEM files for TLS.
 #[derive(Debug, Clone, Default)]
@@ -37,11 +31,11 @@ pub struct Certificates {
 impl Certificates {
     /// Reads the files, so that a mistake shows before the first connection.
     pub fn check(&self) -> io::Result<()> {
-        self.load().map(drop)
+        self.load(&Warnings::default()).map(drop)
     }
 
-    fn load(&self) -> io::Result<ClientConfig> {
-        let roots = self.authorities.as_deref().map_or_else(load_system_roots, load_roots)?;
+    fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
+        let roots = self.authorities.as_deref().map_or_else(|| load_system_roots(warnings), load_roots)?;
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
@@ -55,41 +49,53 @@ impl Certificates {
     }
 }
 
-/// Sets the hosts of the configured URLs, and the files, for this thread.
-pub fn prepare_thread(hosts: Vec<String>, certificates: Certificates) {
-    CONFIGURED_HOSTS.set(hosts);
-    CERTIFICATES.set(certificates);
-    CONNECTOR.set(None);
+/// Makes the handshakes with the servers of one Redis.
+pub struct Tls {
+    /// The hosts of the configured URLs.
+    hosts: Vec<String>,
+    certificates: Certificates,
+    /// The loaded certificates, and when they were loaded.
+    connector: Mutex<Option<(Instant, TlsConnector)>>,
 }
 
-/// Returns the names that the certificate of `host` may have.
-///
-/// A node that a cluster or a Sentinel announces may also have a configured name. Managed clusters announce addresses, and have one
-/// certificate for the name of the whole cluster.
-pub fn names_of(host: &str) -> Vec<String> {
-    let mut names = vec![host.to_owned()];
-    CONFIGURED_HOSTS.with_borrow(|hosts| {
-        if !hosts.iter().any(|configured| configured == host) {
-            names.extend_from_slice(hosts);
-        }
-    });
-    names.dedup();
-    names
-}
-
-pub async fn handshake(socket: TcpStream, name: String) -> io::Result<TlsStream<TcpStream>> {
-    connector()?.connect(ServerName::try_from(name).map_err(io::Error::other)?, socket).await
-}
-
-fn connector() -> io::Result<TlsConnector> {
-    if let Some((loaded_at, connector)) = CONNECTOR.with_borrow(Clone::clone)
-        && loaded_at.elapsed() < CERTIFICATES_TTL
-    {
-        return Ok(connector);
+impl Tls {
+    pub fn new(hosts: Vec<String>, certificates: Certificates) -> Self {
+        Self { hosts, certificates, connector: Mutex::default() }
     }
-    let connector = TlsConnector::from(Arc::new(CERTIFICATES.with_borrow(Certificates::load)?));
-    CONNECTOR.set(Some((Instant::now(), connector.clone())));
-    Ok(connector)
+
+    /// Returns the names that the certificate of `host` may have.
+    ///
+    /// A node that a cluster or a Sentinel announces may also have a configured name. Managed clusters announce addresses, and have one
+    /// certificate for the name of the whole cluster.
+    pub fn accepted_names(&self, host: &str) -> Vec<String> {
+        let mut names = vec![host.to_owned()];
+        if !self.hosts.iter().any(|configured| configured == host) {
+            names.extend_from_slice(&self.hosts);
+        }
+        names.dedup();
+        names
+    }
+
+    pub async fn handshake(
+        &self,
+        socket: TcpStream,
+        name: String,
+        warnings: &Warnings,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        self.connector(warnings)?.connect(ServerName::try_from(name).map_err(io::Error::other)?, socket).await
+    }
+
+    fn connector(&self, warnings: &Warnings) -> io::Result<TlsConnector> {
+        let mut loaded = lock(&self.connector);
+        if let Some((loaded_at, connector)) = &*loaded
+            && loaded_at.elapsed() < CERTIFICATES_TTL
+        {
+            return Ok(connector.clone());
+        }
+        let connector = TlsConnector::from(Arc::new(self.certificates.load(warnings)?));
+        *loaded = Some((Instant::now(), connector.clone()));
+        Ok(connector)
+    }
 }
 
 fn wrong(file: &Path, why: impl std::fmt::Display) -> io::Error {
@@ -113,7 +119,7 @@ fn load_roots(file: &Path) -> io::Result<RootCertStore> {
     Ok(roots)
 }
 
-fn load_system_roots() -> io::Result<RootCertStore> {
+fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
     let (found, mut roots) = (rustls_native_certs::load_native_certs(), RootCertStore::empty());
     let (_, invalid) = roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
@@ -122,7 +128,10 @@ fn load_system_roots() -> io::Result<RootCertStore> {
     }
     let skipped = invalid + found.errors.len();
     if skipped > 0 {
-        warn(Topic::Roots, format_args!("TLS: root certificates that can't be read are skipped: {skipped}"));
+        warnings.warn(
+            Topic::Roots,
+            format_args!("TLS: root certificates that can't be read are skipped: {skipped}"),
+        );
     }
     Ok(roots)
 }

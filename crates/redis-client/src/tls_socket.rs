@@ -3,34 +3,30 @@
 //! In TLS 1.3 a server refuses a client's certificate after the client has finished its handshake. If no command is waiting then, the
 //! `redis` crate drops the reason, and the next command fails with a broken pipe.
 
-use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::task::{self, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::warnings::{Topic, warn};
-
-thread_local!(static REFUSAL: Cell<Option<io::Error>> = Cell::default());
-
-/// The latest refusal of a connection of this thread.
-pub fn take_refusal() -> Option<io::Error> {
-    REFUSAL.take()
-}
+use crate::context::Context;
+use crate::lock;
+use crate::warnings::Topic;
 
 pub struct TlsSocket {
     pub stream: TlsStream<TcpStream>,
     /// The address, for the log.
     pub server: String,
+    pub context: Arc<Context>,
 }
 
 impl AsyncRead for TlsSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
+        cx: &mut task::Context<'_>,
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, to));
@@ -38,23 +34,29 @@ impl AsyncRead for TlsSocket {
             && let Some(rustls::Error::AlertReceived(_)) =
                 error.get_ref().and_then(|cause| cause.downcast_ref())
         {
-            warn(Topic::Tls, format_args!("no connection to {}: TLS failed: {error}", self.server));
-            REFUSAL.set(Some(io::Error::other(error.to_string())));
+            self.context
+                .warnings
+                .warn(Topic::Tls, format_args!("no connection to {}: TLS failed: {error}", self.server));
+            *lock(&self.context.tls_refusal) = Some(io::Error::other(error.to_string()));
         }
         Poll::Ready(read)
     }
 }
 
 impl AsyncWrite for TlsSocket {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -1,12 +1,15 @@
 //! Finds the configured Redis, and connects to it.
 
+use std::sync::Arc;
+
 use redis::cluster::ClusterClientBuilder;
 use redis::{ConnectionInfo, RedisResult};
 use tokio::time::sleep;
 
 use crate::access::{Access, Role};
 use crate::connection::Connection;
-use crate::lookup::{Addresses, addresses_of};
+use crate::context::Context;
+use crate::lookup::Addresses;
 use crate::node::Node;
 use crate::primary::Primary;
 use crate::sentinel::{Sentinels, WaitFor};
@@ -34,33 +37,44 @@ impl Topology {
     }
 
     /// Resolves the server and its current addresses. The cluster client discovers nodes itself.
-    async fn find(&mut self, wait_for: WaitFor) -> RedisResult<(ConnectionInfo, Addresses)> {
+    async fn find(
+        &mut self,
+        context: &Arc<Context>,
+        wait_for: WaitFor,
+    ) -> RedisResult<(ConnectionInfo, Addresses)> {
         let server = match self {
             Self::Server(info) => info.clone(),
-            Self::Primary(sentinels) => sentinels.primary(wait_for).await?,
+            Self::Primary(sentinels) => sentinels.primary(context, wait_for).await?,
             Self::Cluster(_) => std::future::pending().await,
         };
-        let addresses = addresses_of(&server).await?;
+        let addresses = context.resolver.resolve(&server).await?;
         Ok((server, addresses))
     }
 
     /// Connects, and also returns the server's resolved addresses. `primaries` stand in for lost seeds.
-    pub async fn connect(&mut self, primaries: Vec<ConnectionInfo>) -> RedisResult<(Connection, Addresses)> {
+    pub async fn connect(
+        &mut self,
+        context: &Arc<Context>,
+        primaries: Vec<ConnectionInfo>,
+    ) -> RedisResult<(Connection, Addresses)> {
         if let Self::Cluster(nodes) = self {
             let builder = ClusterClientBuilder::new(nodes.iter().cloned().chain(primaries));
             let cluster =
                 builder.response_timeout(PATIENCE / 2).build()?.get_async_generic_connection().await?;
             return Ok((Connection::Cluster(cluster), Addresses::new()));
         }
-        let (server, addresses) = self.find(WaitFor::Responsive).await?;
-        Ok((Connection::Server(Primary::new(Node::open(&server).await?, server)), addresses))
+        let (server, addresses) = self.find(context, WaitFor::Responsive).await?;
+        Ok((
+            Connection::Server(Primary::new(context, Node::open(context, &server).await?, server)),
+            addresses,
+        ))
     }
 
     /// Waits until the server loses one of these addresses. Failed lookups are ignored.
-    pub async fn moved_from(&mut self, addresses: &Addresses) {
+    pub async fn moved_from(&mut self, context: &Arc<Context>, addresses: &Addresses) {
         loop {
             sleep(LOOK_AGAIN).await;
-            if self.find(WaitFor::All).await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
+            if self.find(context, WaitFor::All).await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
                 return;
             }
         }

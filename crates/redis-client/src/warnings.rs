@@ -1,11 +1,13 @@
 //! Logs why connections to Redis fail, at a limited rate.
 
-use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt::Arguments;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::lock;
 
 /// The minimum interval between warnings on one topic.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -24,9 +26,13 @@ pub enum Topic {
     Connection,
 }
 
-pub fn warn(topic: Topic, text: Arguments<'_>) {
-    thread_local!(static LOGGED_AT: RefCell<HashMap<Topic, Instant>> = RefCell::default());
-    LOGGED_AT.with_borrow_mut(|logged_at| {
+/// When each topic was last logged.
+#[derive(Default)]
+pub struct Warnings(Mutex<HashMap<Topic, Instant>>);
+
+impl Warnings {
+    pub fn warn(&self, topic: Topic, text: Arguments<'_>) {
+        let mut logged_at = lock(&self.0);
         if logged_at.get(&topic).is_none_or(|time| time.elapsed() >= INTERVAL) {
             log::warn!("Redis: {text}");
             logged_at.insert(topic, Instant::now());
@@ -35,5 +41,5 @@ pub fn warn(topic: Topic, text: Arguments<'_>) {
                 logged_at.insert(Topic::Connection, Instant::now());
             }
         }
-    });
+    }
 }

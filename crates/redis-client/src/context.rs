@@ -1,0 +1,58 @@
+//! What the connections to one Redis share.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use tokio::time::Instant;
+
+use crate::access::Access;
+use crate::endpoint::endpoint_of;
+use crate::lookup::Resolver;
+use crate::password::password_in_file;
+use crate::tls::Tls;
+use crate::wait_limit::WaitLimit;
+use crate::warnings::Warnings;
+
+/// The settings and the state that outlive a connection. Each [`Redis`](crate::Redis) and each blocking client has its own.
+///
+/// Only one thread uses it. It has locks because the `redis` crate demands connections that are `Send`.
+pub struct Context {
+    pub resolver: Resolver,
+    pub tls: Tls,
+    /// Why a server has last refused a TLS connection.
+    pub tls_refusal: Mutex<Option<io::Error>>,
+    pub login_advice: &'static str,
+    password_file: Option<PathBuf>,
+    /// How many replicas must have a write before it is answered.
+    pub min_replicas: u32,
+    pub wait_limit: WaitLimit,
+    /// When the shortage of replicas begins, for each watched address.
+    pub shortages: Mutex<HashMap<String, Instant>>,
+    pub warnings: Warnings,
+}
+
+impl Context {
+    pub fn new(access: &Access, min_replicas: u32) -> Arc<Self> {
+        let hosts = access.servers.iter().filter_map(endpoint_of).map(|(host, _)| host);
+        Arc::new(Self {
+            resolver: Resolver::default(),
+            tls: Tls::new(hosts.collect(), access.certificates.clone()),
+            tls_refusal: Mutex::default(),
+            login_advice: access.login_advice,
+            password_file: access.password_file.clone(),
+            min_replicas,
+            wait_limit: WaitLimit::default(),
+            shortages: Mutex::default(),
+            warnings: Warnings::default(),
+        })
+    }
+
+    /// What the password file has now. `None` for a pipe, which can be read only once, and for a file that is being replaced.
+    pub fn current_password(&self) -> Option<String> {
+        let text =
+            std::fs::read_to_string(self.password_file.as_ref().filter(|path| path.is_file())?).ok()?;
+        Some(password_in_file(&text).to_owned()).filter(|password| !password.is_empty())
+    }
+}
