@@ -1,6 +1,6 @@
 //! The entry points that Envoy resolves by their names in `abi.h`.
 //!
-//! Envoy holds a reference to a [`Stream`] from `on_http_filter_new` to `on_http_filter_destroy`. Each hook takes its own reference,
+//! Envoy holds a reference to a [`StreamHandle`] from `on_http_filter_new` to `on_http_filter_destroy`. Each hook takes its own reference,
 //! because sending a response may destroy the stream.
 
 use std::ffi::{CStr, c_char, c_void};
@@ -11,10 +11,11 @@ use idempotency::worker::host::{Action, Direction};
 use idempotency::worker::{ExchangeId, Worker};
 
 use crate::abi::{Buffer, CONTINUE, Config, Filter, STOP, STOP_ALL_AND_WATERMARK, STOP_AND_WATERMARK};
-use crate::host::{Envoy, Stream};
+use crate::host::Envoy;
 use crate::logging;
 use crate::panics::{self, guard};
 use crate::plugin::Plugin;
+use crate::stream_handle::StreamHandle;
 use crate::tasks::run_tasks;
 
 /// The ABI version of the declarations. Envoy logs it.
@@ -52,14 +53,14 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_destroy(plug
 pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_new(
     plugin: &Plugin,
     filter: Filter,
-) -> *const Stream {
+) -> *const StreamHandle {
     // Never null: Envoy would pass that to the other hooks. A cell without a worker refuses the request.
     let cell = guard("filter_new", || plugin.cell_of(filter)).flatten();
-    Arc::into_raw(Stream::new(filter, cell.unwrap_or_default()))
+    Arc::into_raw(StreamHandle::new(filter, cell.unwrap_or_default()))
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *const Stream) {
+pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *const StreamHandle) {
     // SAFETY: `…_filter_new` created this reference, and Envoy no longer uses it.
     let stream = unsafe { Arc::from_raw(stream) };
     stream.is_destroyed.set(true);
@@ -73,7 +74,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *co
 macro_rules! stream_hooks {
     ($(fn $name:ident($stream:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
         #[unsafe(no_mangle)]
-        pub unsafe extern "C" fn $name(_: Filter, $stream: *const Stream $(, $argument: $type)*) $(-> $result)? {
+        pub unsafe extern "C" fn $name(_: Filter, $stream: *const StreamHandle $(, $argument: $type)*) $(-> $result)? {
             // SAFETY: `…_filter_new` created the `Arc`, and Envoy still holds its reference.
             let $stream = &unsafe {
                 Arc::increment_strong_count($stream);
@@ -149,9 +150,9 @@ pub extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     plugin.on_main_thread(config, number);
 }
 
-/// Runs a hook that concerns only streams with an exchange. Returns `None` as [`Stream::enter`] does.
+/// Runs a hook that concerns only streams with an exchange. Returns `None` as [`StreamHandle::enter`] does.
 fn decide(
-    stream: &Stream,
+    stream: &StreamHandle,
     hook: &str,
     act: impl FnOnce(&mut Worker<Envoy>, ExchangeId) -> Action,
 ) -> Option<u32> {

@@ -3,7 +3,7 @@
 //! ```text
 //!  Envoy ──hooks──> a WorkerCell for each thread ─────> the library's Worker ──host──> Envoy
 //!                     ▲                                       │
-//!               clock, redis                            table, redis: records
+//!               ticker, redis                           table, redis: records
 //! ```
 //!
 //! The library makes all decisions, as in the Wasm module: see [`idempotency::worker`]. The table and the Redis client need
@@ -12,6 +12,7 @@
 #![deny(clippy::undocumented_unsafe_blocks)]
 
 mod abi;
+mod answer;
 #[cfg(asan)]
 mod asan;
 mod callout_hooks;
@@ -23,9 +24,12 @@ mod metrics;
 mod panics;
 mod plugin;
 mod running_callouts;
+mod stream_handle;
+mod task_queue;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod ticker;
 mod worker_cell;
 
 #[cfg(not(test))]

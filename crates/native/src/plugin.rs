@@ -6,13 +6,13 @@ use idempotency::config::{self, StoreConfig};
 use idempotency::request::native_attributes::check_attributes;
 use idempotency_redis_client::Redis;
 
-use crate::abi;
-use crate::clock::{Pace, start_clock};
+use crate::clock::Pace;
 use crate::host::Envoy;
 use crate::metrics::Metrics;
 use crate::running_callouts::RunningCallouts;
 use crate::tasks::MAX_PER_CALLBACK;
 use crate::worker_cell::WorkerCell;
+use crate::{abi, ticker};
 
 /// One configuration of the filter.
 pub struct Plugin {
@@ -41,7 +41,7 @@ impl Plugin {
                 WorkerCell::open(host, pace, load()?, name)
             })
             .collect::<Result<Vec<_>, _>>()?;
-        start_clock(&cells)?;
+        ticker::start(&cells)?;
         Ok(Self { cells, callouts: RunningCallouts::default() })
     }
 

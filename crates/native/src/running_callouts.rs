@@ -7,7 +7,8 @@ use idempotency::worker::host::CalloutId;
 use idempotency_native_store::lock;
 
 use crate::abi::{self, Config};
-use crate::host::{Answer, Callout, Response};
+use crate::answer::{Answer, Inbox as _, Response};
+use crate::host::Callout;
 use crate::panics::guard;
 use crate::worker_cell::WorkerCell;
 

@@ -1,31 +1,18 @@
-//! What a worker has to do outside stream hooks, and how much of it one callback does.
+//! Runs a worker's pending tasks, a bounded part in each callback.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use idempotency::http::headers::HeaderBlock;
 use idempotency::worker::host::{AnswerSize, CalloutId};
 use idempotency::worker::{MAX_BYTES, Worker};
 
-use crate::host::{Answer, Envoy, Response};
+use crate::answer::{Answer, Response};
+use crate::host::Envoy;
 use crate::panics::{UNCOUNTED, guard};
+use crate::task_queue::PendingTasks;
 
 /// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
 pub const MAX_PER_CALLBACK: usize = 64;
-
-/// A worker's pending tasks outside stream hooks.
-#[derive(Default)]
-pub struct PendingTasks {
-    pub is_woken: bool,
-    pub is_tick_due: bool,
-    pub answers: VecDeque<(CalloutId, Answer)>,
-}
-
-impl PendingTasks {
-    pub fn are_pending(&self) -> bool {
-        self.is_woken || self.is_tick_due || !self.answers.is_empty()
-    }
-}
 
 /// Without a stream, only the main thread can be woken for the tasks that remain.
 pub fn run_without_stream(worker: &mut Worker<Envoy>) {

@@ -11,10 +11,12 @@ use idempotency::worker::Worker;
 use idempotency::worker::host::CalloutId;
 use idempotency_native_store::lock;
 
+use crate::answer::{Answer, Inbox};
 use crate::clock::Pace;
-use crate::host::{Answer, Envoy};
+use crate::host::Envoy;
 use crate::panics::guard;
-use crate::tasks::{PendingTasks, run_without_stream};
+use crate::task_queue::PendingTasks;
+use crate::tasks::run_without_stream;
 
 /// Holds one worker, and the lock of the thread that runs it.
 #[derive(Default)]
@@ -28,7 +30,8 @@ impl WorkerCell {
     pub fn open(envoy: Envoy, pace: Arc<Pace>, config: Config, own_name: &str) -> Result<Arc<Self>, String> {
         let worker = Worker::open(envoy, config, own_name)?;
         let cell = Arc::new(Self { worker: Mutex::new(Some(Confined(worker))), pace });
-        cell.with(|worker| worker.host().cell = Arc::downgrade(&cell));
+        let inbox = Arc::downgrade(&cell);
+        cell.with(|worker| worker.host().inbox = Some(inbox));
         Ok(cell)
     }
 
@@ -65,16 +68,17 @@ impl WorkerCell {
         });
     }
 
-    /// Delivers the result of a callout or command.
-    pub fn deliver(&self, id: CalloutId, answer: Answer) {
-        self.send(|tasks| tasks.answers.push_back((id, answer)));
-    }
-
     /// Shuts the worker down after the configuration's last stream.
     pub fn end(&self) {
         let Some(Confined(mut worker)) = lock(&self.worker).take() else { return };
         worker.host().is_elsewhere = true;
         guard("config_destroy", move || worker.on_end());
+    }
+}
+
+impl Inbox for WorkerCell {
+    fn deliver(&self, id: CalloutId, answer: Answer) {
+        self.send(|tasks| tasks.answers.push_back((id, answer)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The HTTP requests that a worker sends through Envoy, and their results.
+//! The HTTP requests that a worker sends through Envoy.
 //!
 //! They use Envoy's HTTP streams, because its plain callouts drop a response's trailers.
 
@@ -8,9 +8,6 @@ use idempotency::http::headers::HeaderBlock;
 use idempotency::worker::host::{CalloutError, CalloutId};
 
 use crate::abi::{self, Buffer, Config, Line};
-
-/// The longest body of a response. Envoy has the same limit for the Wasm module's callouts, and none for a stream.
-const MAX_BODY_BYTES: usize = 32 << 20;
 
 /// A request queued for the main thread, the only one whose callouts can outlive a stream.
 pub struct Callout {
@@ -41,48 +38,5 @@ impl Callout {
             abi::CLUSTER_IS_UNKNOWN => Err(CalloutError::UnknownCluster),
             _ => Err(CalloutError::Unreachable),
         }
-    }
-}
-
-/// The result of a callout.
-pub enum Answer {
-    /// It was never sent.
-    Unsent(CalloutError),
-    /// No whole response arrived.
-    Missing,
-    Given(Response),
-}
-
-/// A response, or the part of it that has arrived. A Redis reply has only a RESP body.
-#[derive(Default)]
-pub struct Response {
-    pub head: Option<HeaderBlock>,
-    pub body: Vec<u8>,
-    /// The length of a body for which there was no room. `body` is empty then.
-    pub(super) dropped_bytes: usize,
-    pub trailers: Option<HeaderBlock>,
-}
-
-impl Response {
-    pub const fn body_bytes(&self) -> usize {
-        self.body.len().saturating_add(self.dropped_bytes)
-    }
-
-    /// Appends to the body; returns `false` if it would get too long.
-    pub fn push(&mut self, chunk: &[u8]) -> bool {
-        if self.body_bytes().saturating_add(chunk.len()) > MAX_BODY_BYTES {
-            return false;
-        }
-        if self.dropped_bytes == 0 {
-            self.body.extend_from_slice(chunk);
-        } else {
-            self.dropped_bytes += chunk.len();
-        }
-        true
-    }
-
-    /// Frees the body, and only counts the rest of it. The head and the trailers still say how the request ended.
-    pub fn drop_body(&mut self) {
-        self.dropped_bytes += std::mem::take(&mut self.body).len();
     }
 }

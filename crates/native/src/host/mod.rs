@@ -22,13 +22,13 @@ use idempotency_native_store::table::TableStore;
 use idempotency_redis_client::{Outcome, Redis};
 use rustc_hash::FxHashMap;
 
-pub use self::callout::{Answer, Callout, Response};
+pub use self::callout::Callout;
 pub use self::stream::{Stream, StreamAction};
 use crate::abi::{self, Buffer, Config, Line, Scheduler, SetState};
+use crate::answer::{Answer, Inbox, Response};
 use crate::clock::{Pace, now};
 use crate::metrics::Metrics;
-use crate::tasks::PendingTasks;
-use crate::worker_cell::WorkerCell;
+use crate::task_queue::PendingTasks;
 
 /// A call to Envoy failed. The ABI reports no reason.
 const REFUSED: HostError = HostError(1);
@@ -52,8 +52,8 @@ pub struct Envoy {
     handover_state: String,
     set_state: Option<SetState>,
     redis: Option<Redis>,
-    /// This worker's cell, which receives Redis replies.
-    pub cell: Weak<WorkerCell>,
+    /// Receives this worker's Redis replies. It owns the worker, so it is set afterwards.
+    pub inbox: Option<Weak<dyn Inbox>>,
     last_callout: u32,
     /// The callouts for the main thread, and its scheduler with this worker's number.
     pub callouts: VecDeque<Callout>,
@@ -69,7 +69,7 @@ impl Envoy {
     pub fn new(config: Config, number: u64, metrics: Metrics, pace: Arc<Pace>, redis: Option<Redis>) -> Self {
         Self {
             redis,
-            cell: Weak::new(),
+            inbox: None,
             last_callout: 0,
             callouts: VecDeque::new(),
             is_main_called: false,
@@ -208,15 +208,15 @@ impl Host for Envoy {
 
     fn command(&mut self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Result<CalloutId, CalloutError> {
         let id = self.next_callout();
-        let (redis, cell) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, Weak::clone(&self.cell));
+        let (redis, inbox) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, self.inbox.clone());
         let answer = move |outcome| {
             let answer = match outcome {
-                Outcome::Reply(body) => Answer::Given(Response { body, ..Response::default() }),
+                Outcome::Reply(body) => Answer::Given(Response::from_redis(body)),
                 Outcome::Missing => Answer::Missing,
                 Outcome::Unsent => Answer::Unsent(CalloutError::Unreachable),
             };
-            if let Some(cell) = cell.upgrade() {
-                cell.deliver(id, answer);
+            if let Some(inbox) = inbox.and_then(|inbox| inbox.upgrade()) {
+                inbox.deliver(id, answer);
             }
         };
         redis.send(words, timeout, Box::new(answer));

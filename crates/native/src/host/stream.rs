@@ -1,9 +1,10 @@
-//! One HTTP stream in Envoy: how its hooks enter the worker, its bodies, and the responses that the filter sends on it.
+//! One HTTP stream in Envoy: its exchange, its bodies, and the responses that the filter sends on it.
 
 use std::cell::Cell;
 use std::ptr;
 use std::sync::Arc;
 
+use idempotency::http::grpc::STATUS;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::replay::{EXECUTED, REPLAYED};
 use idempotency::response::reply::LocalReply;
@@ -14,12 +15,10 @@ use super::grpc::{grpc_status, is_grpc};
 use super::{Envoy, value_of};
 use crate::abi::{self, Buffer, Filter, Line};
 use crate::panics::guard;
-use crate::worker_cell::WorkerCell;
 
 /// Per-stream state, used only on the stream's thread.
 pub struct Stream {
     pub(super) filter: Filter,
-    pub cell: Arc<WorkerCell>,
     pub(super) id: Cell<StreamId>,
     /// Absent unless a rule covers the request, and once the stream has closed.
     pub exchange: Cell<Option<ExchangeId>>,
@@ -30,20 +29,9 @@ pub struct Stream {
 
 impl Stream {
     #[allow(clippy::arc_with_non_send_sync, reason = "another thread may drop the worker's share")]
-    pub fn new(filter: Filter, cell: Arc<WorkerCell>) -> Arc<Self> {
+    pub fn new(filter: Filter) -> Arc<Self> {
         let (id, exchange, is_destroyed, holds) = Default::default();
-        Arc::new(Self { filter, cell, id, exchange, is_destroyed, holds })
-    }
-
-    /// Runs a stream hook. Returns `None` if the configuration was destroyed or the hook panicked.
-    pub fn enter<T>(&self, hook: &str, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
-        self.cell.enter(|worker| {
-            let result = guard(hook, || act(worker));
-            if result.is_none() {
-                self.forget(worker);
-            }
-            result
-        })
+        Arc::new(Self { filter, id, exchange, is_destroyed, holds })
     }
 
     /// Handles the request headers.
@@ -77,10 +65,10 @@ impl Stream {
     fn send_local_reply(&self, status: u16, mut headers: Vec<Line>, body: Buffer, details: &str) {
         // Envoy would give a gRPC client the status OK, unless the reply has a status of its own.
         // SAFETY: the caller's headers are alive.
-        if headers.iter().all(|line| unsafe { line.name.bytes() } != b"grpc-status")
+        if headers.iter().all(|line| unsafe { line.name.bytes() } != STATUS.as_bytes())
             && self.header(abi::REQUEST_HEADERS, "content-type").is_some_and(|kind| is_grpc(&kind))
         {
-            headers.push(Line::of((b"grpc-status", grpc_status(status))));
+            headers.push(Line::of((STATUS.as_bytes(), grpc_status(status))));
         }
         let (status, details) = (u32::from(status), Buffer::of(details));
         // SAFETY: the stream is open, and the buffers outlive the call.
@@ -143,7 +131,7 @@ impl Stream {
         let mut lines: Vec<_> = headers.iter().flat_map(HeaderBlock::iter).map(Line::of).collect();
         let (body, has_body) = (Buffer::of(reply.body()), !reply.body().is_empty());
         // `local_reply_config` would replace the message of a gRPC status, and no hook sees the module's own local reply.
-        let is_grpc_status = headers.as_ref().is_ok_and(|headers| headers.first("grpc-status").is_some());
+        let is_grpc_status = headers.as_ref().is_ok_and(|headers| headers.first(STATUS).is_some());
         if !is_grpc_status && ![REPLAYED, EXECUTED].contains(&reply.code_details) {
             return self.send_local_reply(reply.status, lines, body, reply.code_details);
         }

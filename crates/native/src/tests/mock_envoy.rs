@@ -10,9 +10,9 @@ use std::time::Duration;
 use crate::abi::{self, Buffer, Line};
 use crate::callout_hooks::*;
 use crate::hooks::*;
-use crate::host::Stream;
 use crate::panics;
 use crate::plugin::Plugin;
+use crate::stream_handle::StreamHandle;
 
 /// Envoy with one configuration. The test is its main thread, and its only worker thread.
 pub struct Envoy {
@@ -46,7 +46,7 @@ pub enum Call {
 /// A stream, with headers and body chunks indexed by the ABI's type numbers.
 pub struct Http {
     envoy: &'static Envoy,
-    module: Cell<*const Stream>,
+    module: Cell<*const StreamHandle>,
     pub lines: [RefCell<Vec<[&'static str; 2]>>; 4],
     bodies: [RefCell<Vec<String>>; 4],
     /// What the module answers, or that the service ran and answered.
@@ -183,7 +183,7 @@ fn lend(lines: &[[&'static str; 2]]) -> Vec<Line> {
 
 impl Http {
     /// Returns the Envoy and module pointers that the stream hooks take.
-    pub fn sides(&self) -> (abi::Filter, *const Stream) {
+    pub fn sides(&self) -> (abi::Filter, *const StreamHandle) {
         unsafe { (transmute::<&Self, abi::Filter>(self), self.module.get()) }
     }
 
