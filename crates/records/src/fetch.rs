@@ -64,12 +64,12 @@ pub(crate) fn read(
         RecordFormat::Hash => read.hashes(node, keys, with_response)?,
         RecordFormat::Compact => {
             let others = read.strings(node, keys, with_response)?;
+            let others: Vec<&str> = others.into_iter().map(|(key, _)| key).collect();
             read.hashes(node, &others, with_response)?
         }
     };
-    for key in read.strings(node, &others, with_response)? {
-        let left = node.query(redis::cmd("PTTL").arg(key))?;
-        read.add(node, key, Err(FOREIGN), Ok(left), 0)?;
+    for (key, left) in read.strings(node, &others, with_response)? {
+        read.add(node, key, Err(FOREIGN), left, 0)?;
     }
     Ok(read)
 }
@@ -109,13 +109,13 @@ impl Read {
         Ok(others)
     }
 
-    /// Returns the keys that hold something else.
+    /// Returns the keys that hold something else, each with the answer to PTTL.
     fn strings<'a>(
         &mut self,
         node: &mut Node,
         keys: &[&'a str],
         with_response: bool,
-    ) -> Result<Vec<&'a str>, Error> {
+    ) -> Result<Vec<(&'a str, RedisResult<Value>)>, Error> {
         let last = if with_response { -1 } else { compact::HEAD_BYTES as i64 - 1 };
         let (answers, now) = ask(node, keys, |commands, key| {
             commands.cmd("GETRANGE").arg(key).arg(0).arg(last).cmd("PTTL").arg(key);
@@ -125,7 +125,7 @@ impl Read {
             let stored = match value {
                 Ok(Value::BulkString(value)) => unpack(&value, with_response).ok_or(FOREIGN),
                 Err(error) if error.code() == Some("WRONGTYPE") => {
-                    others.push(*key);
+                    others.push((*key, left));
                     continue;
                 }
                 // Not a failure: the hashes beside it can still be listed.

@@ -79,8 +79,15 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
     let applied = Plan::of(&subject, fields).map_err(Notice::from).and_then(|plan| plan.apply(&mut subject));
     let is_applied = applied.is_ok();
     let (Ok(notice) | Err(notice)) = applied;
+    let after = Subject::read(console, digits);
+    if is_applied {
+        match &after {
+            Ok(after) => console.surveys.refresh(digits, after.found.as_ref()),
+            Err(_) => console.surveys.invalidate(digits),
+        }
+    }
     // What has become of the change matters more than that Redis has failed since.
-    let Ok(after) = Subject::read(console, digits) else { return Err(notice) };
+    let Ok(after) = after else { return Err(notice) };
     let blank = Fields::signed_by(&fields.by);
     Ok(after.page(Some(notice), if is_applied { &blank } else { fields }))
 }
@@ -159,7 +166,6 @@ impl<'a> Plan<'a> {
                 [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
             return Err(Error { message, ..error }.into());
         }
-        console.surveys.refresh(subject.digits);
         Ok(match unwritten {
             None => Notice::new(StatusCode::OK, "Done", change.result()),
             Some(unwritten) => Notice::new(

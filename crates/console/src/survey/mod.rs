@@ -8,7 +8,8 @@ mod walk;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use idempotency_records::session::{Session, Store};
+use idempotency_records::record::Found;
+use idempotency_records::session::Store;
 
 pub use self::query::Query;
 pub use self::walk::{Findings, Progress};
@@ -50,23 +51,25 @@ impl Surveys {
         self.survey(query, visit).ask(PATIENCE)
     }
 
-    /// Reads a record that has changed again, for the surveys that list it.
-    pub fn refresh(&self, digits: &str) {
+    /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
+    pub fn refresh(&self, digits: &str, present: Option<&Found>) {
+        for survey in self.outdate(digits) {
+            survey.findings().tally.replace(digits, present, survey.query.as_ref());
+        }
+    }
+
+    /// Gives up the surveys that list a record which has changed, and can't be read since.
+    pub fn invalidate(&self, digits: &str) {
+        for survey in self.outdate(digits) {
+            survey.findings().progress = Progress::Dropped;
+        }
+    }
+
+    /// Discards the tallies of earlier surveys, and returns the surveys that list this record.
+    fn outdate(&self, digits: &str) -> Vec<Arc<Survey>> {
         self.kept().iter().for_each(|survey| survey.findings().previous = None);
         let lists_it = |survey: &&Arc<Survey>| survey.findings().tally.rows().any(|row| row.digits == digits);
-        let outdated: Vec<Arc<Survey>> = self.kept().iter().filter(lists_it).cloned().collect();
-        if outdated.is_empty() {
-            return;
-        }
-        let present = Session::open(self.ground.store.clone())
-            .and_then(|mut session| self.ground.read(&mut session, digits));
-        for survey in outdated {
-            let mut findings = survey.findings();
-            match &present {
-                Ok(present) => findings.tally.replace(digits, present.as_ref(), survey.query.as_ref()),
-                Err(_) => findings.progress = Progress::Dropped,
-            }
-        }
+        self.kept().iter().filter(lists_it).cloned().collect()
     }
 
     fn survey(&self, query: Option<Query>, visit: Visit) -> Arc<Survey> {
