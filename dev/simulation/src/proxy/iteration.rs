@@ -3,8 +3,8 @@
 use idempotency::worker::host::{Action, Direction, StreamId};
 
 use super::Proxy;
-use super::host::{LOSES_DATA, SMALLEST_BUFFER};
 use super::messages::{Message, Piece, Request};
+use super::stream::{LOSES_DATA, SMALLEST_BUFFER};
 
 const TOO_LARGE_TO_HOLD: &str =
     "more of a response is held than fits Envoy's buffer: the client's answer is cut off";

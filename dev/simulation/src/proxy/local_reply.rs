@@ -1,5 +1,6 @@
 //! What Envoy makes of a local reply, and the Lua filter that gives one a body.
 
+use idempotency::http::grpc::STATUS;
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::reply::LocalReply;
@@ -58,7 +59,7 @@ impl Proxy {
 fn trailers_only<'a>(mut lines: Lines<'a>, status: u16, message: &'a str) -> Lines<'a> {
     lines.retain(|(name, _)| *name != "content-type" && (*name != "grpc-message" || message.is_empty()));
     lines.push(("content-type", "application/grpc"));
-    if lines.iter().all(|(name, _)| *name != "grpc-status") {
+    if lines.iter().all(|(name, _)| *name != STATUS) {
         let code = match status {
             400 => "13",
             401 => "16",
@@ -67,7 +68,7 @@ fn trailers_only<'a>(mut lines: Lines<'a>, status: u16, message: &'a str) -> Lin
             429 | 502..=504 => "14",
             _ => "2",
         };
-        lines.push(("grpc-status", code));
+        lines.push((STATUS, code));
     }
     if !message.is_empty() {
         lines.push(("grpc-message", message));

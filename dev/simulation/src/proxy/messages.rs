@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use idempotency::http::grpc::STATUS;
 use idempotency::http::headers::HeaderBlock;
 
 #[derive(Debug, Clone, Default)]
@@ -114,7 +115,7 @@ impl Message {
     /// The `grpc-status` of the trailers, or of a head that is the whole response.
     pub fn grpc_status(&self) -> Option<u32> {
         let is_trailers_only = self.is_whole && self.body.is_empty() && self.trailers.is_none();
-        let status = if is_trailers_only { self.line("grpc-status") } else { self.trailer("grpc-status") };
+        let status = if is_trailers_only { self.line(STATUS) } else { self.trailer(STATUS) };
         status.map(|status| status.parse().expect("a number"))
     }
 }

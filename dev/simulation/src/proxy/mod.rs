@@ -11,6 +11,7 @@ mod memory;
 mod messages;
 mod reader;
 mod shortcuts;
+mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,12 +27,12 @@ use idempotency::store::redis::{self, Operation};
 use idempotency::worker::host::{AnswerSize, CalloutId, Direction, PipeId, StreamId};
 use idempotency::worker::{self, ExchangeId, Ticket, Worker};
 
-use self::host::Stream;
 pub use self::host::{Call, FakeHost};
 pub use self::memory::Memory;
 pub use self::messages::{Answer, Message, Request, grpc_frame};
 use self::messages::{Piece, block};
 pub use self::reader::Chain;
+use self::stream::Stream;
 use crate::fake_cas::FakeCas;
 
 /// The status with which Envoy reports a stream that broke.

@@ -1,5 +1,6 @@
 //! Steps that most scenarios repeat, each as one call.
 
+use idempotency::http::grpc::STATUS;
 use idempotency::worker::host::StreamId;
 
 use super::{Proxy, grpc_frame};
@@ -57,14 +58,14 @@ impl Proxy {
 
     /// The upstream answers a gRPC call with one message and the status OK.
     pub fn respond_grpc(&mut self, id: StreamId, message: impl AsRef<[u8]>) {
-        let (lines, trailers) = ([("content-type", "application/grpc")], [("grpc-status", "0")]);
+        let (lines, trailers) = ([("content-type", "application/grpc")], [(STATUS, "0")]);
         self.respond_with_trailers(id, 200, &lines, grpc_frame(message), &trailers);
     }
 
     /// The upstream answers a gRPC call with one head that has this status and these lines.
     pub fn respond_trailers_only(&mut self, id: StreamId, code: u32, lines: &[(&str, &str)]) {
         let code = code.to_string();
-        let own = [("content-type", "application/grpc"), ("grpc-status", code.as_str())];
+        let own = [("content-type", "application/grpc"), (STATUS, code.as_str())];
         self.response_head(id, 200, &[&own, lines].concat(), true);
     }
 

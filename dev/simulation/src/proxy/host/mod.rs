@@ -1,4 +1,12 @@
 //! A fake host that imitates Envoy, and fails the test where Envoy would trap, hang or lose data.
+//!
+//! [`FakeHost`] is what the worker calls. If the worker resumes a request that it doesn't hold, for example, the test panics. If a test
+//! puts [`Call::Body`] into [`FakeHost::refused`], each read of a body returns an error. The rules for bodies, callouts and headers
+//! have a file each.
+
+mod bodies;
+mod callouts;
+mod headers;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,24 +19,20 @@ use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency::record::Owner;
 use idempotency::response::reply::LocalReply;
 use idempotency::store::embedded::SharedDataStore;
-use idempotency::worker::ExchangeId;
 use idempotency::worker::body_reader::STATE;
 use idempotency::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, PipeTarget, StreamId,
     open_shared_table,
 };
 
-use super::reader::{AtReader, Chain, REPORT_QUEUE};
-use super::{Answer, Memory, Request};
+use self::callouts::{Callout, Pipe};
+use self::headers::{assert_fits, without};
+use super::reader::{Chain, REPORT_QUEUE};
+use super::stream::{LOSES_DATA, Stream};
+use super::{Answer, Memory};
 use crate::fake_cas::FakeCas;
 
-pub(super) const LOSES_DATA: &str = "a request goes on before its end, and a part of its body was held";
-/// The smallest response buffer that the filter must support, in bytes.
-pub(super) const SMALLEST_BUFFER: usize = 16 * 1024;
 const BAD_ARGUMENT: HostError = HostError(2);
-/// Envoy silently drops all headers of a larger map.
-const MOST_LINES: usize = 1024;
-const MOST_LINE_BYTES: usize = 1 << 20;
 /// Envoy runs the replies and resumes of a callback recursively, and V8's stack overflows beyond this.
 const MAX_ACTIONS: usize = 300;
 
@@ -49,97 +53,6 @@ pub enum Call {
     Change,
     ReplaceBody,
     AddTrailers,
-}
-
-/// An HTTP request sent by the worker.
-#[derive(Debug, Clone)]
-pub struct Callout {
-    pub id: CalloutId,
-    pub cluster: String,
-    pub lines: HeaderBlock,
-    pub body: Vec<u8>,
-    /// The callout's deadline.
-    pub until: Timestamp,
-}
-
-/// A byte stream that the worker opened.
-#[derive(Debug, Default)]
-pub struct Pipe {
-    /// Bytes sent but not yet consumed.
-    pub sent: Vec<u8>,
-    /// The proxy ended it. It keeps an entry until the worker closes it.
-    pub has_ended: bool,
-}
-
-/// One direction of a stream, with the data not yet forwarded.
-#[derive(Default)]
-pub(super) struct Half {
-    pub head: Option<HeaderBlock>,
-    pub body: Vec<u8>,
-    pub trailers: Option<HeaderBlock>,
-    pub has_ended: bool,
-    pub is_held: bool,
-    /// The filter paused all of it at its head, and sees no more until it resumes.
-    pub is_paused_whole: bool,
-    /// A body frame, perhaps an empty one, has arrived during that pause.
-    pub has_unseen_body: bool,
-    /// The latest body callback followed such a pause, and so had Envoy's own buffer.
-    pub is_in_own_buffer: bool,
-    /// Envoy's buffer grows beyond its limit, because of [`Action::PauseStreaming`](idempotency::worker::host::Action::PauseStreaming).
-    pub has_watermark: bool,
-    /// The bytes in front of those that the latest body callback had.
-    pub hidden_bytes: usize,
-    /// The latest body callback had Envoy buffer its frame.
-    pub is_buffering: bool,
-    /// The worker resumed this half, which continues after the callback.
-    pub is_resumed: bool,
-}
-
-impl Half {
-    /// Envoy before 1.37.6 and 1.38.4 loses data if a partly buffered body resumes before its end (envoy#46842).
-    pub fn is_held_in_part(&self) -> bool {
-        self.is_held && !self.is_paused_whole && !self.body.is_empty() && !self.has_ended
-    }
-}
-
-#[derive(Default)]
-pub(super) struct Stream {
-    pub exchange: Option<ExchangeId>,
-    pub origin: Request,
-    pub at_reader: AtReader,
-    pub request: Half,
-    pub response: Half,
-    /// A response from any source has started.
-    pub is_answered: bool,
-    /// The filter's pending local reply.
-    pub reply: Option<LocalReply>,
-    pub attributes: BTreeMap<String, Vec<u8>>,
-    /// The worker has reset it.
-    pub is_reset: bool,
-    /// The close callback is running.
-    pub is_closing: bool,
-}
-
-impl Stream {
-    pub fn half(&mut self, side: Direction) -> &mut Half {
-        if side == Direction::Request { &mut self.request } else { &mut self.response }
-    }
-
-    /// Adds to the attribute `request.total_size`.
-    pub fn count_received(&mut self, bytes: usize) {
-        let size = self.attributes.entry("request/total_size".to_owned()).or_insert_with(|| vec![0; 8]);
-        *size = (u64::from_le_bytes(size[..].try_into().unwrap()) + bytes as u64).to_le_bytes().to_vec();
-    }
-
-    fn lines(&self, map: HeaderMap) -> &HeaderBlock {
-        let lines = match map {
-            HeaderMap::Request => &self.request.head,
-            HeaderMap::RequestTrailers => &self.request.trailers,
-            HeaderMap::Response => &self.response.head,
-            HeaderMap::ResponseTrailers => &self.response.trailers,
-        };
-        lines.as_ref().unwrap_or_else(|| panic!("{map:?} headers that went on, or never came"))
-    }
 }
 
 /// The proxy's side of one worker.
@@ -226,24 +139,6 @@ impl FakeHost {
         assert!(self.actions <= MAX_ACTIONS, "Maximum call stack size exceeded");
     }
 
-    fn change(
-        &mut self,
-        id: StreamId,
-        map: HeaderMap,
-        change: impl FnOnce(&HeaderBlock) -> HeaderBlock,
-    ) -> Result<(), HostError> {
-        self.permit(Call::Change)?;
-        let stream = self.act_on(id);
-        let changed = change(stream.lines(map));
-        match map {
-            HeaderMap::Request => stream.request.head = Some(changed),
-            HeaderMap::RequestTrailers => stream.request.trailers = Some(changed),
-            HeaderMap::Response => stream.response.head = Some(changed),
-            HeaderMap::ResponseTrailers => stream.response.trailers = Some(changed),
-        }
-        Ok(())
-    }
-
     /// Returns the next stream half to resume after a callback.
     pub(super) fn next_resumed(&mut self) -> Option<(StreamId, Direction)> {
         self.streams.iter().find_map(|(id, stream)| {
@@ -255,15 +150,6 @@ impl FakeHost {
     fn delivered(&self) -> &Answer {
         self.answer.as_ref().expect("an answer can be read in the callback of a callout that has one")
     }
-}
-
-fn without<'a>(lines: &'a HeaderBlock, name: &str) -> Vec<(&'a [u8], &'a [u8])> {
-    lines.iter().filter(|(found, _)| *found != name.as_bytes()).collect()
-}
-
-fn assert_fits(lines: &HeaderBlock) {
-    let fits = lines.len() <= MOST_LINES && lines.as_bytes().len() <= MOST_LINE_BYTES;
-    assert!(fits, "{lines:?}, more than Envoy takes: it would drop them all");
 }
 
 impl Host for FakeHost {
@@ -329,24 +215,7 @@ impl Host for FakeHost {
         body: &[u8],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        assert_eq!(self.callback, None, "a callout in a stream's callback: its answer goes with the stream");
-        assert!(!self.has_ended, "a callout of a worker that ends: its answer never comes");
-        assert!(timeout >= Duration::from_millis(1), "without a timeout a callout may last for ever");
-        let lines = HeaderBlock::from_pairs(lines.iter().copied());
-        assert_fits(&lines);
-        for name in [":method", ":path", ":authority"] {
-            assert!(lines.first(name).is_some(), "a callout without {name}");
-        }
-        for refused in &self.refused {
-            if let Call::Callout(error) = refused {
-                return Err(*error);
-            }
-        }
-        self.callouts_sent += 1;
-        let id = CalloutId(self.callouts_sent);
-        let until = self.now().after(timeout);
-        self.callouts.push(Callout { id, cluster: cluster.to_owned(), lines, body: body.to_vec(), until });
-        Ok(id)
+        self.start_callout(cluster, lines, body, timeout)
     }
 
     fn answer_head(&self) -> Option<HeaderBlock> {
@@ -362,33 +231,12 @@ impl Host for FakeHost {
         Some(self.delivered().trailers.clone())
     }
 
-    fn open_pipe(&mut self, PipeTarget { cluster, .. }: &PipeTarget) -> Result<PipeId, CalloutError> {
-        assert_eq!(
-            self.callback, None,
-            "a pipe opened in a stream's callback: what arrives on it goes with the stream"
-        );
-        assert!(!self.has_ended && !cluster.is_empty());
-        for refused in &self.refused {
-            if let Call::Callout(error) = refused {
-                return Err(*error);
-            }
-        }
-        self.callouts_sent += 1;
-        let id = PipeId(self.callouts_sent);
-        self.pipes.insert(id, Pipe::default());
-        Ok(id)
+    fn open_pipe(&mut self, target: &PipeTarget) -> Result<PipeId, CalloutError> {
+        self.start_pipe(target)
     }
 
     fn write_pipe(&mut self, pipe: PipeId, bytes: &[u8]) {
-        self.note(false);
-        assert_ne!(
-            self.delivers,
-            Some(pipe),
-            "if these were its last bytes, Envoy ends it within the call, and the VM traps"
-        );
-        let pipe = self.pipes.get_mut(&pipe).expect("a pipe that is open");
-        assert!(!pipe.has_ended && !bytes.is_empty());
-        pipe.sent.extend_from_slice(bytes);
+        self.send_on_pipe(pipe, bytes)
     }
 
     fn pipe_data(&self, size: usize) -> Option<Vec<u8>> {
@@ -413,15 +261,7 @@ impl Host for FakeHost {
     }
 
     fn body(&self, id: StreamId, of: Direction, start: usize, size: usize) -> Result<Vec<u8>, HostError> {
-        self.note(size > 0);
-        let stream = self.stream(id);
-        let half = if of == Direction::Request { &stream.request } else { &stream.response };
-        assert!(self.callback == Some(id) || half.is_held, "a body that is not held, outside its callback");
-        assert!(of == Direction::Response || !(half.is_held && self.chain.hides_held_body), "a hidden body");
-        let bytes = half.body[half.hidden_bytes..].get(start..start + size);
-        let bytes =
-            bytes.unwrap_or_else(|| panic!("{size} bytes from {start} of a body of {}", half.body.len()));
-        self.permit(Call::Body).map(|()| bytes.to_vec())
+        self.read_body(id, of, start, size)
     }
 
     fn attribute(&self, stream: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
@@ -491,34 +331,11 @@ impl Host for FakeHost {
     }
 
     fn replace_response_body(&mut self, id: StreamId, size: usize, body: &[u8]) -> Result<(), HostError> {
-        self.note(false);
-        self.permit(Call::ReplaceBody)?;
-        let is_in_callback = self.callback == Some(id);
-        let half = &mut self.act_on(id).response;
-        if is_in_callback {
-            assert!(
-                body.len() <= size,
-                "beyond the limit of its buffer, Envoy re-enters the VM, and crashes"
-            );
-        } else {
-            assert!(
-                half.has_watermark && half.is_in_own_buffer,
-                "a body is set in a buffer that may be gone"
-            );
-        }
-        half.body.splice(half.hidden_bytes..half.hidden_bytes + size, body.iter().copied());
-        Ok(())
+        self.splice_response_body(id, size, body)
     }
 
     fn add_response_trailers(&mut self, id: StreamId, trailers: &HeaderBlock) -> Result<(), HostError> {
-        self.note(false);
-        self.permit(Call::AddTrailers)?;
-        assert_eq!(self.callback, Some(id), "trailers are added outside a callback");
-        let half = &mut self.act_on(id).response;
-        assert!(half.has_ended && half.head.is_none(), "trailers are added before the last body callback");
-        let before = half.trailers.take().unwrap_or_default();
-        half.trailers = Some(HeaderBlock::from_pairs(before.iter().chain(trailers.iter())));
-        Ok(())
+        self.append_trailers(id, trailers)
     }
 
     fn reset(&mut self, id: StreamId) -> Result<(), HostError> {
