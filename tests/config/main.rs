@@ -1,12 +1,10 @@
 //! One configuration per mistake, with the exact text an operator reads; valid ones with their exact warnings.
 //!
-//! The cases are in `tests/config/`, in the format of [`testkit::config_cases`].
+//! The cases are the text files of this folder, in the format of [`testkit::config_cases`].
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "clippy.toml allows them only inside test functions")]
 
-#[path = "config/answers.rs"]
 mod answers;
-#[path = "config/grpc.rs"]
 mod grpc;
 
 use std::time::Duration;
