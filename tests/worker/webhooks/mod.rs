@@ -197,7 +197,17 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
             let mut endpoint = Endpoint::of(sender, store);
             // Even one with a secret that has leaked.
             endpoint.attempt(&sender.delivery("e1", 9), handling);
-            assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 2), "{handling:?}");
+            let is_detached = endpoint.proxy.executions.is_empty();
+            if is_detached && matches!(handling, Handling::OutlastsTheSender) {
+                // The forged call is still running, so the event may take a retry.
+                assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 2), "{handling:?}");
+            } else {
+                assert_eq!(
+                    (endpoint.send(&sender.delivery("e1", 0)), endpoint.runs),
+                    (OK, 2),
+                    "{handling:?}"
+                );
+            }
         }
     }
 }
