@@ -171,7 +171,7 @@ impl DeferredWrites {
 
     /// The remote store answered a write that [`Self::flush`] sent.
     pub fn settle<H: Host>(&mut self, host: &mut H, entry: EntryId, answer: Answer, now: Timestamp) {
-        let is_excused = matches!(answer, Answer::ResponseRefused | Answer::NotSent);
+        let is_excused = matches!(answer, Answer::UploadInterrupted | Answer::NotSent);
         self.change(host, |outbox, count| outbox.settle(entry, write_answer(answer), now, count));
         if is_excused {
             self.outbox.excuse(entry);

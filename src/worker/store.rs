@@ -250,7 +250,7 @@ impl Remote {
         }
         let sign = match answer {
             Answer::NotSent
-            | Answer::ResponseRefused
+            | Answer::UploadInterrupted
             | Answer::Claim(Err(StoreError::Unavailable))
             | Answer::Write(Err(StoreError::Unavailable)) => Sign::Failed,
             Answer::Claim(Ok(ClaimReply::Claimed { .. })) => Sign::Wrote,
@@ -299,7 +299,7 @@ pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
                 Ok(ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: GRACE })
             }
             Answer::Claim(result) => result,
-            Answer::Write(_) | Answer::NotSent | Answer::ResponseRefused => Err(StoreError::Unavailable),
+            Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => Err(StoreError::Unavailable),
         }),
         Asked::Renewal => StoreAnswer::Renew(write_answer(answer)),
         Asked::End => StoreAnswer::End(write_answer(answer)),
@@ -310,6 +310,6 @@ pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
 pub fn write_answer(answer: Answer) -> Result<WriteReply, StoreError> {
     match answer {
         Answer::Write(result) => result,
-        Answer::Claim(_) | Answer::NotSent | Answer::ResponseRefused => Err(StoreError::Unavailable),
+        Answer::Claim(_) | Answer::NotSent | Answer::UploadInterrupted => Err(StoreError::Unavailable),
     }
 }

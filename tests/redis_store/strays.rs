@@ -142,7 +142,7 @@ proptest! {
                     }
                     Answer::Claim(Err(error)) => prop_assert_eq!(*error, StoreError::Unavailable),
                     Answer::NotSent => {}
-                    Answer::Write(_) | Answer::ResponseRefused => prop_assert!(false, "no write was asked for"),
+                    Answer::Write(_) | Answer::UploadInterrupted => prop_assert!(false, "no write was asked for"),
                 }
                 prop_assert!(answered.insert(ticket, answer).is_none(), "{} was answered twice", ticket);
             }

@@ -133,7 +133,7 @@ pub fn redis_reply(data: &[u8]) {
                     assert!(*reply != Ok(WriteReply::Applied) || says(b"applied"));
                 }
                 // With this error, `redis_proxy` says that it has passed nothing on.
-                Answer::ResponseRefused => assert!(says(b"-")),
+                Answer::UploadInterrupted => assert!(says(b"-")),
                 Answer::NotSent => assert!(says(b"no upstream host")),
             }
         }

@@ -47,8 +47,9 @@ pub enum Answer {
     Write(Result<WriteReply, StoreError>),
     /// The store is unavailable, and the operation was not executed.
     NotSent,
-    /// The store has refused a response, or its turn has not come, so its size was not the reason. It may have been applied in part.
-    ResponseRefused,
+    /// The upload of a response has ended early, and not for its size: the store has refused it, or its turn has not come. It may have
+    /// been applied in part.
+    UploadInterrupted,
 }
 
 /// A request to Redis.
@@ -428,7 +429,7 @@ impl PendingCommand {
             Command::Operation { ticket, .. }
                 if self.upload().is_some() && !self.cause.is_some_and(Cause::may_be_size) =>
             {
-                Settled::Answered(ticket, Answer::ResponseRefused, self.quiet_at)
+                Settled::Answered(ticket, Answer::UploadInterrupted, self.quiet_at)
             }
             Command::Operation { .. } | Command::Eviction(_) => self.answer_error(StoreError::Unavailable),
         }

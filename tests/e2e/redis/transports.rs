@@ -141,14 +141,14 @@ impl suite::Subject for Way {
     fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
         match self.run(Operation::Claim(claim.clone())) {
             Answer::Claim(answer) => answer,
-            answer @ (Answer::Write(_) | Answer::NotSent | Answer::ResponseRefused) => panic!("{answer:?}"),
+            answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => panic!("{answer:?}"),
         }
     }
 
     fn write(&mut self, hold: &ClaimRef, write: &Write) -> Result<WriteReply, StoreError> {
         match self.run(Operation::Write(*hold, write.clone())) {
             Answer::Write(reply) => reply,
-            Answer::ResponseRefused => Err(StoreError::Unavailable),
+            Answer::UploadInterrupted => Err(StoreError::Unavailable),
             answer @ (Answer::Claim(_) | Answer::NotSent) => panic!("{answer:?}"),
         }
     }

@@ -109,7 +109,9 @@ fn a_claim_whose_reply_is_lost_finds_itself(call: Call, scripts: &Scripts) {
         assert!(
             matches!(
                 answer,
-                Answer::Claim(Err(StoreError::Unavailable)) | Answer::Write(Err(_)) | Answer::ResponseRefused
+                Answer::Claim(Err(StoreError::Unavailable))
+                    | Answer::Write(Err(_))
+                    | Answer::UploadInterrupted
             ),
             "{answer:?}"
         );

@@ -120,14 +120,14 @@ pub fn only(answers: Vec<(u64, Answer)>, ticket: u64) -> Answer {
 pub fn claim_reply(answer: Answer) -> Result<ClaimReply, StoreError> {
     match answer {
         Answer::Claim(answer) => answer,
-        answer @ (Answer::Write(_) | Answer::NotSent | Answer::ResponseRefused) => panic!("{answer:?}"),
+        answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => panic!("{answer:?}"),
     }
 }
 
 pub fn write_reply(answer: Answer) -> Result<WriteReply, StoreError> {
     match answer {
         Answer::Write(reply) => reply,
-        Answer::ResponseRefused => Err(StoreError::Unavailable),
+        Answer::UploadInterrupted => Err(StoreError::Unavailable),
         answer @ (Answer::Claim(_) | Answer::NotSent) => panic!("{answer:?}"),
     }
 }
