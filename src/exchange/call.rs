@@ -3,9 +3,8 @@
 use super::identify::{not_unary, too_large};
 use crate::clock::Timestamp;
 use crate::config::Rule;
-use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
-use crate::request::grpc::{CallError, PREFIX_BYTES, Prefix, is_call, unary_message};
+use crate::request::grpc::{CallError, PREFIX_BYTES, Prefix, unary_message};
 use crate::response::refusal::Problem;
 
 /// A call whose end has not arrived.
@@ -19,11 +18,6 @@ pub(super) struct OpenCall {
 }
 
 impl OpenCall {
-    /// Returns `None` for any other request.
-    pub fn of(rule: &Rule, headers: &HeaderBlock) -> Option<Self> {
-        is_call(rule, headers).then(Self::default)
-    }
-
     /// Whether the sizes of further parts tell enough.
     pub const fn has_prefix(&self) -> bool {
         self.start.len() == PREFIX_BYTES

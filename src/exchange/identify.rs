@@ -7,9 +7,9 @@ use crate::config::{MissingKey, Rule, Unprotectable};
 use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::request::fingerprint::{FingerprintHasher, Found};
-use crate::request::grpc::{CallError, is_call};
+use crate::request::grpc::CallError;
 use crate::request::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
-use crate::request::key_sources::{HeadValues, places, read_head};
+use crate::request::key_sources::{HeadValues, places};
 use crate::request::payload::CanonicalizeError;
 use crate::request::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
 use crate::request::scope::{ScopeFault, ScopeValues, resolve_scope};
@@ -52,23 +52,25 @@ impl Unread {
 pub(super) fn start_hasher(
     rule: &Rc<Rule>,
     head: &RequestHead<'_>,
+    is_call: bool,
     unread: Option<&Unread>,
 ) -> FingerprintHasher {
-    FingerprintHasher::start_with(rule, head, unread.map(|unread| Rc::clone(&unread.head)))
+    FingerprintHasher::start_with(rule, head, is_call, unread.map(|unread| Rc::clone(&unread.head)))
 }
 
 /// Identifies caller and key. A key that may be in the body is a placeholder until the body is read.
 pub(super) fn identify(
     rule: &Rule,
     head: &RequestHead<'_>,
+    is_call: bool,
     cx: &mut StepContext<'_>,
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
-    check_protocol(rule, head, cx)?;
+    check_protocol(rule, head, is_call, cx)?;
     let mut values = None;
     let client_key = if rule.key_from.is_empty() {
         require(rule, parse_key(head.headers.lines(&rule.header), &rule.key))?
     } else {
-        let read = read_head(rule, head).map_err(|error| invalid(rule, error))?;
+        let read = HeadValues::read(rule, head, is_call).map_err(|error| invalid(rule, error))?;
         if read.needs_body(rule) {
             values = Some(Rc::new(read));
             IdempotencyKey::unread()
@@ -118,9 +120,14 @@ fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
 }
 
 /// Checks for gRPC, upgrades and ambiguous requests, which could evade the rule.
-fn check_protocol(rule: &Rule, head: &RequestHead<'_>, cx: &StepContext<'_>) -> Result<(), Unclaimed> {
+fn check_protocol(
+    rule: &Rule,
+    head: &RequestHead<'_>,
+    is_call: bool,
+    cx: &StepContext<'_>,
+) -> Result<(), Unclaimed> {
     if let Some(bypass) = protocol_bypass(head.headers)
-        && !(bypass == Bypass::Grpc && is_call(rule, head.headers))
+        && !(bypass == Bypass::Grpc && is_call)
     {
         let (policy, (problem, counter)) = if bypass == Bypass::Upgrade {
             (rule.upgrade, (Problem::UpgradeNotProtected, Counter::RejectedUpgrade))

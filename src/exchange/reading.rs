@@ -17,7 +17,7 @@ use crate::metrics::Counter;
 use crate::quota::budget::{QuotaError, Reservation};
 use crate::record::Owner;
 use crate::request::fingerprint::FingerprintHasher;
-use crate::request::grpc::PREFIX_BYTES;
+use crate::request::grpc::{PREFIX_BYTES, is_call};
 use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
 use crate::response::refusal_reply::LONGEST_ORIGIN;
@@ -55,7 +55,8 @@ pub(super) fn on_head(
         return Shadow::begin(rule, head, end, owner, cx)
             .map_or(State::Bypassed, |shadow| State::Shadow(Box::new(shadow)));
     }
-    let (Identity { client_key, key }, unread) = match identify(&rule, head, cx) {
+    let is_call = is_call(&rule, head.headers);
+    let (Identity { client_key, key }, unread) = match identify(&rule, head, is_call, cx) {
         Ok(identity) => identity,
         Err(why) => {
             let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
@@ -65,14 +66,14 @@ pub(super) fn on_head(
             return leave(why, &rule, HeadersToStrip::own(head.headers), cx);
         }
     };
-    let call = OpenCall::of(&rule, head.headers);
+    let call = is_call.then(OpenCall::default);
     if call.is_some()
         && end
         && let Err((problem, counter)) = check_ended(&[], &rule)
     {
         return cx.refuse(problem, counter, Some(&rule));
     }
-    let hasher = start_hasher(&rule, head, unread.as_ref());
+    let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
     let request = Request {
         key,
         client_key,

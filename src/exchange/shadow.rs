@@ -27,6 +27,7 @@ use crate::quota::budget::Reservation;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
 use crate::record::{ClaimTerms, Owner, Provenance};
 use crate::request::fingerprint::{FingerprintHasher, Plain, RequestDigests};
+use crate::request::grpc::is_call;
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::response::capture::{Capture, Purpose, ResponseHead};
 use crate::response::outcome::{
@@ -86,7 +87,8 @@ impl Shadow {
         owner: Owner,
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
-        let (Identity { client_key, key }, unread) = match identify(&rule, head, cx) {
+        let is_call = is_call(&rule, head.headers);
+        let (Identity { client_key, key }, unread) = match identify(&rule, head, is_call, cx) {
             Ok(identity) => identity,
             Err(Unclaimed::Passed(_)) => return None,
             Err(Unclaimed::Refused(..)) => {
@@ -94,8 +96,8 @@ impl Shadow {
                 return None;
             }
         };
-        let hasher = start_hasher(&rule, head, unread.as_ref());
-        let call = OpenCall::of(&rule, head.headers);
+        let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
+        let call = is_call.then(OpenCall::default);
         let whole = end || !hasher.takes_body();
         let held = cx.env.shadow_held.begin(key.caller());
         let mut shadow = Self {

@@ -50,26 +50,31 @@ pub fn read_key(
 /// # Errors
 /// Fails if a source is ambiguous, which no body can mend.
 pub fn read_head(rule: &Rule, head: &RequestHead<'_>) -> Result<HeadValues, KeyError> {
-    let is_call = is_call(rule, head.headers);
-    let mut read = HeadValues { values: Vec::new(), is_body_data: false, is_call };
-    for source in &rule.key_from {
-        let first = read.values.len();
-        let in_head = source.0.iter().filter(|part| !is_in_body(part, is_call));
-        read.values.extend(in_head.map(|part| head_value(part, rule, head)));
-        let own = read.values.get(first..).unwrap_or_default();
-        if own.len() < source.0.len() || own.contains(&Ok(None)) {
-            continue;
-        }
-        if let Some(error) = own.iter().filter_map(|value| value.as_ref().err()).find(|e| is_ambiguous(e)) {
-            return Err(*error);
-        }
-        read.is_body_data |= has_sns_id(source)
-            || (cloud_events::has_id(source) && !cloud_events::is_structured(head.headers));
-    }
-    Ok(read)
+    HeadValues::read(rule, head, is_call(rule, head.headers))
 }
 
 impl HeadValues {
+    /// Like [`read_head`], for a caller that knows whether the request is a protected gRPC call.
+    pub(crate) fn read(rule: &Rule, head: &RequestHead<'_>, is_call: bool) -> Result<Self, KeyError> {
+        let mut read = Self { values: Vec::new(), is_body_data: false, is_call };
+        for source in &rule.key_from {
+            let first = read.values.len();
+            let in_head = source.0.iter().filter(|part| !is_in_body(part, is_call));
+            read.values.extend(in_head.map(|part| head_value(part, rule, head)));
+            let own = read.values.get(first..).unwrap_or_default();
+            if own.len() < source.0.len() || own.contains(&Ok(None)) {
+                continue;
+            }
+            if let Some(error) = own.iter().filter_map(|value| value.as_ref().err()).find(|e| is_ambiguous(e))
+            {
+                return Err(*error);
+            }
+            read.is_body_data |= has_sns_id(source)
+                || (cloud_events::has_id(source) && !cloud_events::is_structured(head.headers));
+        }
+        Ok(read)
+    }
+
     /// Whether the key may be in this request's body.
     pub(crate) fn needs_body(&self, rule: &Rule) -> bool {
         rule.key_from.iter().flat_map(|source| &source.0).any(|part| is_in_body(part, self.is_call))

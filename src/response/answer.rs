@@ -3,9 +3,9 @@
 use super::grpc_call::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS, GrpcCall};
 use super::outcome::ClaimEnd;
 use super::refusal::Problem;
-use super::replay::{REPLAYED, is_kept_by_tombstones};
+use super::replay::{REPLAYED, copy_result_pointers};
 use super::reply::{LocalReply, fit_a_reply};
-use crate::http::grpc::Code;
+use crate::http::grpc::{Code, STATUS, response_status};
 use crate::http::headers::{HeaderBlock, serialize_pairs};
 use crate::http::protocol::is_grpc;
 
@@ -55,14 +55,12 @@ struct Response {
 
 impl Response {
     fn grpc_status(&self) -> Option<&[u8]> {
-        self.trailers.first("grpc-status").or_else(|| self.headers.first("grpc-status"))
+        response_status(&self.headers, Some(&self.trailers))
     }
 
     /// What a tombstone of the response would have.
     fn pointers(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let kept = self.headers.iter().filter(|(name, _)| is_kept_by_tombstones(name));
-        let kept = kept.chain(self.grpc_status().map(|status| (GRPC_STATUS, status)));
-        kept.map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
+        copy_result_pointers(&self.headers, self.grpc_status())
     }
 
     /// No release keeps a response that has trailers and no body, so none is replayed. Its first client gets it.
@@ -78,7 +76,7 @@ impl Response {
         let (status, mut headers): (Vec<_>, Vec<_>) =
             self.headers.iter().partition(|(name, _)| OF_THE_STATUS.contains(name));
         let mut trailers: Vec<_> = self.trailers.iter().collect();
-        if self.trailers.first("grpc-status").is_none() {
+        if self.trailers.first(STATUS).is_none() {
             trailers.extend(status);
         }
         // The service chose the encoding of a first response for this very client.

@@ -83,7 +83,26 @@ pub fn tombstone_fields<'a>(stored: &StoredResponse<'a>) -> impl Iterator<Item =
     };
     let mut fields = stored.trailers.iter().copied().chain(headers.clone());
     let grpc_status = fields.find(|(name, _)| *name == GRPC_STATUS).filter(|_| is_of_call());
-    headers.filter(|(name, _)| is_kept_by_tombstones(name)).chain(grpc_status)
+    result_pointers(headers, grpc_status.map(|(_, status)| status))
+}
+
+/// Selects what tells a client of a response that it can't have: `Location`, `ETag` and `grpc-status`.
+fn result_pointers<'a>(
+    headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    grpc_status: Option<&'a [u8]>,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let kept = headers.filter(|(name, _)| is_kept_by_tombstones(name));
+    kept.chain(grpc_status.map(|status| (GRPC_STATUS, status)))
+}
+
+/// Copies the headers that a tombstone would have, for a response that is not stored as one.
+pub(crate) fn copy_result_pointers(
+    headers: &HeaderBlock,
+    grpc_status: Option<&[u8]>,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
+    result_pointers(headers.iter(), grpc_status)
+        .map(|(name, value)| (name.to_vec(), value.to_vec()))
+        .collect()
 }
 
 /// Adds the `grpc-status` of its response to a tombstone; `None` if that is unreadable.

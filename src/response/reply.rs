@@ -1,5 +1,6 @@
 //! Local replies: refusals and replays.
 
+use crate::http::grpc::STATUS;
 use crate::http::headers::{HeaderBlock, serialize_pairs};
 use crate::http::name_set::NameSet;
 
@@ -58,7 +59,7 @@ pub fn put_right(own: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
     }
     let names = NameSet::new(own.iter().map(|(name, _)| name).collect());
     // Envoy turns the body that `local_reply_config` gives a gRPC status into its message.
-    let has_status = own.first("grpc-status").is_some();
+    let has_status = own.first(STATUS).is_some();
     let is_own =
         |name: &[u8]| name == b"content-type" || (has_status && name == b"grpc-message") || names.has(name);
     if made.iter().filter(|(name, _)| is_own(name)).eq(own.iter()) {
@@ -70,7 +71,7 @@ pub fn put_right(own: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
 
 /// Whether Envoy has turned a plain reply with the headers `own` into a gRPC status.
 pub(crate) fn is_made_grpc(own: &HeaderBlock, made: &HeaderBlock) -> bool {
-    made.first("grpc-status").is_some() && own.first("grpc-status").is_none()
+    made.first(STATUS).is_some() && own.first(STATUS).is_none()
 }
 
 /// Whether these headers fit one reply. The host takes at most 1024 of them and 1 MiB serialized, and drops *all*

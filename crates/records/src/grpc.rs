@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use idempotency::http::grpc::{Code, ends_in_trailers};
+use idempotency::http::grpc::{Code, STATUS, ends_in_trailers};
 use idempotency::http::headers::HeaderBlock;
 use idempotency::request::grpc::{Message, Prefix, unary_message};
 use percent_encoding::percent_decode;
@@ -41,7 +41,7 @@ pub struct Status {
 impl Status {
     /// `field` returns a trailer, or a header if the response is one head.
     pub fn read<'a>(field: impl Fn(&str) -> Option<&'a [u8]>) -> Option<Self> {
-        let status = str::from_utf8(field("grpc-status")?).ok()?.parse().ok()?;
+        let status = str::from_utf8(field(STATUS)?).ok()?.parse().ok()?;
         let message = field("grpc-message").map(|text| percent_decode(text).decode_utf8_lossy().into_owned());
         Some(Self { status, name: Code::from_number(status).map(Code::name), message })
     }

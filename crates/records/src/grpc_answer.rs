@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use idempotency::config::{Rule, StatusMeaning};
-use idempotency::http::grpc::{Code, encode_message};
+use idempotency::http::grpc::{Code, STATUS, encode_message};
 use idempotency::request::grpc::unary_message;
 
 use crate::grpc;
@@ -46,7 +46,7 @@ pub(crate) fn complete(
         }
         (false, None) => None,
     };
-    response.trailers.push(("grpc-status".to_owned(), code.number().to_string()));
+    response.trailers.push((STATUS.to_owned(), code.number().to_string()));
     response.trailers.extend(text.map(|text| ("grpc-message".to_owned(), encode_message(text))));
     Ok(())
 }
@@ -59,7 +59,7 @@ fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
     if calls.meaning(code.number()) != StatusMeaning::Replay {
         return Err(format!("{code} is not one that rule {name:?} replays: see its grpc_replay_statuses"));
     }
-    let is_needed = |dropped: &&String| ["content-type", "grpc-status"].contains(&dropped.as_str());
+    let is_needed = |dropped: &&String| ["content-type", STATUS].contains(&dropped.as_str());
     match rule.drop_response_headers.iter().find(is_needed) {
         Some(dropped) => Err(format!("rule {name:?} doesn't keep {dropped}, which a client needs")),
         None => Ok(()),
@@ -67,7 +67,7 @@ fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
 }
 
 fn check_metadata(response: &Response, labels: &Labels) -> Result<(), String> {
-    let of_the_status = [("grpc-status", labels.grpc_status), ("grpc-message", labels.grpc_message)];
+    let of_the_status = [(STATUS, labels.grpc_status), ("grpc-message", labels.grpc_message)];
     for (name, value) in response.headers.iter().chain(&response.trailers) {
         if let Some((_, label)) = of_the_status.iter().find(|(field, _)| field == name) {
             return Err(format!("{name}: give it with {label}"));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::{Frame, Incoming};
+use idempotency::http::grpc::STATUS;
 use idempotency::store::redis::service::{FAREWELL, GREETING, status};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -152,7 +153,7 @@ impl Stream {
 /// The lines that end a gRPC stream.
 pub fn status_lines((status, message): (u32, &'static str)) -> HeaderMap {
     let mut lines = HeaderMap::new();
-    lines.insert("grpc-status", status.into());
+    lines.insert(STATUS, status.into());
     lines.extend(HeaderValue::from_str(message).map(|text| (HeaderName::from_static("grpc-message"), text)));
     lines
 }

@@ -1,5 +1,6 @@
 //! What comes back from a detached execution's callout.
 
+use crate::http::grpc::response_status;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 
@@ -51,7 +52,7 @@ impl ExecutionResponse<'_> {
     }
 
     pub(super) fn grpc_status(&self) -> Option<&[u8]> {
-        self.trailers.iter().chain([self.headers]).find_map(|lines| lines.first("grpc-status"))
+        response_status(self.headers, self.trailers.as_ref())
     }
 
     /// Whether it is a gRPC response that has lost its trailers, as over HTTP/1.1.

@@ -10,8 +10,7 @@ use crate::record::Reason;
 use crate::response::outcome::{ClaimEnd, Outcome};
 use crate::response::refusal::Problem;
 use crate::response::replay::{
-    EXECUTED, HopByHop, PROTECTION_HEADER, are_remarks, is_control, is_execution_report,
-    is_kept_by_tombstones,
+    EXECUTED, HopByHop, PROTECTION_HEADER, are_remarks, copy_result_pointers, is_control, is_execution_report,
 };
 use crate::response::reply::{LocalReply, fit_a_reply};
 
@@ -50,9 +49,7 @@ pub(super) fn reply_for(
 
 /// Tells the client what a tombstone of the response would.
 fn not_kept(response: &ExecutionResponse<'_>, end: ClaimEnd) -> Problem {
-    let kept = response.headers.iter().filter(|(name, _)| is_kept_by_tombstones(name));
-    let kept = kept.chain(response.grpc_status().map(|status| (b"grpc-status".as_slice(), status)));
-    let headers = kept.map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+    let headers = copy_result_pointers(response.headers, response.grpc_status());
     Problem::ResponseNotKept { status: response.status(), headers, end }
 }
 

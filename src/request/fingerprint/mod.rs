@@ -8,15 +8,16 @@ mod tests;
 use std::fmt;
 use std::rc::Rc;
 
-pub use self::digest::{Fingerprint, Plain};
-pub use self::hashing::FINGERPRINT_VERSION;
 use self::hashing::Hashing;
 use crate::config::{BodyPart, FingerprintSpec, Rule};
 use crate::http::headers::RequestHead;
 use crate::request::grpc::{MessageFormat, OpenMessage, is_call};
-use crate::request::key_sources::{HeadValues, key_fields, read_head};
-pub use crate::request::payload::Found;
+use crate::request::key_sources::{HeadValues, key_fields};
 use crate::request::payload::{CanonicalizeError, Declared, Kind, Selection};
+
+pub use self::digest::{Fingerprint, Plain};
+pub use self::hashing::FINGERPRINT_VERSION;
+pub use crate::request::payload::Found;
 
 /// Hashes a request incrementally with its rule's current and previous recipes.
 #[derive(Clone)]
@@ -63,17 +64,19 @@ impl FingerprintHasher {
     /// Hashes the parts of the head that the rule selects.
     #[must_use]
     pub fn start(rule: &Rc<Rule>, head: &RequestHead<'_>) -> FingerprintHasher {
-        let values = (!rule.key_pointers.is_empty()).then(|| read_head(rule, head).ok()).flatten();
-        Self::start_with(rule, head, values.map(Rc::new))
+        let is_call = is_call(rule, head.headers);
+        let values =
+            (!rule.key_pointers.is_empty()).then(|| HeadValues::read(rule, head, is_call).ok()).flatten();
+        Self::start_with(rule, head, is_call, values.map(Rc::new))
     }
 
     /// Like [`Self::start`], where the head's `values` of a key that may be in the body have been read.
     pub(crate) fn start_with(
         rule: &Rc<Rule>,
         head: &RequestHead<'_>,
+        is_call: bool,
         values: Option<Rc<HeadValues>>,
     ) -> Self {
-        let is_call = is_call(rule, head.headers);
         let older = rule.older_recipes.iter().map(|recipe| Hashing::start(recipe, head, is_call)).collect();
         let mut hasher = FingerprintHasher {
             rule: Rc::clone(rule),
