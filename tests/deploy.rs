@@ -48,7 +48,7 @@ fn the_shipped_configurations_are_those_of_their_parts() {
         }
         assert!(
             read(path) == text,
-            "{path} is not made of its parts: UPDATE_CONFIGURATIONS=1 writes it anew"
+            "{path} is not what its templates make: UPDATE_CONFIGURATIONS=1 writes it anew"
         );
     }
 }
@@ -58,11 +58,7 @@ fn the_shipped_configurations_are_those_of_their_parts() {
 fn the_framing_of_the_link_is_its_source() {
     let module = wat::parse_file(root().join("crates/envoy-config/parts/framing.wat")).unwrap();
     let text = BASE64_STANDARD.encode(module);
-    assert_eq!(
-        configuration::Parts::new(&[configuration::LINK]).text("framing"),
-        text,
-        "parts/link.yaml: framing"
-    );
+    assert_eq!(configuration::framing(), text, "parts/framing.base64");
 }
 
 struct Validator {

@@ -1,4 +1,4 @@
-//! Reads the entries of Envoy's access log, whose format is in `parts/run.yaml` of the crate `envoy-configuration`.
+//! Reads the entries of Envoy's access log, whose format is in `templates/run/access-log.yaml` of the crate `envoy-configuration`.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use envoy_configuration::fill::buffer_limit;
+use envoy_configuration::buffer_limit;
 use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
 

@@ -5,14 +5,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use envoy_configuration::fill::{self, Login};
-use envoy_configuration::{EXECUTION, LINK, LUA, Parts, REDIS_CLUSTER, RUN};
-use idempotency::config::StoreConfig;
+use envoy_configuration::run::{self, Paths, Run};
 use idempotency_records::session::PASSWORD;
-use serde_json::json;
 use tempfile::TempDir;
 
 use crate::Setup;
@@ -37,7 +33,7 @@ pub struct EnvoyFiles {
     directory: TempDir,
     /// `systemd-tmpfiles` deletes old files in /tmp, but not those in a locked folder.
     _lock: Option<File>,
-    parts: Parts,
+    run: Run,
 }
 
 impl EnvoyFiles {
@@ -48,17 +44,14 @@ impl EnvoyFiles {
         let mut builder = tempfile::Builder::new();
         let directory =
             builder.prefix("idempotency-").permissions(Permissions::from_mode(0o700)).tempdir_in(&parent);
-        let layers: &[&str] = match &setup.redis {
-            None => &[EXECUTION, RUN],
-            Some(redis) if redis.is_cluster => &[EXECUTION, LINK, RUN, REDIS_CLUSTER],
-            Some(_) => &[EXECUTION, LINK, RUN],
-        };
         let directory = directory.map_err(|error| unwritable(&parent, &error))?;
         let lock = File::open(directory.path()).ok().filter(|opened| opened.try_lock().is_ok());
-        let mut files = Self { directory, _lock: lock, parts: Parts::new(layers) };
-        files.parts = files.fill(setup, plugin)?;
+        let files = Self { run: describe(setup, plugin, directory.path()), directory, _lock: lock };
+        if setup.options.upstream.is_tls || setup.redis.as_ref().is_some_and(needs_system_roots) {
+            files.write(ROOTS, system_roots()?)?;
+        }
         files.write(MODULE, setup.options.module)?;
-        files.write(BOOTSTRAP, files.parts.text("file"))?;
+        files.write(BOOTSTRAP, files.run.bootstrap())?;
         files.write_filter(plugin, 0)?;
         files.write_routes(plugin)?;
         Ok(files)
@@ -78,71 +71,14 @@ impl EnvoyFiles {
         // Envoy reuses the filter of a text that it still knows, and can then end that filter's executions early. The
         // spaces make the text a new one when a change is undone.
         let json = plugin.json.replacen('{', &format!("{{{:version$}", ""), 1);
-        self.write(FILTER, self.parts.clone().set("plugin", json).text("filter_file"))
+        self.write(FILTER, self.run.filter(&json))
     }
 
     /// Gives Envoy the routes of both listeners, with the time limits of this configuration.
     pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Error> {
-        let mut parts = self.parts.clone();
-        parts.set("execution_idle", seconds(plugin.hang_timeout())).set("timeout", seconds(plugin.timeout));
-        self.write(ROUTES, parts.set("routes_name", "ingress").text("routes_file"))?;
+        self.write(ROUTES, self.run.routes(plugin.timeout, plugin.hang_timeout()))?;
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
-        let timeout = seconds(fill::route_timeout(longest));
-        parts.set("timeout", timeout).choose("route_timeout", "execution_timeout");
-        self.write(EXECUTION_ROUTES, parts.set("routes_name", "execution").text("routes_file"))
-    }
-
-    /// Returns the parts with everything that stays the same while Envoy runs.
-    fn fill(&self, setup: &Setup<'_>, plugin: &Plugin) -> Result<Parts, Error> {
-        let (options, mut parts) = (setup.options, self.parts.clone());
-        for (part, name) in [
-            ("module", MODULE),
-            ("filter_path", FILTER),
-            ("routes_path", ROUTES),
-            ("execution_routes_path", EXECUTION_ROUTES),
-            ("admin_path", ADMIN_SOCKET),
-        ] {
-            parts.set(part, quoted(&self.path(name)));
-        }
-        parts
-            .set("address", json!(options.listen.ip()).to_string())
-            .set("port", options.listen.port().to_string());
-        match options.admin {
-            Some(admin) => parts
-                .set("admin_host", json!(admin.ip()).to_string())
-                .set("admin_port", admin.port().to_string()),
-            None => parts.choose("admin_address", "admin_socket"),
-        };
-        parts.set("execution_idle", seconds(plugin.hang_timeout()));
-        parts.set("buffer_limit", fill::buffer_limit(&plugin.config).to_string());
-        fill::set_environment(&mut parts, &plugin.config);
-
-        let roots = self.path(ROOTS);
-        let redis_needs_roots =
-            |redis: &Redis| redis.address.is_tls && redis.certificates().authorities.is_none();
-        if setup.options.upstream.is_tls || setup.redis.as_ref().is_some_and(redis_needs_roots) {
-            self.write(ROOTS, system_roots()?)?;
-        }
-        fill::set_upstream(&mut parts, &setup.options.upstream, &roots.to_string_lossy());
-        if let (Some(redis), StoreConfig::Redis(store)) = (&setup.redis, &plugin.config.store) {
-            if let Some((chain, key)) = &redis.certificates().client {
-                parts.set("client_chain", quoted(chain)).set("client_key", quoted(key));
-                parts.choose("client_certificate", "own_certificate");
-            }
-            let (user, source) = (redis.address.user.as_deref(), format!("environment_variable: {PASSWORD}"));
-            let login = redis.password().map(|_| Login { user, source });
-            let ca = redis.certificates().authorities.as_ref().unwrap_or(&roots).to_string_lossy();
-            let ca = redis.address.is_tls.then_some(&*ca);
-            fill::set_redis(&mut parts, std::slice::from_ref(&redis.address), login, ca);
-            fill::set_certified_names(&mut parts, &redis.names);
-            // It includes the TLS handshake with a remote node.
-            parts.set("node_connect_timeout", "1s");
-            fill::set_link(&mut parts, store, redis.is_cluster);
-        }
-        if plugin.config.protects_grpc() {
-            parts = fill::with_grpc(parts.with(LUA), &plugin.config);
-        }
-        Ok(parts)
+        self.write(EXECUTION_ROUTES, self.run.execution_routes(longest, plugin.hang_timeout()))
     }
 
     /// Moves the file into its place, which is what makes Envoy read it again.
@@ -151,6 +87,37 @@ impl EnvoyFiles {
         let written = std::fs::write(&draft, content).and_then(|()| std::fs::rename(&draft, self.path(name)));
         written.map_err(|error| unwritable(self.directory.path(), &error))
     }
+}
+
+/// What stays the same while Envoy runs.
+fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
+    Run {
+        config: plugin.config.clone(),
+        listen: setup.options.listen,
+        admin: setup.options.admin,
+        upstream: setup.options.upstream.clone(),
+        redis: setup.redis.as_ref().map(|redis| run::Redis {
+            address: redis.address.clone(),
+            is_cluster: redis.is_cluster,
+            names: redis.names.clone(),
+            password_variable: redis.password().map(|_| PASSWORD),
+            authorities: redis.certificates().authorities.clone(),
+            client_certificate: redis.certificates().client.clone(),
+        }),
+        idle_timeout: plugin.hang_timeout(),
+        paths: Paths {
+            module: folder.join(MODULE),
+            filter: folder.join(FILTER),
+            routes: folder.join(ROUTES),
+            execution_routes: folder.join(EXECUTION_ROUTES),
+            admin_socket: folder.join(ADMIN_SOCKET),
+            roots: folder.join(ROOTS),
+        },
+    }
+}
+
+fn needs_system_roots(redis: &Redis) -> bool {
+    redis.address.is_tls && redis.certificates().authorities.is_none()
 }
 
 /// The authorities that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
@@ -167,14 +134,6 @@ fn system_roots() -> Result<String, Error> {
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
     };
     Ok(roots.iter().map(|root| pem(root)).collect())
-}
-
-fn quoted(path: &Path) -> String {
-    json!(path.to_string_lossy()).to_string()
-}
-
-fn seconds(duration: Duration) -> String {
-    format!("{}.{:03}s", duration.as_secs(), duration.subsec_millis())
 }
 
 fn unwritable(folder: &Path, error: &io::Error) -> Error {

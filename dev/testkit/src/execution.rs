@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::configuration::{EXECUTION, Parts};
+use super::configuration::blocks::{Execution, Service, Socket};
 use super::envoy::Builder;
 use super::merge::value_of;
 
@@ -18,8 +18,9 @@ pub fn with_execution(builder: Builder, routes: &[Value]) -> Builder {
 
 /// Lets the cluster `origin` remove `x-envoy-internal`, as a direct rule needs it.
 pub fn with_direct_execution(builder: Builder) -> Builder {
-    let cluster =
-        value_of(&Parts::new(&[]).choose("upstream_filters", "upstream_filters_of_direct").text("payments"));
+    let mut service = Service::new(Socket::local(0));
+    service.removes_internal_mark = true;
+    let cluster = value_of(&service.to_string());
     builder.cluster_patch(
         json!({"typed_extension_protocol_options": cluster["typed_extension_protocol_options"]}),
     )
@@ -39,12 +40,12 @@ pub fn with_changed_execution(
 }
 
 pub fn execution_cluster() -> Value {
-    value_of(&Parts::new(&[EXECUTION]).text("execution_cluster"))
+    value_of(&Execution::default().cluster().to_string())
 }
 
 /// Inserts `filters` between the outcome-reporting filter and the router. Access logging is off because tests read the log.
 pub fn execution_listener(routes: &[Value], filters: Value) -> Value {
-    let mut listener = value_of(&Parts::new(&[EXECUTION]).text("execution_listener"));
+    let mut listener = value_of(&Execution::default().to_string());
     let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
     manager["access_log"] = json!([]);
     manager["route_config"]["virtual_hosts"] = json!([{"name": "all", "domains": ["*"], "routes": routes}]);

@@ -4,13 +4,9 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::configuration::{LINK, Parts, REDIS_CLUSTER};
-use super::envoy::{Builder, Wasm};
+use super::configuration::blocks::{Link, Nodes, Platform, Topology};
+use super::envoy::Builder;
 use super::merge::{deep_merge, value_of};
-
-/// The parts of the link, by the names that patches have.
-const PARTS: [(&str, &str); 3] =
-    [("proxy", "proxy_listener"), ("link_cluster", "link_cluster"), ("redis_cluster", "redis_cluster")];
 
 /// The store's total timeout and `redis_proxy`'s per-command timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +41,12 @@ pub fn with_link(builder: Builder, redis: SocketAddr, patch: &Value) -> Builder 
 
 /// Like `with_link`, but `change` edits each part, including its arrays.
 pub fn with_changed_link(builder: Builder, redis: SocketAddr, change: impl Fn(&str, &mut Value)) -> Builder {
-    with_parts(builder, &parts(&[LINK], &[redis]), change)
+    with_parts(builder, &link(Topology::Single, &[redis]), change)
 }
 
 /// Adds a link that connects directly to Redis, without `redis_proxy`.
 pub fn with_direct_link(builder: Builder, name: &str, redis: SocketAddr) -> Builder {
-    let mut cluster = value_of(&parts(&[LINK], &[redis]).text("link_cluster"));
+    let mut cluster = value_of(&link(Topology::Single, &[redis]).cluster().to_string());
     cluster["name"] = json!(name);
     cluster["load_assignment"]["cluster_name"] = json!(name);
     cluster["load_assignment"]["endpoints"] = crate::envoy::config::endpoints(&[redis]);
@@ -59,9 +55,11 @@ pub fn with_direct_link(builder: Builder, name: &str, redis: SocketAddr) -> Buil
 
 /// Adds a link to a Redis Cluster with these seed nodes.
 pub fn linked_to_cluster(builder: Builder, nodes: &[SocketAddr], pace: Pace) -> Builder {
-    let mut parts = parts(&[LINK, REDIS_CLUSTER], nodes);
-    parts.set("op_timeout", pace.op_timeout);
-    with_parts(builder, &parts, |name, part| {
+    with_parts(builder, &link(Topology::CLUSTER, nodes), |name, part| {
+        if name == "proxy" {
+            let settings = &mut part["filter_chains"][0]["filters"][0]["typed_config"]["settings"];
+            settings["op_timeout"] = json!(pace.op_timeout);
+        }
         if name == "redis_cluster" {
             // The shipped 0.1 s is short for a busy machine.
             part["connect_timeout"] = json!("1s");
@@ -71,9 +69,13 @@ pub fn linked_to_cluster(builder: Builder, nodes: &[SocketAddr], pace: Pace) -> 
     })
 }
 
-fn with_parts(mut builder: Builder, parts: &Parts, change: impl Fn(&str, &mut Value)) -> Builder {
-    for (name, part) in PARTS {
-        let mut part = value_of(&parts.text(part));
+fn with_parts(mut builder: Builder, link: &Link, change: impl Fn(&str, &mut Value)) -> Builder {
+    for (name, text) in [
+        ("proxy", link.listener().to_string()),
+        ("link_cluster", link.cluster().to_string()),
+        ("redis_cluster", link.redis_cluster().to_string()),
+    ] {
+        let mut part = value_of(&text);
         change(name, &mut part);
         builder = match name {
             "proxy" => builder.extra_listener(part),
@@ -85,7 +87,7 @@ fn with_parts(mut builder: Builder, parts: &Parts, change: impl Fn(&str, &mut Va
 
 /// The link's `redis_proxy` on a port, so that a test can send it what the filter would.
 pub fn proxy_on_port(port: u16) -> Value {
-    let mut listener = value_of(&parts(&[LINK], &[]).text("proxy_listener"));
+    let mut listener = value_of(&link(Topology::Single, &[]).listener().to_string());
     let address = json!({"socket_address": {"address": "127.0.0.1", "port_value": port}});
     deep_merge(
         &mut listener,
@@ -94,14 +96,6 @@ pub fn proxy_on_port(port: u16) -> Value {
     listener
 }
 
-fn parts(files: &[&'static str], redis: &[SocketAddr]) -> Parts {
-    let mut parts = Parts::new(files);
-    parts.set("module", format!("{:?}", Wasm::Dist.path()));
-    let mut endpoints = Vec::new();
-    for addr in redis {
-        parts.set("redis_host", addr.ip().to_string()).set("redis_port", addr.port().to_string());
-        endpoints.push(parts.text("redis_endpoint"));
-    }
-    parts.set("redis_endpoints", endpoints.join("\n"));
-    parts
+fn link(topology: Topology, redis: &[SocketAddr]) -> Link {
+    Link::new(Platform::Envoy, topology, Nodes::new(redis.iter().copied()))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::configuration::{EXECUTION, NATIVE, Parts};
+use super::configuration::blocks::{Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar};
 use super::envoy::config::{grpc_lua, repository};
 use super::merge::value_of;
 
@@ -30,9 +30,8 @@ pub fn folder() -> PathBuf {
 /// Converts a bootstrap, a listener or a cluster. `redis`: the URL of the Redis at the end of the link. `socket`: where the execution
 /// listener listens.
 pub fn convert(part: &mut Value, redis: Option<&str>, socket: &Path) {
-    let mut parts = Parts::new(&[EXECUTION, NATIVE]);
-    parts.set("execution_socket", format!("{socket:?}"));
-    let listener = value_of(&parts.text("execution_listener"));
+    let address = ExecutionAddress::Pipe(Scalar::from_path(socket));
+    let listener = value_of(&Execution { address, ..Execution::default() }.to_string());
     convert_in(part, redis, &listener);
 }
 
@@ -90,7 +89,8 @@ pub fn redis_of(clusters: &Value) -> Option<String> {
 }
 
 fn filter(wasm: &Value, redis: Option<&str>) -> Value {
-    let mut filter = value_of(&Parts::new(&[NATIVE]).text("filter"));
+    let native = NativeFilter { module: NativeModule::SearchPath, plugin: Plugin::new("{}") };
+    let mut filter = value_of(&native.to_string());
     filter["name"] = wasm["name"].clone();
     let plugin = &wasm["typed_config"]["config"];
     let settings = &mut filter["typed_config"];

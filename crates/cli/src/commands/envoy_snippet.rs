@@ -1,15 +1,11 @@
 //! `idempotency envoy-snippet`: the filter, the links and the clusters for a plugin configuration.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use envoy_configuration::address::{Address, Protocol};
-use envoy_configuration::fill::{self, Login};
-use envoy_configuration::{
-    EXECUTION, GATEWAY, LINK, LUA, NATIVE, Parts, REDIS_CLUSTER, ROUTE_SECONDS, SNIPPET, SNIPPET_ADDITIONS,
-};
-use idempotency::config::{BodyFrom, Config, InFlight, Rule, StoreConfig, shown};
+use envoy_configuration::blocks::{self, Link, Login, Nodes, Password, Peer, Scalar, Store, Tls};
+use envoy_configuration::snippet::{self, Snippet};
+use idempotency::config::{Config, RedisConfig, StoreConfig, shown};
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::{self as manifest, Loaded};
 
@@ -116,102 +112,49 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Err(Failure::usage(format!("{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}")));
     }
     let topology = if is_native { Topology::Embedded } else { topology(args, &config)? };
-    let mut files = vec![];
-    if topology != Topology::Embedded {
-        files.push(LINK);
-    }
-    if topology == Topology::RedisCluster {
-        files.push(REDIS_CLUSTER);
-    }
     let service = store_service(args.store_service.as_deref(), &config)?;
-    let has_gateway = config.redis().is_some_and(|redis| redis.gateway.is_some());
-    let is_http = has_gateway || service.is_some();
-    if is_http {
-        files.push(GATEWAY);
-    }
-    let longest_execution = longest_execution(&config);
-    let has_listener = config.rules_through_listener().next().is_some();
-    if has_listener {
-        files.push(EXECUTION);
-    }
-    let needs_listeners = !files.is_empty();
-    if is_native {
-        files.push(NATIVE);
-    } else if config.protects_grpc() {
-        files.push(LUA);
-    }
-    files.extend([SNIPPET, SNIPPET_ADDITIONS]);
-    let mut parts = Parts::new(&files);
-    parts.set("plugin", json.trim());
     let built = if is_native { "libidempotency.so" } else { "idempotency.wasm" };
-    parts.set("module", format!("{:?}", args.module.clone().unwrap_or_else(|| module(built))));
-    parts.set("oldest", if is_native { "1.39" } else { "1.36" });
-    if is_native {
-        let source = parts.text("module_file");
-        parts.set("module_source", source);
-    }
-    fill::set_environment(&mut parts, &config);
-    if let (StoreConfig::Redis(redis), false) = (&config.store, is_native) {
-        fill::set_link(&mut parts, redis, topology == Topology::RedisCluster);
-        match service {
-            Some(address) => fill::set_store_service(&mut parts, address),
-            None => set_redis(&mut parts, args, has_gateway)?,
+    let module = args.module.clone().unwrap_or_else(|| module(built));
+    let store = match (config.redis().filter(|_| !is_native), service) {
+        (None, _) => None,
+        (Some(redis), Some(address)) => {
+            Some(Store::Service { name: redis.cluster.clone(), nodes: Nodes::new([&address]) })
         }
+        (Some(redis), None) => Some(redis_store(args, redis, topology)?),
+    };
+    if snippet::has_direct_rule(&config) && !args.whole {
+        eprintln!("warning: detached_direct also needs a change of the service's cluster: --whole shows it");
     }
-    if config.body_from == BodyFrom::Reader && !is_native {
-        parts.choose("filter_in_front", "snippet_reader");
+    warn_of_longer_executions(&config);
+    let upstream = Address::verbatim(&args.upstream, Protocol::Http);
+    let upstream = upstream.map_or_else(|| parse_upstream(&args.upstream), Ok)?;
+    if config.protects_grpc() && !args.whole {
+        eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
     }
-    if let (Some(cluster), Some(longest)) = (&config.execute_cluster, longest_execution) {
-        parts.set("execution_name", cluster);
-        parts.set("execution_idle", format!("{}s", idle_seconds(longest)));
-    }
-    if let Some(longest) = longest_execution.filter(|_| config.active_rules().any(|rule| rule.is_direct)) {
-        parts.set("direct_idle", format!("{}s", longest.saturating_add(10).max(20)));
-        parts.choose("idle", "idle_of_direct").choose("upstream_filters", "upstream_filters_of_direct");
-        if !args.whole {
-            eprintln!(
-                "warning: detached_direct also needs a change of the service's cluster: --whole shows it"
-            );
-        }
-    }
-    set_route_timeout(&mut parts, &config);
-    outlast_waiting(&mut parts, &config, longest_execution);
-    if args.skip_uncovered {
-        skip_other_paths(&mut parts, &config);
-    }
-    set_surroundings(&mut parts, args, &config)?;
-    if config.protects_grpc() {
-        parts = fill::with_grpc(parts, &config);
-        if !args.whole {
-            eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
-        }
-    }
-    let text = parts.text(match (args.whole, needs_listeners) {
-        (true, _) => "file",
-        (false, _) if is_http && !has_listener => "snippet_gateway",
-        (false, true) => "snippet",
-        (false, false) => "snippet_filter",
-    });
+    let snippet = Snippet {
+        config: &config,
+        json: &json,
+        is_native,
+        module: &module,
+        skips_uncovered: args.skip_uncovered,
+        store,
+        upstream,
+        authorities: &args.ca,
+        port: args.port,
+        admin_port: args.admin_port,
+    };
+    let text = if args.whole { snippet.whole() } else { snippet.excerpt() };
     if output.json {
-        output.print_json(&serde_json::json!({ "yaml": text + "\n" }));
+        output.print_json(&serde_json::json!({ "yaml": text }));
     } else {
-        output.print(&(text + "\n"));
+        output.print(&text);
     }
     Ok(Exit::Ok)
 }
 
-/// All rules share one route, which must time out before the filter gives up on any of them.
-fn set_route_timeout(parts: &mut Parts, config: &Config) {
-    let Some(shortest) = config.rules_through_listener().filter_map(Rule::execute_timeout).min() else {
-        let wait = longest_wait(config);
-        if wait.as_secs_f64() > ROUTE_SECONDS {
-            parts.set("timeout", format!("{}s", wait.as_secs_f64()));
-            parts.choose("route_timeout", "timeout_of_waiting");
-        }
-        return;
-    };
-    parts.set("timeout", format!("{}s", fill::route_timeout(shortest).as_secs_f64()));
-    parts.choose("route_timeout", "timeout_of_detached");
+/// Names the rules whose requests the one route ends early.
+fn warn_of_longer_executions(config: &Config) {
+    let Some(shortest) = snippet::shortest_execution(config) else { return };
     for rule in config.rules_through_listener().filter(|rule| rule.execute_timeout() > Some(shortest)) {
         eprintln!(
             "warning: the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
@@ -219,47 +162,6 @@ fn set_route_timeout(parts: &mut Parts, config: &Config) {
             rule.name
         );
     }
-}
-
-/// Raises the idle timeout if it would end a duplicate that still waits.
-fn outlast_waiting(parts: &mut Parts, config: &Config, longest_execution: Option<u64>) {
-    let wait = longest_wait(config).as_secs();
-    if wait >= idle_seconds(longest_execution.unwrap_or(0)) {
-        parts.set("execution_idle", format!("{}s", idle_seconds(wait)));
-    }
-}
-
-fn longest_wait(config: &Config) -> Duration {
-    let waiting = config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
-    waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default()
-}
-
-/// The idle timeout for requests that may be idle for so many seconds.
-fn idle_seconds(longest: u64) -> u64 {
-    longest.saturating_add(10).max(20)
-}
-
-/// Skips the filter for plain paths that have no rule's prefix.
-fn skip_other_paths(parts: &mut Parts, config: &Config) {
-    let prefixes: BTreeSet<&str> = config.rules.iter().map(|rule| rule.matcher.path.beginning()).collect();
-    if prefixes.iter().any(|prefix| prefix.len() < 2) {
-        return;
-    }
-    let mut list = Vec::new();
-    for prefix in &prefixes {
-        parts.set("covered_prefix", format!("{prefix:?}"));
-        list.push(parts.text("covered_path"));
-    }
-    let paths = if let [one] = list.as_slice() {
-        one.clone()
-    } else {
-        let items = list.iter().map(|path| format!("- {}", path.replace('\n', "\n  ")));
-        parts.set("covered_path_list", items.collect::<Vec<_>>().join("\n"));
-        parts.text("several_paths")
-    };
-    parts.set("covered_paths", paths);
-    let matcher = parts.text("skip_other_paths");
-    parts.set("other_paths", matcher);
 }
 
 /// The module's absolute path, because Envoy may have another working directory.
@@ -276,21 +178,9 @@ fn module(name: &str) -> String {
     found.unwrap_or(built).display().to_string()
 }
 
-/// Sets the additional parts that `--whole` needs.
-fn set_surroundings(parts: &mut Parts, args: &Args, config: &Config) -> Result<(), Failure> {
-    let upstream = Address::verbatim(&args.upstream, Protocol::Http);
-    fill::set_upstream(parts, &upstream.map_or_else(|| parse_upstream(&args.upstream), Ok)?, &args.ca);
-    parts.set("port", args.port.to_string()).set("admin_port", args.admin_port.to_string());
-    parts.set("buffer_limit", fill::buffer_limit(config).to_string());
-    if !config.active_rules().all(|rule| rule.trust_route_retries) {
-        // A rule that distrusts retries would record a failure after one, even if nothing executed.
-        parts.set("retries", "");
-    }
-    Ok(())
-}
-
-/// Sets the Redis cluster's addresses, password and TLS.
-fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Failure> {
+/// The way to Redis or to its HTTP gateway, with the addresses, the password and TLS.
+fn redis_store(args: &Args, redis: &RedisConfig, topology: Topology) -> Result<Store, Failure> {
+    let has_gateway = redis.gateway.is_some();
     let protocol = if has_gateway { Protocol::Http } else { Protocol::Redis };
     let parse = |text: &String| match Address::verbatim(text, protocol) {
         Some(address) => Ok(address),
@@ -307,14 +197,20 @@ fn set_redis(parts: &mut Parts, args: &Args, has_gateway: bool) -> Result<(), Fa
     let login = match &args.password_file {
         Some(file) => {
             warn_of_line_break(file);
-            Some(Login { user, source: format!("filename: {file:?}") })
+            Some(Login { user: user.map(Scalar::quoted), password: Password::File(Scalar::quoted(file)) })
         }
         None if user.is_some() => return Err(Failure::usage("--redis has a user: add --password-file")),
         None => None,
     };
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
-    fill::set_redis(parts, &addresses, login, is_tls.then_some(&args.ca));
-    Ok(())
+    let nodes = Nodes::new(&addresses);
+    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(&args.ca)));
+    if has_gateway {
+        return Ok(Store::Gateway { name: redis.cluster.clone(), nodes, tls });
+    }
+    let is_cluster = topology == Topology::RedisCluster;
+    let topology = if is_cluster { blocks::Topology::CLUSTER } else { blocks::Topology::Single };
+    Ok(Store::Link(Link { login, tls, ..Link::from_config(redis, topology, nodes) }))
 }
 
 /// Envoy sends the whole file as the password, and has no setting to trim it.
@@ -344,11 +240,6 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
             "the configuration's store is redis, and the topology asked for needs store.shared_data",
         )),
     }
-}
-
-fn longest_execution(config: &Config) -> Option<u64> {
-    let longest = config.longest_execute_timeout()?;
-    u64::try_from(longest.as_millis().div_ceil(1000)).ok()
 }
 
 /// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.

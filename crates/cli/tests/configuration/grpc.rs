@@ -1,6 +1,6 @@
 //! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for one.
 
-use envoy_configuration::{LUA, Parts};
+use envoy_configuration::lua_source;
 use serde_json::{Value, json};
 use testkit::documents_of;
 
@@ -46,7 +46,7 @@ fn skipping(filters: &mut [Value], header: &str, value: &str) {
 }
 
 fn code() -> String {
-    json!(Parts::new(&[LUA]).text("lua_source")).to_string()
+    json!(lua_source()).to_string()
 }
 
 #[test]

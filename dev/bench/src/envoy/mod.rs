@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use testkit::configuration::{Parts, SNIPPET};
+use testkit::configuration::blocks::Skipping;
 use testkit::envoy::Builder;
 use testkit::envoy::config::{cluster, repository};
 use testkit::merge::value_of;
@@ -186,11 +186,8 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                 native::convert(&mut filter, Some(&format!("redis://{redis}")), Path::new(""));
                 listener.filters_before = vec![filter];
             } else if variant.has_matcher {
-                let mut parts = Parts::new(&[SNIPPET]);
-                parts.set("filter", filter.to_json().to_string()).set("covered_prefix", "/other");
-                parts.set("covered_paths", parts.text("covered_path"));
-                parts.set("other_paths", parts.text("skip_other_paths"));
-                listener.filters_before = vec![value_of(&parts.text("http_filter"))];
+                let skipping = Skipping::new(filter.to_json(), ["/other"]);
+                listener.filters_before = vec![value_of(&skipping.to_string())];
             } else {
                 listener.filters_before.extend(variant.floor_before.map(|name| floor(name).to_json()));
                 listener.filter = Some(filter);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::configuration::Parts;
+use crate::configuration::blocks::{Plugin, Vm, WasmFilter};
 use crate::merge::deep_merge;
 use crate::merge::value_of;
 
@@ -149,7 +149,7 @@ impl FilterSpec {
             let text = plugin.as_str().map_or_else(|| plugin.to_string(), str::to_owned);
             json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": text})
         };
-        let mut filter = value_of(&Parts::new(&[]).text("filter"));
+        let mut filter = value_of(&WasmFilter::new(Vm::default(), Plugin::new("{}")).to_string());
         filter["name"] = json!(self.name);
         let plugin = &mut filter["typed_config"]["config"];
         let own = json!({

@@ -1,6 +1,5 @@
 //! Checks each part of the Redis link: the TCP cluster, its framing filter, `redis_proxy` and Redis.
 
-use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span};
 
@@ -200,7 +199,7 @@ fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     }
     let filters = http_options(cluster).map_or(&[][..], |options| options.list("http_filters"));
     let module = ["typed_config", "config", "vm_config", "code", "local", "inline_bytes"];
-    let framing = Parts::new(&[LINK]).text("framing");
+    let framing = envoy_configuration::framing();
     let is_framing = |filter: &Node| filter.at(&module).and_then(Node::text) == Some(&*framing);
     if !matches!(filters, [first, _codec] if is_framing(first)) {
         let span = filters.first().map_or(cluster.span(), |first| first.span_at(&module));

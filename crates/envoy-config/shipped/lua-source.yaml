@@ -1,2 +1,0 @@
---- # file
-{{lua_source}}

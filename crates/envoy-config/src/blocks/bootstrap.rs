@@ -1,0 +1,73 @@
+//! A whole configuration of Envoy: a listener with the filter, in front of one service.
+
+use askama::Template;
+
+use super::execution::Execution;
+use super::listener::Listener;
+use super::scalar::Scalar;
+use super::service::Service;
+use super::socket::Socket;
+use super::store::Store;
+
+#[derive(Template)]
+#[template(path = "blocks/bootstrap.yaml", escape = "none")]
+pub struct Bootstrap {
+    /// The comment at the top.
+    pub about: String,
+    pub node: Option<Node>,
+    pub admin: Admin,
+    pub listener: Listener,
+    pub service: Service,
+    /// Whether the service has the second cluster that `VirtualHost::has_grpc` needs.
+    pub has_grpc: bool,
+    pub execution: Option<Execution>,
+    /// `None` for the embedded store, and for the native module, which has its own client.
+    pub store: Option<Store>,
+    /// Whether there is a cluster for `Code::Http`.
+    pub has_module_server: bool,
+}
+
+/// The name that Envoy needs for itself to read resources from files.
+#[derive(Template)]
+#[template(path = "blocks/node.yaml", escape = "none")]
+pub enum Node {
+    ForRds,
+    ForEcds,
+    /// It comes with the runtime layers by which `run` stops Envoy.
+    Run,
+}
+
+/// Where the admin interface listens.
+pub enum Admin {
+    Port(Socket),
+    Pipe(Scalar),
+}
+
+impl Bootstrap {
+    pub fn new(about: &str, listener: Listener, service: Service) -> Self {
+        Self {
+            about: about.to_owned(),
+            node: None,
+            admin: Admin::Port(Socket::local(9901)),
+            listener,
+            service,
+            has_grpc: false,
+            execution: None,
+            store: None,
+            has_module_server: false,
+        }
+    }
+
+    /// Whether there is a listener besides the one for clients.
+    pub(crate) const fn has_more_listeners(&self) -> bool {
+        self.has_link() || self.execution.is_some()
+    }
+
+    pub(crate) fn needs_internal_listeners(&self) -> bool {
+        self.has_link() || self.execution.as_ref().is_some_and(|execution| execution.address.is_internal())
+    }
+
+    const fn has_link(&self) -> bool {
+        matches!(self.store, Some(Store::Link(_)))
+    }
+}

@@ -1,0 +1,61 @@
+//! The listener through which requests of detached rules reach the service, and its cluster.
+
+use std::fmt::Display;
+
+use askama::Template;
+
+use super::listener::LogFormat;
+use super::routes::{Routes, VirtualHost};
+use super::scalar::{Scalar, Seconds};
+
+/// Its text is the listener.
+#[derive(Template)]
+#[template(path = "blocks/execution/listener.yaml", escape = "none")]
+pub struct Execution {
+    /// The plugin configuration's `execute_cluster`.
+    pub cluster_name: String,
+    pub address: ExecutionAddress,
+    pub idle_timeout: Seconds,
+    pub log_format: LogFormat,
+    pub routes: Routes,
+}
+
+#[derive(Template)]
+#[template(path = "blocks/execution/address.yaml", escape = "none")]
+pub enum ExecutionAddress {
+    Internal,
+    /// A Unix socket, which the native module needs.
+    Pipe(Scalar),
+}
+
+#[derive(Template)]
+#[template(path = "blocks/execution/cluster.yaml", escape = "none")]
+struct Cluster<'a> {
+    name: &'a str,
+    address: &'a ExecutionAddress,
+}
+
+impl Execution {
+    /// The cluster that leads to the listener.
+    pub fn cluster(&self) -> impl Display {
+        Cluster { name: &self.cluster_name, address: &self.address }
+    }
+}
+
+impl Default for Execution {
+    fn default() -> Self {
+        Self {
+            cluster_name: "idempotency-execute".to_owned(),
+            address: ExecutionAddress::Internal,
+            idle_timeout: Seconds::Short(40.0),
+            log_format: LogFormat::Text,
+            routes: Routes::Repeated(VirtualHost::default()),
+        }
+    }
+}
+
+impl ExecutionAddress {
+    pub(super) const fn is_internal(&self) -> bool {
+        matches!(self, Self::Internal)
+    }
+}

@@ -1,0 +1,38 @@
+//! The pieces of an Envoy configuration, with their templates in `templates/blocks/`. A [`Bootstrap`] is the whole:
+//!
+//! ```text
+//! client -> Listener: HttpFilter.., Routes ---------------------> Service
+//!                       |- a detached request -> Execution -----> Service
+//!                       '- records -> Store, such as the Link --> Redis
+//! ```
+//!
+//! The text of a block begins in column 0 and has no final line break. The template around it gives it its dash and its
+//! indentation, as in `- {{ filter|indent(8) }}`. A line `{%- if … %}` leaves nothing behind, not even the blank lines above it.
+//! `indent` writes 16 spaces at most, so what stands deeper needs a template of its own in between.
+
+mod bootstrap;
+mod execution;
+mod filter;
+mod link;
+mod listener;
+mod routes;
+mod scalar;
+mod service;
+mod socket;
+mod store;
+mod tls;
+
+pub use bootstrap::{Admin, Bootstrap, Node};
+pub use execution::{Execution, ExecutionAddress};
+pub use filter::{
+    Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm, WasmFilter,
+    capabilities, lua_filter, lua_source,
+};
+pub use link::{Link, Login, Password, Platform, Topology, framing};
+pub use listener::{Listener, LogFormat, LongestIdle};
+pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, VirtualHost};
+pub use scalar::{Scalar, Seconds};
+pub use service::{HttpVersion, Limits, Service};
+pub use socket::{Nodes, Socket};
+pub use store::Store;
+pub use tls::{ClientCertificate, Peer, Tls};

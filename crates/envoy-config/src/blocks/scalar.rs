@@ -1,0 +1,56 @@
+//! Single values, as YAML spells them.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+/// A string.
+#[derive(Clone)]
+pub struct Scalar(String);
+
+impl Scalar {
+    /// For a text of our own, which is known to need no quotes.
+    pub fn plain(text: &'static str) -> Self {
+        Self(text.to_owned())
+    }
+
+    /// For a text from the user.
+    pub fn quoted(text: &str) -> Self {
+        Self(format!("{text:?}"))
+    }
+
+    /// A path, in the quotes of JSON.
+    pub fn from_path(path: &Path) -> Self {
+        Self(serde_json::json!(path.to_string_lossy()).to_string())
+    }
+}
+
+impl fmt::Display for Scalar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// A duration.
+#[derive(Clone, Copy)]
+pub enum Seconds {
+    /// With the decimals that it needs: `15s`, `0.25s`.
+    Short(f64),
+    /// With three decimals: `15.000s`.
+    Millis(Duration),
+}
+
+impl From<Duration> for Seconds {
+    fn from(duration: Duration) -> Self {
+        Self::Short(duration.as_secs_f64())
+    }
+}
+
+impl fmt::Display for Seconds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Short(seconds) => write!(f, "{seconds}s"),
+            Self::Millis(duration) => write!(f, "{}.{:03}s", duration.as_secs(), duration.subsec_millis()),
+        }
+    }
+}

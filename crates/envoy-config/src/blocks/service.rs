@@ -1,0 +1,82 @@
+//! The cluster of the service that the filter protects.
+
+use askama::Template;
+
+use super::scalar::{Scalar, Seconds};
+use super::socket::Socket;
+use super::tls::{Peer, Tls};
+use crate::address::Address;
+
+#[derive(Clone, Template)]
+#[template(path = "blocks/service.yaml", escape = "none")]
+pub struct Service {
+    /// The routes know the cluster by it.
+    pub(crate) name: &'static str,
+    pub address: Socket,
+    /// Whether Envoy tries the IPv4 and IPv6 addresses of a name in turn.
+    pub tries_each_address: bool,
+    pub limits: Limits,
+    /// How long Envoy keeps an unused connection.
+    pub idle_timeout: Seconds,
+    pub version: HttpVersion,
+    /// Whether requests lose `x-envoy-internal`, as a `detached_direct` rule needs it.
+    pub removes_internal_mark: bool,
+    /// It takes effect with `removes_internal_mark`, whose filter does both.
+    pub removes_request_trailers: bool,
+    pub tls: Option<Tls>,
+}
+
+/// How many requests may be open at once.
+#[derive(Clone, Copy)]
+pub enum Limits {
+    /// Envoy's 1,024.
+    Default,
+    Raised,
+    /// Raised, with a comment on why detached rules need that.
+    RaisedForDetached,
+}
+
+#[derive(Clone, Copy)]
+pub enum HttpVersion {
+    Http1,
+    Http1WithTrailers,
+    Http2,
+}
+
+impl Service {
+    pub fn new(address: Socket) -> Self {
+        Self {
+            name: "payments",
+            address,
+            tries_each_address: false,
+            limits: Limits::Default,
+            idle_timeout: Seconds::Short(4.0),
+            version: HttpVersion::Http1,
+            removes_internal_mark: false,
+            removes_request_trailers: false,
+            tls: None,
+        }
+    }
+
+    /// With TLS, the service's certificate must come from an authority in the file `authorities`.
+    pub fn from_address(address: &Address, authorities: &str) -> Self {
+        let tls =
+            address.is_tls.then(|| Tls::new(Peer::Service, &[address.into()], Scalar::quoted(authorities)));
+        Self { tls, ..Self::new(address.into()) }
+    }
+
+    /// A second cluster for the same service, over HTTP/2.
+    pub(super) fn for_grpc(&self) -> Self {
+        Self { name: "payments-grpc", version: HttpVersion::Http2, ..self.clone() }
+    }
+}
+
+impl HttpVersion {
+    const fn options(self) -> &'static str {
+        match self {
+            Self::Http1 => "http_protocol_options: {}",
+            Self::Http1WithTrailers => "http_protocol_options: { enable_trailers: true }",
+            Self::Http2 => "http2_protocol_options: {}",
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The addresses on which Envoy listens, and to which it connects.
+
+use std::net::{IpAddr, SocketAddr};
+
+use askama::Template;
+
+use crate::address::Address;
+
+/// A host and a port.
+#[derive(Clone, Template)]
+#[template(source = "socket_address: { address: {{ self.host() }}, port_value: {{ port }} }", ext = "txt")]
+pub struct Socket {
+    host: String,
+    port: u16,
+    is_quoted: bool,
+}
+
+impl Socket {
+    pub fn new(host: &str, port: u16) -> Self {
+        // The colons of an IPv6 address need quotes.
+        Self { host: host.to_owned(), port, is_quoted: host.contains(':') }
+    }
+
+    pub fn local(port: u16) -> Self {
+        Self::new("127.0.0.1", port)
+    }
+
+    /// The host as YAML.
+    pub(super) fn host(&self) -> String {
+        if self.is_quoted { format!("{:?}", self.host) } else { self.host.clone() }
+    }
+
+    /// An IP address is no server name (RFC 6066 section 3).
+    pub(super) fn server_name(&self) -> Option<String> {
+        (!self.is_ip()).then(|| self.host.clone())
+    }
+
+    /// The kind of name that a certificate has for this host.
+    pub(super) fn name_type(&self) -> &'static str {
+        if self.is_ip() { "IP_ADDRESS" } else { "DNS" }
+    }
+
+    pub(super) fn cluster_type(&self) -> &'static str {
+        cluster_type(std::slice::from_ref(self))
+    }
+
+    fn is_ip(&self) -> bool {
+        self.host.parse::<IpAddr>().is_ok()
+    }
+}
+
+impl From<&Address> for Socket {
+    fn from(address: &Address) -> Self {
+        Self::new(&address.host, address.port)
+    }
+}
+
+impl From<SocketAddr> for Socket {
+    fn from(address: SocketAddr) -> Self {
+        Self { host: address.ip().to_string(), port: address.port(), is_quoted: true }
+    }
+}
+
+/// The endpoints of a cluster.
+#[derive(Clone, Template)]
+#[template(path = "blocks/nodes.yaml", escape = "none")]
+pub struct Nodes {
+    pub sockets: Vec<Socket>,
+}
+
+impl Nodes {
+    pub fn new(sockets: impl IntoIterator<Item = impl Into<Socket>>) -> Self {
+        Self { sockets: sockets.into_iter().map(Into::into).collect() }
+    }
+
+    pub(super) fn cluster_type(&self) -> &'static str {
+        cluster_type(&self.sockets)
+    }
+}
+
+fn cluster_type(sockets: &[Socket]) -> &'static str {
+    if sockets.iter().all(Socket::is_ip) { "STATIC" } else { "STRICT_DNS" }
+}

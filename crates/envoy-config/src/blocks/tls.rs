@@ -1,0 +1,54 @@
+//! TLS from Envoy to a server.
+
+use askama::Template;
+
+use super::scalar::Scalar;
+use super::socket::Socket;
+
+/// The `transport_socket` of a cluster.
+#[derive(Clone, Template)]
+#[template(path = "blocks/tls.yaml", escape = "none")]
+pub struct Tls {
+    pub peer: Peer,
+    pub server_name: Option<String>,
+    /// The file with the authorities that Envoy trusts.
+    pub authorities: Scalar,
+    /// The server's certificate must have one of these hosts.
+    pub names: Vec<Socket>,
+    /// Envoy's own limit for a cluster is TLS 1.2.
+    pub allows_tls_1_3: bool,
+    pub client: Option<ClientCertificate>,
+}
+
+/// The kind of server, which decides the comments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Peer {
+    Service,
+    Store,
+}
+
+/// The files with which Envoy proves who it is.
+#[derive(Clone)]
+pub struct ClientCertificate {
+    pub chain: Scalar,
+    pub key: Scalar,
+}
+
+impl Tls {
+    pub fn new(peer: Peer, servers: &[Socket], authorities: Scalar) -> Self {
+        Self {
+            peer,
+            server_name: servers.iter().find_map(Socket::server_name),
+            authorities,
+            names: servers.to_vec(),
+            allows_tls_1_3: !peer.is_store(),
+            client: None,
+        }
+    }
+}
+
+impl Peer {
+    fn is_store(self) -> bool {
+        self == Self::Store
+    }
+}

@@ -1,0 +1,30 @@
+//! The sizes and times that Envoy needs for a plugin configuration.
+
+use std::time::Duration;
+
+use idempotency::config::Config;
+
+/// Envoy's default for the timeout of a route.
+pub const ROUTE_SECONDS: f64 = 15.0;
+/// The listener's buffer for a request, unless a rule needs more.
+pub const USUAL_BUFFER_BYTES: u64 = 2_097_152;
+/// Envoy's default for the window of an HTTP/2 stream.
+const USUAL_HTTP2_WINDOW: u64 = 16 << 20;
+const LARGEST_HTTP2_WINDOW: u64 = (1 << 31) - 1;
+
+/// How many bytes of a request Envoy must be able to hold.
+pub fn buffer_limit(config: &Config) -> u64 {
+    let largest = config.rules.iter().map(|rule| rule.held_bytes()).max().unwrap_or(0);
+    if largest >= USUAL_BUFFER_BYTES { largest.saturating_mul(2) } else { USUAL_BUFFER_BYTES }
+}
+
+/// The window that a gRPC call needs to fill the buffer, if Envoy's default is too small.
+pub fn http2_window(config: &Config) -> Option<u64> {
+    let buffer = buffer_limit(config);
+    (config.protects_grpc() && buffer > USUAL_HTTP2_WINDOW).then(|| buffer.min(LARGEST_HTTP2_WINDOW))
+}
+
+/// The route times out just before the filter would, and so tells it how the execution ended.
+pub fn route_timeout(execute_timeout: Duration) -> Duration {
+    execute_timeout - (execute_timeout / 10).min(Duration::from_millis(100))
+}

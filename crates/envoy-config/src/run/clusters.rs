@@ -1,0 +1,64 @@
+//! The ways from `run`'s Envoy to the service and to Redis.
+
+use std::path::{Path, PathBuf};
+
+use idempotency::config::RedisConfig;
+
+use crate::address::Address;
+use crate::blocks::{
+    ClientCertificate, HttpVersion, Limits, Link, Login, Nodes, Password, Peer, Scalar, Seconds, Service,
+    Socket, Tls, Topology,
+};
+
+pub struct Redis {
+    pub address: Address,
+    pub is_cluster: bool,
+    /// `address` under each name by which a node is known.
+    pub names: Vec<Address>,
+    /// The environment variable in which Envoy gets the password, if there is one.
+    pub password_variable: Option<&'static str>,
+    /// The file with the authorities of its certificate, if they are not the machine's.
+    pub authorities: Option<PathBuf>,
+    /// The files with Envoy's own certificate chain and key.
+    pub client_certificate: Option<(PathBuf, PathBuf)>,
+}
+
+pub fn service(address: &Address, roots: &Path) -> Service {
+    Service {
+        tries_each_address: true,
+        limits: Limits::Raised,
+        idle_timeout: Seconds::Short(1.0),
+        version: HttpVersion::Http1WithTrailers,
+        removes_internal_mark: true,
+        removes_request_trailers: true,
+        ..Service::from_address(address, &roots.to_string_lossy())
+    }
+}
+
+pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
+    let topology = if redis.is_cluster {
+        // It includes the TLS handshake with a remote node.
+        Topology::Cluster { connect_timeout: Seconds::Short(1.0) }
+    } else {
+        Topology::Refreshed
+    };
+    let user = redis.address.user.as_deref().map(Scalar::quoted);
+    Link {
+        login: redis.password_variable.map(|name| Login { user, password: Password::Variable(name) }),
+        tls: redis.address.is_tls.then(|| tls(redis, roots)),
+        ..Link::from_config(store, topology, Nodes::new([&redis.address]))
+    }
+}
+
+fn tls(redis: &Redis, roots: &Path) -> Tls {
+    let authorities = Scalar::quoted(&redis.authorities.as_deref().unwrap_or(roots).to_string_lossy());
+    Tls {
+        names: redis.names.iter().map(Socket::from).collect(),
+        allows_tls_1_3: true,
+        client: redis.client_certificate.as_ref().map(|(chain, key)| ClientCertificate {
+            chain: Scalar::from_path(chain),
+            key: Scalar::from_path(key),
+        }),
+        ..Tls::new(Peer::Store, &[Socket::from(&redis.address)], authorities)
+    }
+}

@@ -1,0 +1,163 @@
+//! The files for an Envoy without a control plane.
+
+use saphyr::ScanError;
+
+use super::plugins::{self, JsonStore, Recipes};
+use crate::blocks::{
+    Bootstrap, Code, Execution, Filter, FilterFile, HttpFilter, HttpVersion, Limits, Link, Listener, Login,
+    LongestIdle, NativeFilter, NativeModule, Node, Nodes, Password, Peer, Platform, Plugin, Retries, Routes,
+    RoutesFile, Scalar, Seconds, Service, SlowRoute, Socket, Store, Timeout, Tls, Topology, VirtualHost, Vm,
+    WasmFilter,
+};
+use crate::defaults::Size;
+use crate::recipe;
+
+const PORT: u16 = 10000;
+const SERVICE_PORT: u16 = 8080;
+const REDIS_PORT: u16 = 6379;
+/// The name of the routes in `envoy/rds/routes.yaml`.
+const RDS_ROUTES: &str = "payments";
+
+pub fn embedded() -> Bootstrap {
+    example(about!("embedded"), wasm(plugins::payments(JsonStore::EMBEDDED)))
+}
+
+pub fn least_privilege() -> Bootstrap {
+    let filter = WasmFilter { is_restricted: true, ..embedded_filter() };
+    example(about!("least-privilege"), HttpFilter::Idempotency(Filter::Wasm(filter)))
+}
+
+pub fn native() -> Bootstrap {
+    let filter =
+        NativeFilter { module: NativeModule::SearchPath, plugin: plugins::payments(JsonStore::EMBEDDED) };
+    example(about!("native"), HttpFilter::Idempotency(Filter::Native(filter)))
+}
+
+pub fn grpc() -> Bootstrap {
+    let mut host = VirtualHost::default();
+    host.action.retries = Some(Retries::Grpc);
+    let mut bootstrap = example(about!("grpc"), wasm(plugins::grpc()));
+    bootstrap.listener.filters.push(HttpFilter::GrpcLua);
+    bootstrap.listener.routes = Routes::Inline(host);
+    bootstrap.service.version = HttpVersion::Http2;
+    bootstrap
+}
+
+pub fn remote_code() -> Bootstrap {
+    let filter = Filter::Wasm(WasmFilter { vm: Vm::new(Code::Http), ..embedded_filter() });
+    Bootstrap { has_module_server: true, ..example(about!("remote-code"), HttpFilter::Idempotency(filter)) }
+}
+
+pub fn ecds() -> Bootstrap {
+    Bootstrap { node: Some(Node::ForEcds), ..example(about!("ecds"), HttpFilter::EcdsExample) }
+}
+
+pub fn ecds_filter() -> String {
+    format!("{}\n{}", about!("ecds-filter"), FilterFile { filter: embedded_filter() })
+}
+
+pub fn detached() -> Bootstrap {
+    let mut bootstrap = example(about!("detached"), wasm(plugins::detached_payments()));
+    bootstrap.listener.routes = Routes::Anchored(VirtualHost::default());
+    with_execution(bootstrap, Execution { routes: Routes::Alias, ..Execution::default() })
+}
+
+pub fn detached_rds() -> Bootstrap {
+    let path = Scalar::plain("envoy/rds/routes.yaml");
+    let routes = Routes::File { name: RDS_ROUTES, path, names_api_version: true };
+    let mut bootstrap = example(about!("detached-rds"), wasm(plugins::detached_payments()));
+    bootstrap.node = Some(Node::ForRds);
+    bootstrap.listener.routes = routes.clone();
+    with_execution(bootstrap, Execution { routes, ..Execution::default() })
+}
+
+pub fn rds_routes() -> String {
+    format!("{}\n{}", about!("routes"), RoutesFile { name: RDS_ROUTES, host: VirtualHost::default() })
+}
+
+pub fn redis() -> Bootstrap {
+    linked(about!("redis"), link(Socket::local(REDIS_PORT)))
+}
+
+pub fn redis_tls() -> Bootstrap {
+    let mut link = link(Socket::new("redis.example.com", 6380));
+    let password = Password::Variable("REDIS_PASSWORD");
+    link.login = Some(Login { user: Some(Scalar::plain("idempotency")), password });
+    let authorities = Scalar::plain("/etc/ssl/certs/ca-certificates.crt");
+    link.tls = Some(Tls::new(Peer::Store, &link.nodes.sockets, authorities));
+    link.has_numbered_steps = true;
+    linked(about!("redis-tls"), link)
+}
+
+pub fn redis_cluster() -> Bootstrap {
+    let link =
+        Link::new(Platform::Envoy, Topology::CLUSTER, Nodes::new([7001, 7002, 7003].map(Socket::local)));
+    let filter = wasm(plugins::payments(JsonStore::RedisCluster));
+    Bootstrap { store: Some(Store::Link(link)), ..example(about!("redis-cluster"), filter) }
+}
+
+pub fn compose() -> Bootstrap {
+    let mut bootstrap = linked(about!("compose"), link(Socket::new("redis", REDIS_PORT)));
+    bootstrap.listener.address = Socket::new("0.0.0.0", PORT);
+    bootstrap.service.address = Socket::new("payments", SERVICE_PORT);
+    bootstrap
+}
+
+pub fn webhooks() -> Result<Bootstrap, ScanError> {
+    let store = JsonStore::Embedded(Size { max_records: 1 << 20, max_bytes: 1 << 30 });
+    let mut host = VirtualHost { slow_route: Some(SlowRoute::PayPal), ..VirtualHost::default() };
+    host.action.timeout = Timeout::Plain(Seconds::Short(25.0));
+    let mut bootstrap = with_recipes(about!("webhooks"), &Recipes::new(store, recipe::WEBHOOKS)?, host);
+    bootstrap.listener.idle_timeout = Seconds::Short(70.0);
+    if let Some(execution) = &mut bootstrap.execution {
+        execution.idle_timeout = bootstrap.listener.idle_timeout;
+    }
+    Ok(bootstrap)
+}
+
+pub fn apis() -> Result<Bootstrap, ScanError> {
+    let host = VirtualHost { slow_route: Some(SlowRoute::OpenAi), ..VirtualHost::default() };
+    let mut bootstrap = with_recipes(about!("apis"), &Recipes::new(JsonStore::EMBEDDED, recipe::APIS)?, host);
+    bootstrap.listener.filters.insert(0, HttpFilter::ChooseRoute);
+    Ok(bootstrap)
+}
+
+/// One filter in front of a service on the same machine.
+fn example(about: &str, filter: HttpFilter) -> Bootstrap {
+    let listener = Listener::new(Socket::local(PORT), vec![filter], Routes::Inline(VirtualHost::default()));
+    Bootstrap::new(about, listener, Service::new(Socket::local(SERVICE_PORT)))
+}
+
+fn wasm(plugin: Plugin) -> HttpFilter {
+    HttpFilter::Idempotency(Filter::Wasm(WasmFilter::new(Vm::default(), plugin)))
+}
+
+fn embedded_filter() -> WasmFilter {
+    WasmFilter::new(Vm::default(), plugins::payments(JsonStore::EMBEDDED))
+}
+
+fn link(redis: Socket) -> Link {
+    Link::new(Platform::Envoy, Topology::Single, Nodes::new([redis]))
+}
+
+fn linked(about: &str, link: Link) -> Bootstrap {
+    let filter = wasm(plugins::payments(JsonStore::Link(link.name.clone())));
+    Bootstrap { store: Some(Store::Link(link)), ..example(about, filter) }
+}
+
+fn with_execution(mut bootstrap: Bootstrap, execution: Execution) -> Bootstrap {
+    bootstrap.listener.idle_timeout = execution.idle_timeout;
+    bootstrap.listener.longest_idle = LongestIdle::Detached;
+    bootstrap.service.limits = Limits::RaisedForDetached;
+    Bootstrap { execution: Some(execution), ..bootstrap }
+}
+
+fn with_recipes(about: &str, recipes: &Recipes, host: VirtualHost) -> Bootstrap {
+    let mut bootstrap = example(about, wasm(recipes.plugin()));
+    if recipes.is_detached {
+        bootstrap.listener.routes = Routes::Anchored(host);
+        return with_execution(bootstrap, Execution { routes: Routes::Alias, ..Execution::default() });
+    }
+    bootstrap.listener.routes = Routes::Inline(host);
+    bootstrap
+}

@@ -1,0 +1,139 @@
+//! The plugin configurations of the shipped files.
+
+use askama::Template;
+use saphyr::ScanError;
+
+use crate::blocks::{Link, Nodes, Platform, Plugin, Socket, Topology};
+use crate::defaults::Size;
+use crate::recipe::{self, Recipe};
+
+/// The `store` of a configuration in JSON.
+#[derive(Template)]
+#[template(path = "shipped/plugin/store.json", escape = "none")]
+pub enum JsonStore {
+    Embedded(Size),
+    /// One Redis, behind the link of this name.
+    Link(String),
+    RedisCluster,
+    /// A Redis to which the native module connects itself.
+    Url,
+}
+
+impl JsonStore {
+    pub const EMBEDDED: Self = Self::Embedded(Size { max_records: 1 << 17, max_bytes: 128 << 20 });
+}
+
+/// The configuration of most bootstraps.
+#[derive(Template)]
+#[template(path = "shipped/plugin/payments.json", escape = "none")]
+struct Payments {
+    store: JsonStore,
+    is_detached: bool,
+}
+
+#[derive(Template)]
+#[template(path = "shipped/plugin/payments-notes.yaml", escape = "none")]
+struct PaymentsNotes {
+    is_detached: bool,
+}
+
+pub fn payments(store: JsonStore) -> Plugin {
+    Payments { store, is_detached: false }.plugin()
+}
+
+pub fn detached_payments() -> Plugin {
+    Payments { store: JsonStore::EMBEDDED, is_detached: true }.plugin()
+}
+
+impl Payments {
+    fn plugin(&self) -> Plugin {
+        let notes = PaymentsNotes { is_detached: self.is_detached };
+        Plugin::new(&self.to_string()).with_notes(&notes.to_string())
+    }
+}
+
+#[derive(Template)]
+#[template(path = "shipped/plugin/grpc.json", escape = "none")]
+struct Grpc {
+    store: JsonStore,
+}
+
+pub fn grpc() -> Plugin {
+    Plugin::new(&Grpc { store: JsonStore::EMBEDDED }.to_string())
+        .with_notes(include_str!("../../templates/shipped/plugin/grpc-notes.yaml"))
+}
+
+#[derive(Template)]
+#[template(path = "shipped/plugin/istio.json", escape = "none")]
+struct Istio {
+    store: JsonStore,
+}
+
+pub fn istio(store: JsonStore) -> Plugin {
+    Plugin::new(&Istio { store }.to_string())
+        .with_notes(include_str!("../../templates/shipped/plugin/istio-notes.yaml"))
+}
+
+/// A configuration whose rules are those of `recipes/`.
+#[derive(Template)]
+#[template(path = "shipped/plugin/recipes.json", escape = "none")]
+pub struct Recipes {
+    store: JsonStore,
+    pub is_detached: bool,
+    rules: String,
+    notes: RecipesNotes,
+}
+
+#[derive(Template)]
+#[template(path = "shipped/plugin/recipes-notes.yaml", escape = "none")]
+struct RecipesNotes {
+    allowances: String,
+}
+
+impl Recipes {
+    pub fn new(store: JsonStore, recipes: &[Recipe]) -> Result<Self, ScanError> {
+        let rules = recipe::rules_as_json(recipes)?;
+        let is_detached = rules.contains(r#""execution": "detached""#);
+        Ok(Self {
+            store,
+            is_detached,
+            rules,
+            notes: RecipesNotes { allowances: recipe::allowances(recipes) },
+        })
+    }
+
+    pub fn plugin(&self) -> Plugin {
+        Plugin::new(&self.to_string()).with_notes(&self.notes.to_string())
+    }
+}
+
+/// The configuration of the mesh resources that take it as YAML.
+#[derive(Template)]
+#[template(path = "shipped/plugin/mesh.yaml", escape = "none")]
+pub struct MeshPlugin {
+    pub store: MeshStore,
+    /// Whether the rule lists its hosts, because the filter sees those of other routes, too.
+    pub names_hosts: bool,
+}
+
+pub enum MeshStore {
+    Embedded,
+    Link(Box<Link>),
+    /// An HTTP gateway in front of Redis, as a backend of Envoy Gateway.
+    Webdis,
+    /// A Redis to which the native module connects itself.
+    Url,
+}
+
+impl MeshStore {
+    /// Whether Envoy Gateway has what this store needs before its version 1.9.
+    pub const fn works_before_1_9(&self) -> bool {
+        matches!(self, Self::Embedded | Self::Link(_))
+    }
+}
+
+/// The link to a Redis in the same Kubernetes cluster.
+pub fn mesh_link(platform: Platform) -> Link {
+    let redis = Socket::new("redis.idempotency.svc.cluster.local", 6379);
+    Link::new(platform, Topology::Single, Nodes::new([redis]))
+}

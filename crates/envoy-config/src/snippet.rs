@@ -1,0 +1,182 @@
+//! What `idempotency envoy-snippet` prints for a plugin configuration: a bootstrap, or those of its blocks that the filter needs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use askama::Template;
+use idempotency::config::{BodyFrom, Config, InFlight, Rule};
+
+use crate::address::Address;
+use crate::blocks::{
+    Admin, Bootstrap, Execution, ExecutionAddress, Filter, HttpFilter, Listener, LongestIdle, NativeFilter,
+    NativeModule, Plugin, Retries, RouteAction, Routes, Scalar, Seconds, Service, Skipping, Socket, Store,
+    Timeout, VirtualHost, Vm, WasmFilter,
+};
+use crate::limits::{ROUTE_SECONDS, buffer_limit, http2_window, route_timeout};
+
+/// Where the execution listener of the native module listens.
+const EXECUTION_SOCKET: &str = "/tmp/idempotency-execute.sock";
+
+pub struct Snippet<'a> {
+    pub config: &'a Config,
+    /// The text of `config`.
+    pub json: &'a str,
+    pub is_native: bool,
+    /// The path from which Envoy loads the module.
+    pub module: &'a str,
+    /// Whether paths that no rule covers skip the filter.
+    pub skips_uncovered: bool,
+    pub store: Option<Store>,
+    /// The service.
+    pub upstream: Address,
+    /// The file with the authorities of the service's certificate.
+    pub authorities: &'a str,
+    pub port: u16,
+    pub admin_port: u16,
+}
+
+#[derive(Template)]
+#[template(path = "snippet.yaml", escape = "none")]
+struct Excerpt {
+    bootstrap: Bootstrap,
+}
+
+impl Snippet<'_> {
+    /// A complete bootstrap.
+    pub fn whole(self) -> String {
+        format!("{}\n", self.bootstrap())
+    }
+
+    /// The blocks to paste into a bootstrap.
+    pub fn excerpt(self) -> String {
+        format!("{}\n", Excerpt { bootstrap: self.bootstrap() })
+    }
+
+    fn bootstrap(self) -> Bootstrap {
+        let oldest = if self.is_native { "1.39" } else { "1.36" };
+        let about = format!(
+            "# Made by `idempotency envoy-snippet --whole`: Envoy {oldest} or newer with the idempotency filter."
+        );
+        let service = Service {
+            removes_internal_mark: has_direct_rule(self.config),
+            ..Service::from_address(&self.upstream, self.authorities)
+        };
+        let plain = Bootstrap::new(&about, self.listener(), service);
+        Bootstrap {
+            admin: Admin::Port(Socket::local(self.admin_port)),
+            has_grpc: self.config.protects_grpc(),
+            execution: self.execution(),
+            store: self.store,
+            ..plain
+        }
+    }
+
+    fn listener(&self) -> Listener {
+        let config = self.config;
+        let (longest_idle, idle_timeout) = if has_direct_rule(config) {
+            (LongestIdle::Direct, Duration::from_secs(idle_seconds(longest_execution(config))).into())
+        } else if config.rules_through_listener().next().is_some() {
+            (LongestIdle::Detached, idle_timeout(config))
+        } else {
+            (LongestIdle::Route, idle_timeout(config))
+        };
+        Listener {
+            buffer_limit: buffer_limit(config),
+            http2_window: http2_window(config),
+            idle_timeout,
+            longest_idle,
+            ..Listener::new(Socket::local(self.port), self.filters(), Routes::Inline(self.virtual_host()))
+        }
+    }
+
+    fn filters(&self) -> Vec<HttpFilter> {
+        let (module, plugin) = (Scalar::quoted(self.module), Plugin::new(self.json.trim()));
+        if self.is_native {
+            let filter = NativeFilter { module: NativeModule::File(module), plugin };
+            return vec![self.skipping(Filter::Native(filter))];
+        }
+        let vm = Vm::from_config(module, self.config);
+        let mut filters = Vec::new();
+        if self.config.body_from == BodyFrom::Reader {
+            filters.push(HttpFilter::BodyReader(vm.clone()));
+        }
+        filters.push(self.skipping(Filter::Wasm(WasmFilter::new(vm, plugin))));
+        if self.config.protects_grpc() {
+            filters.push(HttpFilter::GrpcLua);
+        }
+        filters
+    }
+
+    fn skipping(&self, filter: Filter) -> HttpFilter {
+        let mut prefixes: BTreeSet<&str> =
+            self.config.rules.iter().map(|rule| rule.matcher.path.beginning()).collect();
+        // A rule for `/` covers every path.
+        if !self.skips_uncovered || prefixes.iter().any(|prefix| prefix.len() < 2) {
+            prefixes.clear();
+        }
+        HttpFilter::Skipping(Skipping::new(filter, prefixes))
+    }
+
+    fn execution(&self) -> Option<Execution> {
+        self.config.rules_through_listener().next()?;
+        Some(Execution {
+            cluster_name: self.config.execute_cluster.clone()?,
+            address: if self.is_native {
+                ExecutionAddress::Pipe(Scalar::plain(EXECUTION_SOCKET))
+            } else {
+                ExecutionAddress::Internal
+            },
+            idle_timeout: idle_timeout(self.config),
+            routes: Routes::Repeated(self.virtual_host()),
+            ..Execution::default()
+        })
+    }
+
+    fn virtual_host(&self) -> VirtualHost {
+        // A rule that distrusts retries would record a failure after one, even if nothing executed.
+        let retries =
+            self.config.active_rules().all(|rule| rule.trust_route_retries).then_some(Retries::Http);
+        let action = RouteAction::new(&self.upstream, timeout(self.config), retries);
+        VirtualHost { action, has_grpc: self.config.protects_grpc(), slow_route: None }
+    }
+}
+
+/// Whether the service's cluster needs the change for `detached_direct`.
+pub fn has_direct_rule(config: &Config) -> bool {
+    config.active_rules().any(|rule| rule.is_direct)
+}
+
+/// All rules share one route, which must time out before the filter gives up on any of them.
+pub fn shortest_execution(config: &Config) -> Option<Duration> {
+    config.rules_through_listener().filter_map(Rule::execute_timeout).min()
+}
+
+fn timeout(config: &Config) -> Timeout {
+    match (shortest_execution(config), longest_wait(config)) {
+        (Some(shortest), _) => Timeout::BelowExecution(route_timeout(shortest).into()),
+        (None, wait) if wait.as_secs_f64() > ROUTE_SECONDS => Timeout::Waiting(wait.into()),
+        (None, _) => Timeout::DEFAULT,
+    }
+}
+
+/// It outlasts every execution, and a duplicate that still waits.
+fn idle_timeout(config: &Config) -> Seconds {
+    let (for_executions, wait) = (idle_seconds(longest_execution(config)), longest_wait(config).as_secs());
+    Duration::from_secs(if wait >= for_executions { idle_seconds(wait) } else { for_executions }).into()
+}
+
+/// The idle timeout for requests that may be idle for so many seconds.
+fn idle_seconds(longest: u64) -> u64 {
+    longest.saturating_add(10).max(20)
+}
+
+/// In seconds, rounded up.
+fn longest_execution(config: &Config) -> u64 {
+    let longest = config.longest_execute_timeout().unwrap_or_default();
+    u64::try_from(longest.as_millis().div_ceil(1000)).unwrap_or(u64::MAX)
+}
+
+fn longest_wait(config: &Config) -> Duration {
+    let waiting = config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
+    waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default()
+}

@@ -1,0 +1,67 @@
+name: idempotency_execute
+{%- if address.is_internal() %}
+internal_listener: {}
+{%- else %}
+# A socket that only Envoy's user can open. Envoy sends detached requests of a native module from its main thread, which can't reach
+# internal listeners.
+address:
+  {{ address }}
+{%- endif %}
+filter_chains:
+- filters:
+  - name: envoy.filters.network.http_connection_manager
+    typed_config:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+      stat_prefix: idempotency_execute
+      # The main listener has set the request id and the forwarding headers.
+      generate_request_id: false
+      forward_client_cert_details: ALWAYS_FORWARD_ONLY
+      # Keep it above every execute_timeout, as in the main listener.
+      stream_idle_timeout: {{ idle_timeout }}
+      # The main listener has checked the number of headers, and the filter adds a few.
+      common_http_protocol_options: { max_headers_count: 1000 }
+      access_log:
+      - name: envoy.access_loggers.stdout
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
+          log_format:
+            {%- match log_format %}
+            {%- when LogFormat::Text %}
+            text_format_source:
+              inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
+            {%- when LogFormat::Json %}
+            json_format:
+              {% filter indent(14) %}{% include "run/access-log-upstream.yaml" %}{% endfilter %}
+            {%- endmatch %}
+      http_filters:
+      # Tells the filter how the execution ended. It stands first, so that it sees every response, and removes what
+      # the service sends under these names. The filter removes the headers again.
+      - name: execution_report
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+          mutations:
+            request_mutations:
+            - remove: x-envoy-internal
+            response_mutations:
+            - remove: x-idempotency-execution-details
+            - remove: x-idempotency-execution-attempts
+            - remove: x-idempotency-execution-redirected
+            - remove: x-idempotency-execution-server
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" }
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
+      # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
+      # the idempotency filter itself.
+      - name: envoy.filters.http.router
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+      {{ routes|indent(6) }}

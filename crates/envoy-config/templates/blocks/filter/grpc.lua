@@ -1,0 +1,1 @@
+function envoy_on_response(h) if h:headers():get("x-idempotency-needs-body") then h:body(true) end end

@@ -1,0 +1,7 @@
+{%- for socket in sockets %}
+{%- if !loop.first %}
+{% endif -%}
+- endpoint:
+    address:
+      {{ socket }}
+{%- endfor %}

@@ -1,0 +1,3 @@
+flags: "%RESPONSE_FLAGS%"
+details: "%RESPONSE_CODE_DETAILS%"
+transport_failure: "%UPSTREAM_TRANSPORT_FAILURE_REASON%"

@@ -1,0 +1,3 @@
+selector:
+  matchLabels:
+    istio: ingressgateway
