@@ -309,6 +309,9 @@ def examples() -> Iterator[tuple[str, bytes]]:
     yield "examples/framing.wat", (ROOT / FRAMING).read_bytes()
     for folder in ("envoy", "deploy"):
         for name, data in files_below(ROOT / folder, f"examples/{folder}/"):
+            # It is about the repository's generator, which a release lacks.
+            if name == "examples/envoy/README.md":
+                continue
             text = data.decode()
             for pattern, replacement in RELOCATIONS:
                 text = re.sub(pattern, replacement, text)
