@@ -11,7 +11,7 @@ use crate::mesh::namespace;
 
 /// What a file that loads the module takes for itself.
 #[derive(Debug, Default)]
-pub struct Claim {
+pub struct Footprint {
     proxy: Option<Proxy>,
     /// The kind, the namespace and the name of resources.
     names: HashSet<[String; 3]>,
@@ -25,11 +25,11 @@ enum Proxy {
     Envoy(usize),
 }
 
-impl Claim {
+impl Footprint {
     /// `None` if the file doesn't load the module.
-    pub fn of(file: usize, manifest: &Manifest) -> Option<Self> {
+    pub fn from_manifest(file: usize, manifest: &Manifest) -> Option<Self> {
         manifest.instances().next()?;
-        let mut claim = Self::default();
+        let mut footprint = Self::default();
         for instance in manifest.instances() {
             let Some(resource) = manifest.resource_of(instance) else { continue };
             let proxy = match (instance.host, resource.kind()) {
@@ -38,18 +38,18 @@ impl Claim {
                 (Host::EnvoyGateway, _) | (_, "EnvoyPatchPolicy" | "EnvoyProxy") => Some(Proxy::EnvoyGateway),
                 (Host::Envoy, _) => Some(Proxy::Envoy(file)),
             };
-            claim.proxy = claim.proxy.or(proxy);
+            footprint.proxy = footprint.proxy.or(proxy);
             // A WasmPlugin and a TrafficExtension of one name are two ways to do one thing.
             let kind = if proxy.is_some() { "" } else { resource.kind() };
-            claim.names.insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
+            footprint.names.insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
         }
         for patch in manifest.of_kind("EnvoyFilter").chain(manifest.of_kind("EnvoyPatchPolicy")) {
-            claim.names.insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
+            footprint.names.insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
         }
-        Some(claim)
+        Some(footprint)
     }
 
-    /// Adds the other claim, unless the two conflict.
+    /// Adds the other footprint, unless the two conflict.
     fn join(&mut self, other: &Self) -> bool {
         let fits = self.proxy.zip(other.proxy).is_none_or(|(own, other)| own == other)
             && self.names.is_disjoint(&other.names);
@@ -62,16 +62,16 @@ impl Claim {
 }
 
 /// Groups of file indices. Each file is in at least one, and each group has all files that fit into it.
-pub fn groups(files: &[(usize, Option<Claim>)]) -> Vec<Vec<usize>> {
-    let claims = || files.iter().filter_map(|(file, claim)| Some((*file, claim.as_ref()?)));
+pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
+    let footprints = || files.iter().filter_map(|(file, footprint)| Some((*file, footprint.as_ref()?)));
     let (mut groups, mut placed) = (Vec::new(), HashSet::new());
-    for (first, _) in claims() {
+    for (first, _) in footprints() {
         if placed.contains(&first) {
             continue;
         }
-        let (old, new): (Vec<_>, Vec<_>) = claims().partition(|(file, _)| placed.contains(file));
-        let mut whole = Claim::default();
-        let fitting = new.into_iter().chain(old).filter(|(_, claim)| whole.join(claim));
+        let (old, new): (Vec<_>, Vec<_>) = footprints().partition(|(file, _)| placed.contains(file));
+        let mut whole = Footprint::default();
+        let fitting = new.into_iter().chain(old).filter(|(_, footprint)| whole.join(footprint));
         let group: Vec<usize> = fitting.map(|(file, _)| file).collect();
         placed.extend(group.iter().copied());
         groups.push(group);
@@ -81,7 +81,7 @@ pub fn groups(files: &[(usize, Option<Claim>)]) -> Vec<Vec<usize>> {
     }
     // They come last, so that a look-up by name finds the copy beside the filter first.
     for group in &mut groups {
-        group.extend(files.iter().filter(|(_, claim)| claim.is_none()).map(|(file, _)| *file));
+        group.extend(files.iter().filter(|(_, footprint)| footprint.is_none()).map(|(file, _)| *file));
     }
     groups
 }

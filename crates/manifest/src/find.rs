@@ -5,7 +5,7 @@ mod walk;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use self::walk::{Around, join};
+use self::walk::{Ancestors, join};
 use crate::documents::{Documents, is_bootstrap};
 use crate::filter::Filter;
 use crate::mesh;
@@ -80,7 +80,7 @@ struct Discovery {
 
 impl Manifest {
     /// Searches the documents of files that are used together.
-    pub(super) fn of<'d>(files: impl IntoIterator<Item = &'d Documents>) -> Self {
+    pub(super) fn from_documents<'d>(files: impl IntoIterator<Item = &'d Documents>) -> Self {
         let mut manifest = Self { is_closed: true, ..Self::default() };
         for Documents { prefix, own, referred, unread } in files {
             manifest.is_closed &= unread.is_empty() && !own.is_empty() && own.iter().all(is_bootstrap);
@@ -99,7 +99,7 @@ impl Manifest {
     }
 
     /// Wraps a standalone plugin configuration.
-    pub fn of_plugin(plugin: Plugin) -> Self {
+    pub fn from_plugin(plugin: Plugin) -> Self {
         let filter = Filter::alone("", String::new(), plugin);
         let mut manifest = Self { filters: vec![filter], ..Self::default() };
         manifest.settle();
@@ -144,10 +144,10 @@ impl Manifest {
     fn document(&mut self, document: &Node, path: &str) {
         let placed = || Placed { path: path.to_owned(), node: document.clone() };
         let kind = document.text_of("kind");
-        if let Some(of_items) = kind.and_then(|kind| kind.strip_suffix("List"))
+        if let Some(item_kind) = kind.and_then(|kind| kind.strip_suffix("List"))
             && let Some(items) = document.get("items")
         {
-            return self.list(items, of_items, path);
+            return self.list(items, item_kind, path);
         }
         self.bootstrap(document, path);
         if kind.is_some() {
@@ -165,7 +165,7 @@ impl Manifest {
             Some("ConfigMap") => {
                 for (name, text) in document.get("data").map_or(&[][..], Node::members) {
                     let path = format!("{path}data[\"{name}\"]");
-                    match Plugin::of_entry(text) {
+                    match Plugin::from_config_map_entry(text) {
                         Some(plugin) => self.filters.push(Filter::alone(name, path, plugin)),
                         None => self.embedded(text, &format!("{path}: ")),
                     }
@@ -181,7 +181,7 @@ impl Manifest {
             Some("EnvoyFilter") => self.has_internal_listener_extension = true,
             Some(_) | None => {}
         }
-        self.walk(document, path, &Around::default());
+        self.walk(document, path, &Ancestors::default());
     }
 
     /// What `kubectl get` prints for several resources. The API server may name their kind only in that of the list.

@@ -33,7 +33,7 @@ pub struct Listing {
 
 impl Listing {
     /// The paths in their order, with the content of each folder by name.
-    pub fn of(paths: &[PathBuf]) -> Result<Self, InputError> {
+    pub fn from_paths(paths: &[PathBuf]) -> Result<Self, InputError> {
         let is_folder = |path: &Path| path != Path::new("-") && path.is_dir();
         let named = paths.iter().filter(|path| !is_folder(path));
         let seen = named.filter_map(|path| path.canonicalize().ok()).collect();

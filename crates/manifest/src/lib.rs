@@ -1,16 +1,39 @@
-//! Reads files and finds the filter and its surrounding Envoy configuration in them.
+//! Reads the files of Envoy, Kubernetes and the filter into trees that know their lines, and finds the filter in them.
 //!
-//! All subcommands use this module, so all accept standalone plugin configurations, Envoy configurations and mesh
-//! resources.
+//! Every subcommand reads its files here, so each accepts a bare plugin configuration, a file of Envoy or the resources of
+//! a mesh. Take `filter.yaml`:
+//!
+//! ```yaml
+//! kind: WasmPlugin
+//! metadata: { name: idempotency }
+//! spec:
+//!   pluginConfig:
+//!     store: { shared_data: {} }
+//!     rules: [{ name: pay, scope: shared }]
+//! ```
+//!
+//! - Its bytes are a [`File`], and its one document is a tree of [`Node`]s. Each node has a [`Span`]: that of `store` is
+//!   line 5 of this file. A [`Placed`] is a node with the path by which messages name it, such as `spec`.
+//! - Its [`Manifest`] lists the parts that matter to the filter: listeners, [`Chain`]s of HTTP filters, routes, clusters,
+//!   Kubernetes resources, and the instances of the module.
+//! - Here that is one resource and one [`Filter`], whose [`Host`] is Istio. Its [`Plugin`] is `pluginConfig` as the JSON that
+//!   the filter gets, and leads from a message of the filter's loader back to a line.
+//! - With a `routes.yaml` that has a `VirtualService`, it forms a [`Set`] of two files. Kubernetes resources are applied
+//!   together, so they share one [`Group`] and one manifest. A bootstrap of Envoy would have its own group, with the xDS files
+//!   that it refers to.
+//!
+//! [`Set::read`] reads files and folders for a check. [`load()`] returns the one valid configuration of a file.
 
 mod alternatives;
 mod documents;
 mod dump;
 mod error;
+mod file;
 mod filter;
 mod find;
 mod folder;
 pub mod limits;
+mod load;
 mod mesh;
 mod node;
 mod parse;
@@ -26,202 +49,14 @@ mod unrelated;
 mod written;
 mod yaml;
 
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
-
-use idempotency::config::{self, Config};
-
-use documents::{Documents, is_resource};
 pub use error::InputError;
+pub use file::File;
 pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};
+pub use load::{Loaded, load, plain_json};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
 pub use node::Node;
 pub use placed::Placed;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
 pub use span::Span;
-
-use syntax::Error;
-
-/// The members by which a plugin configuration is recognised.
-const OWN: [&str; 4] = ["store", "rules", "defaults", "role"];
-
-/// An input file.
-#[derive(Debug)]
-pub struct File {
-    pub name: String,
-    pub bytes: Vec<u8>,
-}
-
-/// What a file has.
-#[derive(Debug)]
-enum Content {
-    Plugin(Plugin),
-    Documents(Documents),
-}
-
-impl File {
-    /// Reads a file; `-` is standard input.
-    pub fn read(path: &Path) -> Result<Self, InputError> {
-        Ok(Self { name: path.display().to_string(), bytes: limits::read(path)? })
-    }
-
-    /// The content of a text file, without a byte order mark.
-    pub fn text_bytes(&self) -> Result<&[u8], InputError> {
-        if syntax::is_wide(&self.bytes) {
-            let message = format!("{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8", self.name);
-            return Err(InputError(message));
-        }
-        Ok(without_mark(&self.bytes))
-    }
-
-    /// Parses this file and the files that it refers to.
-    pub fn manifest(&self) -> Result<Manifest, InputError> {
-        Ok(match self.content()? {
-            Content::Plugin(plugin) => Manifest::of_plugin(plugin),
-            Content::Documents(documents) => Manifest::of([&documents]),
-        })
-    }
-
-    fn content(&self) -> Result<Content, InputError> {
-        let bytes = self.text_bytes()?;
-        let text = String::from_utf8_lossy(bytes);
-        let documents = match syntax::line_of_invalid_utf8(bytes) {
-            Some(line) => Err(Error::syntax(line, "a byte that is not UTF-8: save the file as UTF-8")),
-            None => Node::parse_all(&text),
-        };
-        let is_json = self.is_meant_as_json(&text);
-        let documents = match documents {
-            Ok(documents) if !is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
-                return self.follow(documents).map(Content::Documents);
-            }
-            documents => documents.map(drop).and_then(|()| Node::parse_as_written(&text)),
-        };
-        match documents {
-            Ok(documents) => {
-                Ok(Content::Plugin(match documents.into_iter().find(|document| !document.is_null()) {
-                    Some(document) if !is_json && !document.members().is_empty() => Plugin::of_yaml(document),
-                    tree => Plugin::of_json(bytes, tree),
-                }))
-            }
-            // The loader reports the syntax error.
-            Err(Error::Syntax(..) | Error::Unexplained(..)) if syntax::begins_as_json(&text, is_json) => {
-                Ok(Content::Plugin(Plugin::of_json(bytes, None)))
-            }
-            Err(error) => Err(InputError(format!("{}: {error}", self.name))),
-        }
-    }
-
-    /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
-    pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
-        let Manifest { mut filters, readers, .. } = self.manifest()?;
-        let names_reader = readers.iter().any(|reader| filter.is_none_or(|name| name == reader.name));
-        filters.retain(|found| filter.is_none_or(|name| name == found.name));
-        // What a module is loaded with counts before a ConfigMap that only holds a configuration.
-        if filters.iter().any(|found| found.host != Host::None) {
-            filters.retain(|found| found.host != Host::None);
-        }
-        if filters.len() > 1 {
-            let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();
-            let message =
-                format!("{}: several filters, choose one with --filter: {}", self.name, names.join(", "));
-            return Err(InputError(message));
-        }
-        let only = filters.pop().map(|found| found.plugin);
-        let absent = if names_reader {
-            "this is a body reader, which has no rules: give the configuration of the filter behind it"
-        } else {
-            "there is no such filter in it"
-        };
-        only.ok_or_else(|| InputError(format!("{}: {absent}", self.name)))
-    }
-
-    /// The loader's messages about a configuration in this file, each with its line.
-    pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
-        let line = |error: &config::ConfigError| {
-            let line = plugin.span_of(&error.path, &error.message).line;
-            let advice = plugin.advice(&error.message);
-            let between = if advice.is_empty() { "" } else { ": " };
-            format!("{}: line {line}: {error}{between}{advice}", self.name)
-        };
-        InputError(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
-    }
-
-    /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
-    fn is_meant_as_json(&self, text: &str) -> bool {
-        match Path::new(&self.name).extension().and_then(OsStr::to_str) {
-            Some("yaml" | "yml") => parse::is_json(text),
-            Some("json") => true,
-            Some(_) | None => syntax::begins_as_json(text, false),
-        }
-    }
-
-    /// Adds the xDS files that the documents refer to.
-    fn follow(&self, mut own: Vec<Node>) -> Result<Documents, InputError> {
-        // A dump has what Envoy read from other files.
-        if own.iter().any(dump::is_dump) {
-            own.iter_mut().for_each(dump::keep_what_is_in_use);
-            return Ok(Documents { own, ..Documents::default() });
-        }
-        Documents::following(own, |name| {
-            let Some(path) = self.beside(name) else { return Ok(None) };
-            Ok(parse::referred(&path)?.map(|documents| (path, documents)))
-        })
-    }
-
-    /// Envoy resolves paths from its working directory, which may be any folder above the file.
-    pub fn beside(&self, path: &str) -> Option<PathBuf> {
-        let own = Path::new(&self.name).ancestors().skip(1).map(|folder| folder.join(path));
-        std::iter::once(PathBuf::from(path)).chain(own).find(|path| path.is_file())
-    }
-}
-
-/// A plugin configuration that the filter accepts.
-pub struct Loaded {
-    /// Plain JSON, whatever the file has.
-    pub json: String,
-    pub config: Config,
-}
-
-/// Loads a valid plugin configuration from a file. `filter` selects one if there are several.
-pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, InputError> {
-    let file = File::read(path)?;
-    let plugin = file.plugin(filter)?;
-    let json = plain_json(&plugin);
-    let config = config::load(&json).map_err(|errors| file.mistakes(&plugin, &errors.0))?;
-    Ok(Loaded { json: String::from_utf8_lossy(&json).into_owned(), config })
-}
-
-/// A plugin configuration as JSON without a byte order mark, however it is written.
-pub fn plain_json(plugin: &Plugin) -> Vec<u8> {
-    plugin.yaml_as_json().unwrap_or_else(|| without_mark(&plugin.json).to_vec())
-}
-
-fn without_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}
-
-/// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
-fn is_plugin(documents: &[Node], is_json: bool) -> bool {
-    const MARKS: [&str; 11] = [
-        "configs",
-        "static_resources",
-        "dynamic_resources",
-        "bootstrap_extensions",
-        "admin",
-        "resources",
-        "kind",
-        "apiVersion",
-        "filter_chains",
-        "http_filters",
-        "typed_config",
-    ];
-    let documents: Vec<&Node> = documents.iter().filter(|document| !document.is_null()).collect();
-    let [document] = documents.as_slice() else { return documents.is_empty() };
-    let has = |names: &[&str]| names.iter().any(|name| document.get(name).is_some());
-    let is_container =
-        !document.members().is_empty() || document.items().iter().any(|item| !item.members().is_empty());
-    // A Role of Kubernetes has `rules` too.
-    !is_container || (has(&OWN) && !is_resource(document)) || (is_json && !has(&MARKS))
-}

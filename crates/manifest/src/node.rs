@@ -79,7 +79,7 @@ impl Node {
 
     /// A member, by its proto name or the JSON spelling of it.
     pub fn get(&self, name: &str) -> Option<&Self> {
-        self.members().iter().find(|(spelled, _)| is_spelling_of(spelled, name)).map(|(_, node)| node)
+        self.members().iter().find(|(spelled, _)| spells_field(spelled, name)).map(|(_, node)| node)
     }
 
     /// The nested member at a path.
@@ -234,7 +234,7 @@ impl Node {
 }
 
 /// Whether `spelled` is a proto name, or the JSON spelling of it.
-pub(super) fn is_spelling_of(spelled: &str, name: &str) -> bool {
+pub(super) fn spells_field(spelled: &str, name: &str) -> bool {
     // Most calls end here, and there are several for each member of a file.
     if spelled.len() > name.len() || spelled.as_bytes().first() != name.as_bytes().first() {
         return false;

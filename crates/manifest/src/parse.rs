@@ -53,7 +53,7 @@ pub fn is_json(text: &str) -> bool {
 fn as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>, Error> {
     let (documents, is_json) = load(text, depth, used)?;
     let read = |document: Written| {
-        let reader = Reader::of(&document);
+        let reader = Reader::for_document(&document);
         let mut node = Reading { reader, is_json }.node(&document)?;
         proto::normalize(&mut node, reader)?;
         Ok(node)
@@ -65,14 +65,14 @@ fn as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>,
 fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bool), Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if is_json(text) {
-        return Ok((written::of_json(text, depth, used)?, true));
+        return Ok((written::parse_json(text, depth, used)?, true));
     }
     let before = *used;
-    let documents = match written::of_yaml(text, depth, used) {
+    let documents = match written::parse_yaml(text, depth, used) {
         // The parser refuses some tabs that the other readers of YAML allow.
         Err(Error::Unexplained(..)) if text.contains('\t') => {
             *used = before;
-            written::of_yaml(&text.replace('\t', " "), depth, used)
+            written::parse_yaml(&text.replace('\t', " "), depth, used)
         }
         documents => documents,
     };

@@ -29,7 +29,7 @@ const WIDE: usize = 64;
 
 impl Plugin {
     /// A file that is meant as JSON, though it may have mistakes.
-    pub fn of_json(bytes: &[u8], tree: Option<Node>) -> Self {
+    pub fn from_json(bytes: &[u8], tree: Option<Node>) -> Self {
         Self::new(bytes.to_vec(), tree, None, 0, usize::MAX)
     }
 
@@ -44,7 +44,7 @@ impl Plugin {
     }
 
     /// A YAML document, which the command converts for the filter.
-    pub fn of_yaml(mut document: Node) -> Self {
+    pub fn from_yaml(mut document: Node) -> Self {
         yaml::as_settings(&mut document);
         Self::tree(Some(&document), document.span())
     }
@@ -55,7 +55,7 @@ impl Plugin {
             return None;
         }
         let tree = self.tree.as_ref().filter(|tree| !tree.members().is_empty())?;
-        Some(Self::of_yaml(tree.clone()).json)
+        Some(Self::from_yaml(tree.clone()).json)
     }
 
     /// The numbers such as `1.000`, whose point the filter takes for a decimal one.
@@ -98,7 +98,7 @@ impl Plugin {
     }
 
     /// The configuration in an entry of a ConfigMap, if it is one.
-    pub(super) fn of_entry(entry: &Node) -> Option<Self> {
+    pub(super) fn from_config_map_entry(entry: &Node) -> Option<Self> {
         let (plugin, text) = (Self::text(entry), entry.text()?);
         let is_meant_as_json = syntax::begins_as_json(text, false);
         let Some(tree) = &plugin.tree else {
@@ -106,7 +106,7 @@ impl Plugin {
         };
         let role = tree.get("role").filter(|role| role.text() == Some("body_reader"));
         tree.get("store").and(tree.get("rules")).or(role)?;
-        Some(if is_meant_as_json { plugin } else { Self::of_yaml(tree.clone()) })
+        Some(if is_meant_as_json { plugin } else { Self::from_yaml(tree.clone()) })
     }
 
     /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
@@ -117,10 +117,10 @@ impl Plugin {
 
     /// Returns the span that a loader message refers to.
     pub fn span_of(&self, path: &str, message: &str) -> Span {
-        Span { file: self.file, line: self.line_of(path, message) }
+        Span { file: self.file, line: self.message_line(path, message) }
     }
 
-    fn line_of(&self, path: &str, message: &str) -> usize {
+    fn message_line(&self, path: &str, message: &str) -> usize {
         if let Some((line, column)) = syntax::place_in(message) {
             // The parser reports a trailing comma at the next token, often lines later.
             let text = String::from_utf8_lossy(&self.json);
@@ -136,7 +136,7 @@ impl Plugin {
                 .min(self.last_line);
         }
         let Some(tree) = &self.tree else {
-            return syntax::line_of_invalid_utf8(&self.json).unwrap_or(self.lines_before.saturating_add(1));
+            return syntax::invalid_utf8_line(&self.json).unwrap_or(self.lines_before.saturating_add(1));
         };
         let (Ok(node) | Err(node)) = tree.find_by(path, |map, name| self.member(map, name));
         node.line

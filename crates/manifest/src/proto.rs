@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use idempotency::config::camel_case;
 
-use crate::node::{Node, Value, is_spelling_of};
+use crate::node::{Node, Value, spells_field};
 use crate::reading::{MERGE, Reader};
 use crate::syntax::Error;
 
 /// Fields with the names of their values, in the order of their numbers.
 type Enums = &'static [(&'static str, &'static [&'static str])];
 
-const OF_ENVOY: Enums = &[
+const ENVOY_ENUMS: Enums = &[
     (
         "append_action",
         &["APPEND_IF_EXISTS_OR_ADD", "ADD_IF_ABSENT", "OVERWRITE_IF_EXISTS_OR_ADD", "OVERWRITE_IF_EXISTS"],
@@ -189,7 +189,7 @@ impl Messages {
 
     fn respell(&self, name: &str, node: &mut Node) {
         if let Some((_, values)) =
-            OF_ENVOY.iter().chain(self.own).find(|(field, _)| is_spelling_of(name, field))
+            ENVOY_ENUMS.iter().chain(self.own).find(|(field, _)| spells_field(name, field))
         {
             let by_name = |text| values.iter().find(|value| value.eq_ignore_ascii_case(text));
             let by_number = || values.get(usize::try_from(node.integer()?).ok()?);
@@ -241,7 +241,7 @@ fn check_spellings(members: &[(String, Node)]) -> Result<(), Error> {
 }
 
 fn is_among(name: &str, fields: &[&str]) -> bool {
-    fields.iter().any(|field| is_spelling_of(name, field))
+    fields.iter().any(|field| spells_field(name, field))
 }
 
 fn boolean(node: &Node) -> Option<bool> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::node::{Node, Value, is_spelling_of};
+use crate::node::{Node, Value, spells_field};
 use crate::syntax::{self, Error};
 use crate::written::{Content, Scalar, Written};
 use crate::yaml;
@@ -22,7 +22,7 @@ pub enum Reader {
 
 impl Reader {
     /// The reader of a document that is not a plugin configuration.
-    pub fn of(document: &Written) -> Self {
+    pub fn for_document(document: &Written) -> Self {
         if !is_resource(document) && is_for_envoy(document) { Self::Envoy } else { Self::Kubectl }
     }
 }
@@ -38,7 +38,7 @@ fn is_resource(document: &Written) -> bool {
 fn is_for_envoy(value: &Written) -> bool {
     const MARKS: [&str; 5] =
         ["@type", "static_resources", "dynamic_resources", "http_filters", "virtual_hosts"];
-    let is_mark = |name: &Scalar| MARKS.iter().any(|mark| is_spelling_of(&name.text, mark));
+    let is_mark = |name: &Scalar| MARKS.iter().any(|mark| spells_field(&name.text, mark));
     value.items().iter().any(is_for_envoy)
         || value
             .members()

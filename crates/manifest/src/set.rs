@@ -3,12 +3,15 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use crate::alternatives::{self, Claim};
-use crate::documents::is_bootstrap;
+use crate::alternatives::{self, Footprint};
+use crate::documents::{Documents, is_bootstrap, is_resource};
 use crate::error::InputError;
+use crate::file::{Content, File};
+use crate::filter::Filter;
+use crate::find::Manifest;
 use crate::folder::{Listed, Listing, Skipped};
 use crate::span::Span;
-use crate::{Content, Documents, File, Filter, Manifest, unrelated};
+use crate::unrelated;
 
 #[derive(Debug, Default)]
 pub struct Set {
@@ -68,7 +71,7 @@ impl Set {
         let known: HashMap<PathBuf, usize> =
             set.files.iter().enumerate().filter(|_| !separately).filter_map(real).collect();
         let is_neighbour = |content: &Content| {
-            !separately && matches!(content, Content::Documents(it) if it.own.iter().any(super::is_resource))
+            !separately && matches!(content, Content::Documents(it) if it.own.iter().any(is_resource))
         };
         let has_neighbours = contents.iter().filter(|(_, content)| is_neighbour(content)).count() > 1;
         let has_own = !separately && !contents.iter().all(|(_, content)| unrelated::is_foreign(content));
@@ -79,7 +82,9 @@ impl Set {
                 _ if has_own && unrelated::is_foreign(&content) => {
                     set.groups.push(Group::alone(index, Manifest::default()));
                 }
-                Content::Plugin(plugin) => set.groups.push(Group::alone(index, Manifest::of_plugin(plugin))),
+                Content::Plugin(plugin) => {
+                    set.groups.push(Group::alone(index, Manifest::from_plugin(plugin)))
+                }
                 Content::Documents(mut documents) if is_joined => {
                     documents.mark(index, set.name_of(index));
                     neighbours.insert(index, documents);
@@ -88,9 +93,14 @@ impl Set {
             }
         }
         set.drop_referred();
-        let claim = |index| Some((index, Claim::of(index, &Manifest::of([neighbours.get(&index)?]))));
-        let claims: Vec<_> = (0..set.files.len()).filter_map(claim).collect();
-        for files in alternatives::groups(&claims) {
+        let footprint = |index| {
+            Some((
+                index,
+                Footprint::from_manifest(index, &Manifest::from_documents([neighbours.get(&index)?])),
+            ))
+        };
+        let footprints: Vec<_> = (0..set.files.len()).filter_map(footprint).collect();
+        for files in alternatives::groups(&footprints) {
             let files: Vec<_> =
                 files.iter().filter_map(|file| Some((*file, neighbours.get(file)?))).collect();
             set.groups.push(Group::new(&files, &known));
@@ -129,7 +139,7 @@ impl Set {
 
     /// Reads the files. Returns the content of each with its index.
     fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
-        let mut listing = Listing::of(paths)?;
+        let mut listing = Listing::from_paths(paths)?;
         let mut contents = Vec::new();
         for Listed { path, is_named } in std::mem::take(&mut listing.files) {
             let file = match File::read(&path) {
@@ -189,7 +199,7 @@ impl Group {
             }));
         }
         Self {
-            manifest: Manifest::of(files.iter().map(|(_, documents)| *documents)),
+            manifest: Manifest::from_documents(files.iter().map(|(_, documents)| *documents)),
             files: files.iter().map(|(file, _)| *file).collect(),
             referred,
             prefixes: files.iter().map(|(file, documents)| (documents.prefix.clone(), *file)).collect(),
@@ -211,7 +221,10 @@ impl Group {
         let (file, path) = self.referred.iter().find_map(in_referred).unwrap_or_else(|| {
             let file = self.holder(path, span);
             // A patch in one file can change a filter in another, whose path then keeps the name of its file.
-            (file, self.split(path).filter(|(of_path, _)| *of_path == file).map_or(path, |(_, rest)| rest))
+            (
+                file,
+                self.split(path).filter(|(path_file, _)| *path_file == file).map_or(path, |(_, rest)| rest),
+            )
         });
         Origin { file, path, line: span.line }
     }

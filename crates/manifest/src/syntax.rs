@@ -39,7 +39,7 @@ impl std::fmt::Display for Error {
 }
 
 /// Explains an error of the YAML parser in `text`.
-pub fn of_yaml(text: &str, error: &ScanError) -> Error {
+pub fn explain_yaml_error(text: &str, error: &ScanError) -> Error {
     let line = error.marker().line();
     // It reads ahead in brackets, and so meets its own limit before the command's lower one.
     if error.info() == "recursion limit exceeded" {
@@ -65,7 +65,7 @@ pub fn is_wide(bytes: &[u8]) -> bool {
 }
 
 /// The line of the first byte that is not UTF-8.
-pub fn line_of_invalid_utf8(bytes: &[u8]) -> Option<usize> {
+pub fn invalid_utf8_line(bytes: &[u8]) -> Option<usize> {
     let valid = bytes.utf8_chunks().next().filter(|chunk| !chunk.invalid().is_empty())?.valid();
     Some(valid.matches('\n').count() + 1)
 }

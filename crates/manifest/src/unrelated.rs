@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use crate::documents::is_bootstrap;
+use crate::file::{Content, File, PLUGIN_MEMBERS, strip_bom};
+use crate::find::Manifest;
 use crate::node::Node;
 use crate::plugin::{Plugin, is_ours};
-use crate::{Content, File, Manifest};
 
 const UNRELATED: &str = "neither a configuration of the filter or Envoy, nor a Kubernetes resource";
 
@@ -23,7 +24,7 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
             if name == "kustomization" && documents.own.iter().all(is_kustomization) {
                 return Some("its patches are not applied: check the output of `kubectl kustomize`");
             }
-            let manifest = Manifest::of([documents]);
+            let manifest = Manifest::from_documents([documents]);
             let instances = manifest.instances().count();
             let parts = [&manifest.resources, &manifest.listeners, &manifest.clusters, &manifest.routes];
             let is_envoys = documents.own.iter().any(is_bootstrap);
@@ -52,10 +53,10 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
 /// Whether a file is JSON with members, of which none resembles the filter's. Alone, it counts as a wrong configuration.
 pub fn is_foreign(content: &Content) -> bool {
     let Content::Plugin(plugin) = content else { return false };
-    let text = super::without_mark(&plugin.json);
+    let text = strip_bom(&plugin.json);
     let is_ours = |(name, value): (&String, &serde_json::Value)| {
         let name = name.to_ascii_lowercase();
-        super::OWN.iter().any(|own| strsim::damerau_levenshtein(own, &name) <= 1)
+        PLUGIN_MEMBERS.iter().any(|own| strsim::damerau_levenshtein(own, &name) <= 1)
             || ["store", "rules"].iter().all(|own| value.get(*own).is_some())
     };
     serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text)
@@ -64,7 +65,7 @@ pub fn is_foreign(content: &Content) -> bool {
 
 /// Other tools have settings called `rules` or `store` too. One mistake must not make a configuration unrelated.
 fn is_meant_for_filter(plugin: &Plugin) -> bool {
-    let text = super::without_mark(&plugin.json);
+    let text = strip_bom(&plugin.json);
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else { return is_ours(text) };
     let has = |pointer: &&str| json.pointer(pointer).is_some();
     let is_chart_values = has(&"/target");

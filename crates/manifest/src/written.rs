@@ -49,7 +49,7 @@ impl Written {
 }
 
 /// Parses a YAML stream that stands `depth` levels deep in a file, of which `used` is read already.
-pub fn of_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
+pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
     // The parser keeps every token of a bracket until it is closed, so the limit on values comes too late for it.
     let ahead = Cell::new(0);
     let characters = text.chars().take_while(|c| {
@@ -61,15 +61,15 @@ pub fn of_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Writte
     let mut line = 1;
     for event in Parser::new_from_iter(characters) {
         limits::check_separators(ahead.replace(0)).map_err(|limit| Error::above(limit, line))?;
-        let (event, span) = event.map_err(|error| syntax::of_yaml(text, &error))?;
+        let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
         line = span.start.line();
         tree.take(event, line, span.end.line().max(line))?;
     }
     Ok(tree.documents)
 }
 
-/// Like [`of_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and `serde_json` has no lines.
-pub fn of_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
+/// Like [`parse_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and `serde_json` has no lines.
+pub fn parse_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
     let mut tree = Tree::new(depth, used);
     let (mut rest, mut line) = (text, 1);
     while let Some(first) = rest.bytes().next() {

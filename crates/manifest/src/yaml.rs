@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use idempotency::config::{Kind, Members, Setting, settings};
 use saphyr::ScalarStyle;
 
-use crate::node::{Node, Value, is_spelling_of};
+use crate::node::{Node, Value, spells_field};
 use crate::written::Scalar;
 
 /// Envoy disregards what a tag says, and turns each number that is not a 32-bit integer into a string.
@@ -108,7 +108,7 @@ fn conform(node: &mut Node, kind: &Kind) {
         }
         (Kind::Object(settings, _), Value::Map(members)) => {
             for (name, member) in members {
-                let is_its = |setting: &&Setting| is_spelling_of(name, setting.name);
+                let is_its = |setting: &&Setting| spells_field(name, setting.name);
                 if let Some(setting) = settings.iter().find(is_its) {
                     conform(member, &setting.kind);
                 }

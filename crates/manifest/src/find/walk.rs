@@ -10,21 +10,21 @@ use crate::plugin::{Plugin, is_ours};
 use crate::span::Span;
 
 impl Manifest {
-    pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, around: &Around<'n>) {
-        let mut around = around.clone();
+    pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, ancestors: &Ancestors<'n>) {
+        let mut ancestors = ancestors.clone();
         let placed = || Placed { path: path.to_owned(), node: node.clone() };
         match &node.value {
             Value::Map(members) => {
                 if is_listener(node) {
                     self.listeners.push(placed());
-                    around.listener = Some(Rc::new(placed()));
+                    ancestors.listener = Some(Rc::new(placed()));
                 } else if is_cluster(node) {
                     let name = node.text_of("name").unwrap_or_default().to_owned();
                     self.cluster_names.entry(name).or_insert(self.clusters.len());
                     self.clusters.push(placed());
                 }
                 if let Some(operation) = node.at(&["patch", "operation"]) {
-                    around.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
+                    ancestors.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
                 }
                 if node.get("virtual_hosts").is_some() || node.text_of("applyTo").is_some_and(is_route_patch)
                 {
@@ -44,17 +44,17 @@ impl Manifest {
                         Some(Placed { path: join(path, "bootstrap_extensions"), node: extensions.clone() });
                 }
                 if node.get("http_filters").is_some() {
-                    around.chain = Some(self.chains.len());
+                    ancestors.chain = Some(self.chains.len());
                     self.chains.push(Chain {
                         path: path.to_owned(),
                         manager: node.clone(),
-                        listener: around.listener.clone(),
+                        listener: ancestors.listener.clone(),
                     });
                 }
                 if let (Some(name), Some(_)) = (node.text_of("name"), node.get("config_discovery")) {
                     self.discoveries.entry(name.to_owned()).or_insert(Discovery {
-                        chain: around.chain.zip(around.place),
-                        insertion: around.insertion(),
+                        chain: ancestors.chain.zip(ancestors.place),
+                        insertion: ancestors.insertion(),
                     });
                 }
                 if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
@@ -62,25 +62,25 @@ impl Manifest {
                 }
                 if let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) {
                     match kind {
-                        "Wasm" => self.filters.extend(filter(node, typed.get("config"), path, &around)),
+                        "Wasm" => self.filters.extend(filter(node, typed.get("config"), path, &ancestors)),
                         "DynamicModuleFilter" => {
-                            self.filters.extend(filter(node, Some(typed), path, &around))
+                            self.filters.extend(filter(node, Some(typed), path, &ancestors))
                         }
                         "InternalListener" => self.has_internal_listener_extension = true,
-                        "ExtensionWithMatcher" => around.matcher = Some(typed),
+                        "ExtensionWithMatcher" => ancestors.matcher = Some(typed),
                         _ => {}
                     }
                 }
                 for (name, member) in members.iter().filter(|(_, member)| is_container(member)) {
                     let path = join(path, name);
-                    self.walk(member, &path, &around);
+                    self.walk(member, &path, &ancestors);
                 }
             }
             Value::List(items) => {
                 let in_chain = path.ends_with("http_filters") || path.ends_with("httpFilters");
                 for (index, item) in items.iter().enumerate() {
-                    around.place = if in_chain { Some(index) } else { around.place };
-                    self.walk(item, &format!("{path}[{index}]"), &around);
+                    ancestors.place = if in_chain { Some(index) } else { ancestors.place };
+                    self.walk(item, &format!("{path}[{index}]"), &ancestors);
                 }
             }
             Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {}
@@ -90,7 +90,7 @@ impl Manifest {
 
 /// The context that the walk has collected from a node's ancestors. Each node copies it, so it owns no tree.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Around<'n> {
+pub(super) struct Ancestors<'n> {
     listener: Option<Rc<Placed>>,
     chain: Option<usize>,
     place: Option<usize>,
@@ -98,7 +98,7 @@ pub(super) struct Around<'n> {
     matcher: Option<&'n Node>,
 }
 
-impl Around<'_> {
+impl Ancestors<'_> {
     fn insertion(&self) -> Option<(String, Span)> {
         self.insertion.map(|(operation, span)| (operation.to_owned(), span))
     }
@@ -129,7 +129,7 @@ fn is_route_patch(apply_to: &str) -> bool {
 }
 
 /// Parses an Envoy filter entry if it loads this module.
-fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around<'_>) -> Option<Filter> {
+fn filter(filter: &Node, settings: Option<&Node>, path: &str, ancestors: &Ancestors<'_>) -> Option<Filter> {
     let settings = settings?;
     let native = settings.get("filter_config");
     let plugin = native.or_else(|| settings.get("configuration")).and_then(plugin_in);
@@ -144,9 +144,9 @@ fn filter(filter: &Node, settings: Option<&Node>, path: &str, around: &Around<'_
         path: path.to_owned(),
         settings: settings.clone(),
         plugin,
-        chain: around.chain.zip(around.place),
-        insertion: around.insertion(),
-        matcher: around.matcher.cloned(),
+        chain: ancestors.chain.zip(ancestors.place),
+        insertion: ancestors.insertion(),
+        matcher: ancestors.matcher.cloned(),
     })
 }
 

@@ -1,0 +1,178 @@
+//! Reads one file, and tells a bare plugin configuration from the documents of Envoy and Kubernetes.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use idempotency::config;
+
+use crate::documents::{Documents, is_resource};
+use crate::error::InputError;
+use crate::filter::Host;
+use crate::find::Manifest;
+use crate::node::Node;
+use crate::plugin::Plugin;
+use crate::syntax::{self, Error};
+use crate::{dump, limits, parse};
+
+/// The members by which a plugin configuration is recognised.
+pub const PLUGIN_MEMBERS: [&str; 4] = ["store", "rules", "defaults", "role"];
+
+/// An input file.
+#[derive(Debug)]
+pub struct File {
+    pub name: String,
+    pub bytes: Vec<u8>,
+}
+
+/// A bare plugin configuration, or the documents of Envoy or Kubernetes.
+#[derive(Debug)]
+pub enum Content {
+    Plugin(Plugin),
+    Documents(Documents),
+}
+
+impl File {
+    /// Reads a file; `-` is standard input.
+    pub fn read(path: &Path) -> Result<Self, InputError> {
+        Ok(Self { name: path.display().to_string(), bytes: limits::read(path)? })
+    }
+
+    /// The content of a text file, without a byte order mark.
+    pub fn text_bytes(&self) -> Result<&[u8], InputError> {
+        if syntax::is_wide(&self.bytes) {
+            let message = format!("{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8", self.name);
+            return Err(InputError(message));
+        }
+        Ok(strip_bom(&self.bytes))
+    }
+
+    /// Parses this file and the files that it refers to.
+    pub fn manifest(&self) -> Result<Manifest, InputError> {
+        Ok(match self.content()? {
+            Content::Plugin(plugin) => Manifest::from_plugin(plugin),
+            Content::Documents(documents) => Manifest::from_documents([&documents]),
+        })
+    }
+
+    pub(crate) fn content(&self) -> Result<Content, InputError> {
+        let bytes = self.text_bytes()?;
+        let text = String::from_utf8_lossy(bytes);
+        let documents = match syntax::invalid_utf8_line(bytes) {
+            Some(line) => Err(Error::syntax(line, "a byte that is not UTF-8: save the file as UTF-8")),
+            None => Node::parse_all(&text),
+        };
+        let is_json = self.is_meant_as_json(&text);
+        let documents = match documents {
+            Ok(documents) if !is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
+                return self.follow(documents).map(Content::Documents);
+            }
+            documents => documents.map(drop).and_then(|()| Node::parse_as_written(&text)),
+        };
+        match documents {
+            Ok(documents) => {
+                Ok(Content::Plugin(match documents.into_iter().find(|document| !document.is_null()) {
+                    Some(document) if !is_json && !document.members().is_empty() => {
+                        Plugin::from_yaml(document)
+                    }
+                    tree => Plugin::from_json(bytes, tree),
+                }))
+            }
+            // The loader reports the syntax error.
+            Err(Error::Syntax(..) | Error::Unexplained(..)) if syntax::begins_as_json(&text, is_json) => {
+                Ok(Content::Plugin(Plugin::from_json(bytes, None)))
+            }
+            Err(error) => Err(InputError(format!("{}: {error}", self.name))),
+        }
+    }
+
+    /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
+    pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
+        let Manifest { mut filters, readers, .. } = self.manifest()?;
+        let names_reader = readers.iter().any(|reader| filter.is_none_or(|name| name == reader.name));
+        filters.retain(|found| filter.is_none_or(|name| name == found.name));
+        // What a module is loaded with counts before a ConfigMap that only holds a configuration.
+        if filters.iter().any(|found| found.host != Host::None) {
+            filters.retain(|found| found.host != Host::None);
+        }
+        if filters.len() > 1 {
+            let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();
+            let message =
+                format!("{}: several filters, choose one with --filter: {}", self.name, names.join(", "));
+            return Err(InputError(message));
+        }
+        let only = filters.pop().map(|found| found.plugin);
+        let absent = if names_reader {
+            "this is a body reader, which has no rules: give the configuration of the filter behind it"
+        } else {
+            "there is no such filter in it"
+        };
+        only.ok_or_else(|| InputError(format!("{}: {absent}", self.name)))
+    }
+
+    /// The loader's messages about a configuration in this file, each with its line.
+    pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
+        let line = |error: &config::ConfigError| {
+            let line = plugin.span_of(&error.path, &error.message).line;
+            let advice = plugin.advice(&error.message);
+            let between = if advice.is_empty() { "" } else { ": " };
+            format!("{}: line {line}: {error}{between}{advice}", self.name)
+        };
+        InputError(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
+    }
+
+    /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
+    fn is_meant_as_json(&self, text: &str) -> bool {
+        match Path::new(&self.name).extension().and_then(OsStr::to_str) {
+            Some("yaml" | "yml") => parse::is_json(text),
+            Some("json") => true,
+            Some(_) | None => syntax::begins_as_json(text, false),
+        }
+    }
+
+    /// Adds the xDS files that the documents refer to.
+    fn follow(&self, mut own: Vec<Node>) -> Result<Documents, InputError> {
+        // A dump has what Envoy read from other files.
+        if own.iter().any(dump::is_dump) {
+            own.iter_mut().for_each(dump::keep_what_is_in_use);
+            return Ok(Documents { own, ..Documents::default() });
+        }
+        Documents::following(own, |name| {
+            let Some(path) = self.beside(name) else { return Ok(None) };
+            Ok(parse::referred(&path)?.map(|documents| (path, documents)))
+        })
+    }
+
+    /// Envoy resolves paths from its working directory, which may be any folder above the file.
+    pub fn beside(&self, path: &str) -> Option<PathBuf> {
+        let own = Path::new(&self.name).ancestors().skip(1).map(|folder| folder.join(path));
+        std::iter::once(PathBuf::from(path)).chain(own).find(|path| path.is_file())
+    }
+}
+
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+/// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
+fn is_plugin(documents: &[Node], is_json: bool) -> bool {
+    const MARKS: [&str; 11] = [
+        "configs",
+        "static_resources",
+        "dynamic_resources",
+        "bootstrap_extensions",
+        "admin",
+        "resources",
+        "kind",
+        "apiVersion",
+        "filter_chains",
+        "http_filters",
+        "typed_config",
+    ];
+    let documents: Vec<&Node> = documents.iter().filter(|document| !document.is_null()).collect();
+    let [document] = documents.as_slice() else { return documents.is_empty() };
+    let has = |names: &[&str]| names.iter().any(|name| document.get(name).is_some());
+    let is_container =
+        !document.members().is_empty() || document.items().iter().any(|item| !item.members().is_empty());
+    // A Role of Kubernetes has `rules` too.
+    !is_container || (has(&PLUGIN_MEMBERS) && !is_resource(document)) || (is_json && !has(&MARKS))
+}

@@ -1,0 +1,30 @@
+//! Loads the one plugin configuration of a file, for the subcommands that need a valid one.
+
+use std::path::Path;
+
+use idempotency::config::{self, Config};
+
+use crate::error::InputError;
+use crate::file::{File, strip_bom};
+use crate::plugin::Plugin;
+
+/// A plugin configuration that the filter accepts.
+pub struct Loaded {
+    /// Plain JSON, whatever the file has.
+    pub json: String,
+    pub config: Config,
+}
+
+/// Loads a valid plugin configuration from a file. `filter` selects one if there are several.
+pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, InputError> {
+    let file = File::read(path)?;
+    let plugin = file.plugin(filter)?;
+    let json = plain_json(&plugin);
+    let config = config::load(&json).map_err(|errors| file.mistakes(&plugin, &errors.0))?;
+    Ok(Loaded { json: String::from_utf8_lossy(&json).into_owned(), config })
+}
+
+/// A plugin configuration as JSON without a byte order mark, however it is written.
+pub fn plain_json(plugin: &Plugin) -> Vec<u8> {
+    plugin.yaml_as_json().unwrap_or_else(|| strip_bom(&plugin.json).to_vec())
+}
