@@ -1,11 +1,14 @@
-//! The codes of all findings. docs/validate.md explains each.
+//! The codes of all findings, each with its meaning and its remedy.
+//!
+//! `--allow`, `--explain` and the table in docs/validate.md are made of this table. The texts are Markdown, with links
+//! relative to docs/. After a change, `UPDATE_REFERENCE=1 make cli-test` writes the page anew.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
 macro_rules! codes {
-    ($($variant:ident = $name:literal;)+) => {
+    ($($variant:ident = $name:literal { meaning: $meaning:literal, remedy: $remedy:literal, })+) => {
         /// The kind of a finding. Its name is stable, for `--allow` and for programs.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Code {
@@ -13,6 +16,7 @@ macro_rules! codes {
         }
 
         impl Code {
+            /// In the order of their names.
             pub const ALL: &[Self] = &[$(Self::$variant),+];
 
             pub const fn name(self) -> &'static str {
@@ -20,109 +24,556 @@ macro_rules! codes {
                     $(Self::$variant => $name,)+
                 }
             }
+
+            /// What a finding with this code says about the files, as Markdown.
+            pub const fn meaning(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $meaning,)+
+                }
+            }
+
+            /// What to do about it in general, as Markdown. The advice of a finding is for its own case.
+            pub const fn remedy(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $remedy,)+
+                }
+            }
         }
     };
 }
 
 codes! {
-    AmbiguousNumber = "ambiguous-number";
-    BufferLimit = "buffer-limit";
-    Bypassed = "bypassed";
-    Capabilities = "capabilities";
-    ChangedCoverage = "changed-coverage";
-    ChangedFingerprint = "changed-fingerprint";
-    ChangedFormat = "changed-format";
-    ChangedKey = "changed-key";
-    ChangedLimit = "changed-limit";
-    ChangedNamespace = "changed-namespace";
-    ChangedPolicy = "changed-policy";
-    ChangedProtect = "changed-protect";
-    ChangedRoute = "changed-route";
-    ChangedScope = "changed-scope";
-    ChangedStore = "changed-store";
-    Config = "config";
-    DirectCaller = "direct-caller";
-    DirectFilters = "direct-filters";
-    DirectPrefix = "direct-prefix";
-    DirectRoute = "direct-route";
-    DirectSkips = "direct-skips";
-    DirectTarget = "direct-target";
-    DirectUnchecked = "direct-unchecked";
-    Duplicate = "duplicate";
-    Environment = "environment";
-    ExecuteCircuitBreakers = "execute-circuit-breakers";
-    ExecuteCluster = "execute-cluster";
-    ExecuteHttp2 = "execute-http2";
-    ExecuteListener = "execute-listener";
-    ExecuteLoop = "execute-loop";
-    ExecuteReport = "execute-report";
-    ExecuteRetries = "execute-retries";
-    ExecuteRoutes = "execute-routes";
-    ExecuteSocket = "execute-socket";
-    ExecuteTimeout = "execute-timeout";
-    FailOpen = "fail-open";
-    FailurePolicy = "failure-policy";
-    FilterOrder = "filter-order";
-    GrpcHttp2 = "grpc-http2";
-    GrpcLua = "grpc-lua";
-    GrpcRefused = "grpc-refused";
-    GrpcTranscoder = "grpc-transcoder";
-    GrpcWeb = "grpc-web";
-    Hedging = "hedging";
-    IdleConnections = "idle-connections";
-    InternalListener = "internal-listener";
-    LinkDrained = "link-drained";
-    MatcherSkips = "matcher-skips";
-    Mirroring = "mirroring";
-    ModulePath = "module-path";
-    Namespace = "namespace";
-    NativeAttribute = "native-attribute";
-    NativeClaims = "native-claims";
-    NoFilter = "no-filter";
-    NoTarget = "no-target";
-    NotCompared = "not-compared";
-    NotInserted = "not-inserted";
-    PatchTarget = "patch-target";
-    PathNormalization = "path-normalization";
-    PolicyConflict = "policy-conflict";
-    ReaderBetween = "reader-between";
-    ReaderMissing = "reader-missing";
-    ReaderOrder = "reader-order";
-    ReaderSelection = "reader-selection";
-    ReaderUnused = "reader-unused";
-    RedisCluster = "redis-cluster";
-    RedisFailover = "redis-failover";
-    RedisLinkFraming = "redis-link-framing";
-    RedisLinkListener = "redis-link-listener";
-    RedisLinkOld = "redis-link-old";
-    RedisLinkTcp = "redis-link-tcp";
-    RedisOpTimeout = "redis-op-timeout";
-    RedisPassword = "redis-password";
-    RedisSocket = "redis-socket";
-    RedisUpstream = "redis-upstream";
-    RedisUrl = "redis-url";
-    RemoteModule = "remote-module";
-    Rollout = "rollout";
-    RouteRetries = "route-retries";
-    RouteRule = "route-rule";
-    RouteStale = "route-stale";
-    RuleHosts = "rule-hosts";
-    RuleMethod = "rule-method";
-    RulePath = "rule-path";
-    RuleUnchecked = "rule-unchecked";
-    RuleUnreachable = "rule-unreachable";
-    RuleUnrouted = "rule-unrouted";
-    SamePrefix = "same-prefix";
-    ScopeJwt = "scope-jwt";
-    StopIteration = "stop-iteration";
-    StorePerPod = "store-per-pod";
-    StoreServiceHttp2 = "store-service-http2";
-    StoreServiceToken = "store-service-token";
-    StreamIdleTimeout = "stream-idle-timeout";
-    TrustRouteRetries = "trust-route-retries";
-    UnknownKind = "unknown-kind";
-    UnreadFile = "unread-file";
-    UpgradeFilters = "upgrade-filters";
+    AmbiguousNumber = "ambiguous-number" {
+        meaning: "A number such as `1.000` is read as 1.",
+        remedy: "Write the number without a point.",
+    }
+    BufferLimit = "buffer-limit" {
+        meaning: "Envoy's buffer for a request is smaller than `max_request_body_bytes`: the listener's, the \
+            HTTP/2 stream window, or the route's own limit. A rule with `\"unlimited\"` needs no buffer.",
+        remedy: "Raise that limit above every `max_request_body_bytes`. In Envoy Gateway, set \
+            `connection.bufferLimit` and `http2.initialStreamWindowSize` in a `ClientTrafficPolicy`.",
+    }
+    Bypassed = "bypassed" {
+        meaning: "The requests of a Service don't meet the filter: it has no waypoint, is headless, has only \
+            TCP or TLS ports, or another Service selects its pods.",
+        remedy: "Send them through the filter's waypoint: label the Service or its namespace with \
+            `istio.io/use-waypoint`, serve plain HTTP with `appProtocol: http`, and target every Service \
+            of these pods.",
+    }
+    Capabilities = "capabilities" {
+        meaning: "`capability_restriction_config` withholds functions that the module calls. `proxy_on_done` \
+            is only a warning, and only with detached executions.",
+        remedy: "Add them to `allowed_capabilities`. `envoy/least-privilege.yaml` has the whole list.",
+    }
+    ChangedCoverage = "changed-coverage" {
+        meaning: "With `--against`: a rule is removed, narrowed, off or in shadow mode, or such a rule takes \
+            its requests. Retries of earlier requests run again.",
+        remedy: "Keep an enforced rule for these requests, or \
+            [pause](operations.md#change-the-configuration).",
+    }
+    ChangedFingerprint = "changed-fingerprint" {
+        meaning: "With `--against`: a rule has another `fingerprint`, or another order of its `headers`. \
+            Retries of earlier requests get 422.",
+        remedy: "[Keep the old one in `previous`](howto/same-request.md#change-it-while-requests-run) until \
+            its records have expired.",
+    }
+    ChangedFormat = "changed-format" {
+        meaning: "With `--against`: `store.redis.format` becomes `compact`. Versions 0.1.0 and 0.2.0 can't \
+            read such records, and answer their retries with 503.",
+        remedy: "[Update every store service and filter first](operations.md#change-the-record-format).",
+    }
+    ChangedKey = "changed-key" {
+        meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
+            removed. Retries of earlier requests get 400, or run again.",
+        remedy: "List both in `key.from`, and remove the old one when its last records have expired. If a \
+            request has different keys in them, [pause](operations.md#change-the-configuration).",
+    }
+    ChangedLimit = "changed-limit" {
+        meaning: "With `--against`: a limit on keys, scopes or bodies is stricter, `key.from` has a new \
+            source, or `mcp` is switched off. Retries of earlier requests may get 400 or 413, or no \
+            response under their new JSON-RPC `id`.",
+        remedy: "[Change the clients first](operations.md#change-the-configuration), and wait until the \
+            earlier records have expired.",
+    }
+    ChangedNamespace = "changed-namespace" {
+        meaning: "With `--against`: requests get another `namespace`. Retries of earlier requests run again.",
+        remedy: "Use it on new paths or hosts only, or [pause](operations.md#change-the-configuration).",
+    }
+    ChangedPolicy = "changed-policy" {
+        meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
+            allow` is new. In that event, retries of earlier requests run again.",
+        remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
+            [reconcile](operations.md#reconcile-failed-records) the abandoned records first.",
+    }
+    ChangedProtect = "changed-protect" {
+        meaning: "With `--against`: `protect` is removed or has another hash key, so retries of earlier \
+            requests get 422; or a key of `protect.keys` is removed or replaced, so they get 409.",
+        remedy: "[Keep an old key](encryption.md#change-the-key) until its records have expired. Before you \
+            remove `protect` or change the hash key, remove `seal_with` and wait as long, or \
+            [pause](operations.md#change-the-configuration).",
+    }
+    ChangedRoute = "changed-route" {
+        meaning: "With `--against`: a route's metadata or `route_metadata` changes. Retries of earlier \
+            requests may get another rule, or none.",
+        remedy: "Give that rule the [same settings](operations.md#change-the-configuration) as the former \
+            one.",
+    }
+    ChangedScope = "changed-scope" {
+        meaning: "With `--against`: requests get another `scope`, or its parts have another order. Retries of \
+            earlier requests run again.",
+        remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
+            [pause](operations.md#change-the-configuration).",
+    }
+    ChangedStore = "changed-store" {
+        meaning: "With `--against`: the records are in another place, such as another kind of store, Redis, \
+            database, `key_prefix` or embedded table. Retries of earlier requests run again.",
+        remedy: "[Pause](operations.md#change-the-configuration) for the change. Another address of the same \
+            Redis is safe.",
+    }
+    Config = "config" {
+        meaning: "The filter's own message about a mistake in the plugin configuration. With an error, the \
+            filter doesn't load. A warning describes a risky choice.",
+        remedy: "Correct the [setting](configuration.md) that the message names. To accept a warning, give \
+            `--allow` the name of the setting, such as `on_failure`.",
+    }
+    DirectCaller = "direct-caller" {
+        meaning: "The service of a direct execution gets `x-envoy-internal: true`, Envoy's address in \
+            `x-forwarded-for`, or a PROXY protocol header without the caller.",
+        remedy: "[Remove `x-envoy-internal`](detached.md#direct-execution) in the cluster's `http_filters`, \
+            and let the service read the caller from a header such as `x-envoy-external-address`.",
+    }
+    DirectFilters = "direct-filters" {
+        meaning: "A [direct execution](detached.md#direct-execution) would skip a later filter.",
+        remedy: "Put that filter before the idempotency filter, or use `\"execution\": \"detached\"` with it \
+            in the execution listener.",
+    }
+    DirectPrefix = "direct-prefix" {
+        meaning: "The bootstrap has a `header_prefix`, with which direct execution doesn't work.",
+        remedy: "Remove it, or use another execution.",
+    }
+    DirectRoute = "direct-route" {
+        meaning: "An earlier filter can change the route of a direct execution, and the Wasm module would \
+            still see the cluster of the first route.",
+        remedy: "Keep that filter from changing the route, or use `\"execution\": \"detached\"`, whose \
+            listener has the routes.",
+    }
+    DirectSkips = "direct-skips" {
+        meaning: "A [direct execution](detached.md#direct-execution) would skip a rewrite, a header change or \
+            a choice of the host.",
+        remedy: "Remove that setting, or use `\"execution\": \"detached\"`, whose listener has the routes.",
+    }
+    DirectTarget = "direct-target" {
+        meaning: "A client could choose the cluster or the host of a direct execution.",
+        remedy: "Name the cluster in the route, and use a kind of cluster that doesn't take its host from the \
+            request. Or use another execution.",
+    }
+    DirectUnchecked = "direct-unchecked" {
+        meaning: "The routes or clusters of a direct rule are not in the file.",
+        remedy: "Validate the whole configuration of Envoy, or compare it with [what a direct execution \
+            needs](detached.md#direct-execution).",
+    }
+    Duplicate = "duplicate" {
+        meaning: "A note: [two resources](validate.md#files-as-one-set) have the same kind, namespace and \
+            name, and a cluster keeps only one.",
+        remedy: "For an exact result, give only the files that are applied together.",
+    }
+    Environment = "environment" {
+        meaning: "The VM, or the pods of an `EnvoyProxy`, don't get an environment variable that `protect` or \
+            `token_env` names.",
+        remedy: "List it among the VM's environment variables. In an `EnvoyProxy`, add it to \
+            `provider.kubernetes.envoyDeployment.container.env`, from a Secret.",
+    }
+    ExecuteCircuitBreakers = "execute-circuit-breakers" {
+        meaning: "The cluster of the execution listener has Envoy's default circuit breakers, whose limits are \
+            low.",
+        remedy: "Raise `max_connections`, `max_pending_requests` and `max_requests`. `limits.detached_bytes` \
+            bounds what runs.",
+    }
+    ExecuteCluster = "execute-cluster" {
+        meaning: "The cluster that `execute_cluster` names is missing.",
+        remedy: "Correct the name, or add the cluster. `idempotency envoy-snippet` prints it.",
+    }
+    ExecuteHttp2 = "execute-http2" {
+        meaning: "The cluster of the execution listener speaks HTTP/1.1, so it reports truncated responses \
+            late.",
+        remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in that cluster.",
+    }
+    ExecuteListener = "execute-listener" {
+        meaning: "`execute_cluster` doesn't lead to the execution listener.",
+        remedy: "Compare the cluster and the listener with `envoy/detached.yaml`, or print both with \
+            `idempotency envoy-snippet`.",
+    }
+    ExecuteLoop = "execute-loop" {
+        meaning: "The execution listener contains the idempotency filter, so detached requests are refused \
+            before they run.",
+        remedy: "Remove the filter from that listener.",
+    }
+    ExecuteReport = "execute-report" {
+        meaning: "The execution listener doesn't report how an execution ended.",
+        remedy: "Begin its chain with the filter `execution_report` of `envoy/detached.yaml`.",
+    }
+    ExecuteRetries = "execute-retries" {
+        meaning: "The cluster of the execution listener retries requests, which runs them again.",
+        remedy: "Remove its `retry_policy`. Retries belong in the routes of the execution listener.",
+    }
+    ExecuteRoutes = "execute-routes" {
+        meaning: "The execution listener has different routes than the main listener.",
+        remedy: "Use one table for both, by a YAML alias or by RDS.",
+    }
+    ExecuteSocket = "execute-socket" {
+        meaning: "The native module can't reach the execution listener, which is an internal one.",
+        remedy: "Give the listener and its cluster the address of a socket. `idempotency envoy-snippet` \
+            prints both.",
+    }
+    ExecuteTimeout = "execute-timeout" {
+        meaning: "A route of the execution listener may take longer than `execute_timeout`.",
+        remedy: "Lower the route's timeout, or raise `execute_timeout` above it.",
+    }
+    FailOpen = "fail-open" {
+        meaning: "Without the VM, requests run unprotected.",
+        remedy: "Set `failure_policy: FAIL_RELOAD`. In Istio that is `failStrategy: FAIL_RELOAD`, and in \
+            Envoy Gateway `failOpen: false`.",
+    }
+    FailurePolicy = "failure-policy" {
+        meaning: "A crashed VM is not replaced. An `EnvoyExtensionPolicy` with a reader gets this finding only \
+            beside an `EnvoyPatchPolicy`, since nothing else can set it.",
+        remedy: "Set `failure_policy`, or Istio's `failStrategy`, to `FAIL_RELOAD`.",
+    }
+    FilterOrder = "filter-order" {
+        meaning: "The filter is behind the router or a rate limit, or in front of authentication, \
+            authorization, the compressor or CORS. For Envoy Gateway, `filterOrder` is compared with the \
+            `SecurityPolicy` resources.",
+        remedy: "Put the filter behind authentication, authorization, the compressor and CORS, and in front \
+            of the upstream's rate limit and the router. A limit per caller may stay in front.",
+    }
+    GrpcHttp2 = "grpc-http2" {
+        meaning: "The cluster of the service or of the execution listener speaks HTTP/1.1 to covered gRPC \
+            calls. It is a warning if the route doesn't ask for gRPC.",
+        remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in that cluster.",
+    }
+    GrpcLua = "grpc-lua" {
+        meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua filter](grpc.md) is missing, \
+            in front, disabled for a route, or skipped by a matcher. That is an error for a detached \
+            rule, and a warning for an inline one or if the files can't show it. Another filter between \
+            the two in a chain is an error for both, because a large replay could crash Envoy with a \
+            module of 0.3.0. A listener that takes only gRPC-Web needs none.",
+        remedy: "Put the Lua filter of `envoy/grpc.yaml` right behind the filter, for all covered calls.",
+    }
+    GrpcRefused = "grpc-refused" {
+        meaning: "A rule refuses the calls of a `GRPCRoute`, or those that a bridge in front of the filter \
+            makes.",
+        remedy: "Set `grpc: protect` in the rule, or give the calls that need no key a rule with `mode: \
+            \"off\"` in front of it.",
+    }
+    GrpcTranscoder = "grpc-transcoder" {
+        meaning: "In a chain of Envoy, the gRPC-JSON transcoder is in front of the filter. With `grpc: \
+            protect`, rules for the API's paths then match nothing. Without it, a rule refuses the gRPC \
+            calls that the transcoder makes.",
+        remedy: "Put the transcoder behind the idempotency filter.",
+    }
+    GrpcWeb = "grpc-web" {
+        meaning: "In a chain of Envoy with a rule with `grpc: protect`, `grpc_web` is behind the filter, which \
+            then refuses its calls. Or the chain has `grpc_web`, and a rule refuses gRPC calls.",
+        remedy: "Put `grpc_web` before the idempotency filter, and set `grpc: protect` in the rule.",
+    }
+    Hedging = "hedging" {
+        meaning: "The route sends more than one request per claim: a second one while the first still runs.",
+        remedy: "Take `hedge_policy` out of covered routes.",
+    }
+    IdleConnections = "idle-connections" {
+        meaning: "The cluster of the service has no `idle_timeout`, so [the service closes idle connections \
+            first](limits.md#connections-to-the-service).",
+        remedy: "Set `common_http_protocol_options.idle_timeout` below the service's own.",
+    }
+    InternalListener = "internal-listener" {
+        meaning: "The bootstrap extension for internal listeners is missing.",
+        remedy: "Add `envoy.bootstrap.internal_listener` to `bootstrap_extensions`: in Envoy Gateway by \
+            `spec.bootstrap` of the `EnvoyProxy`, in Istio by a `BOOTSTRAP` patch.",
+    }
+    LinkDrained = "link-drained" {
+        meaning: "Draining the inbound listeners would also close the link.",
+        remedy: "Set `traffic_direction: INBOUND` only on the listeners that clients use.",
+    }
+    MatcherSkips = "matcher-skips" {
+        meaning: "A matcher lets requests skip the filter that a rule covers, or that a service may read as \
+            covered ones, such as `/static/../payments`.",
+        remedy: "Skip safe methods only, or print the matcher with `idempotency envoy-snippet \
+            --skip-uncovered`.",
+    }
+    Mirroring = "mirroring" {
+        meaning: "The route sends more than one request per claim: its mirror also executes each.",
+        remedy: "Mirror covered routes only to something without side effects.",
+    }
+    ModulePath = "module-path" {
+        meaning: "A note: the module is not at its path on this machine. It is an error with \
+            `--require-module`.",
+        remedy: "If Envoy runs on this machine, correct the path, or put the module there.",
+    }
+    Namespace = "namespace" {
+        meaning: "A resource doesn't reach what it names, because that is in another namespace.",
+        remedy: "Give the resource the namespace of its gateway or target.",
+    }
+    NativeAttribute = "native-attribute" {
+        meaning: "`scope` or `key.from` uses an attribute that the native module can't read.",
+        remedy: "Let the filter `set_filter_state` [write it into filter state](native.md).",
+    }
+    NativeClaims = "native-claims" {
+        meaning: "No filter copies the claims to where the native module reads them.",
+        remedy: "Put [`set_filter_state`](native.md) between `jwt_authn` and this filter.",
+    }
+    NoFilter = "no-filter" {
+        meaning: "The set has no idempotency filter, or only a body reader. It is a warning if the set has one \
+            that doesn't apply to this file, unless the file is a bootstrap that you name.",
+        remedy: "Give a file of routes together with the file that loads the filter. A filter is found by its \
+            configuration (`store` and `rules`), or by `idempotency` in its name, `root_id` or module.",
+    }
+    NoTarget = "no-target" {
+        meaning: "A selector or a target matches nothing, although the set has other resources of that kind, \
+            or pods with such a label.",
+        remedy: "Correct the name or the labels, or validate the file of the target too.",
+    }
+    NotCompared = "not-compared" {
+        meaning: "With `--against`: a filter has no partner, the old configuration is invalid, or the rules \
+            are too complex.",
+        remedy: "Give `--against` the configuration that is running. Give a filter the name of the one that \
+            it replaces, or compare the two alone. Compare complex rules with the [table of \
+            changes](operations.md#change-the-configuration) yourself.",
+    }
+    NotInserted = "not-inserted" {
+        meaning: "The mesh never inserts the filter: `mode: SERVER` on a gateway; a selector, `ports` or \
+            `mode: CLIENT` for a waypoint; the wrong `context` or kind of target; pods without a \
+            sidecar; `type: NETWORK`; a `sectionName` that doesn't exist; or a policy whose status is \
+            not `Accepted`.",
+        remedy: "Correct or remove the field that the finding names. Only a sidecar needs `mode: SERVER`, and \
+            a waypoint needs `targetRefs`. For a policy that is not accepted, read the message of that \
+            condition.",
+    }
+    PatchTarget = "patch-target" {
+        meaning: "A patch doesn't reach what it names, as with `context: WAYPOINT`; a listener of the filter's \
+            Gateway lacks the patches of an `EnvoyPatchPolicy`; or that policy targets a Gateway under \
+            `mergeGateways`.",
+        remedy: "Use the names that the mesh makes, such as `NAMESPACE/GATEWAY/LISTENER`, and patch each \
+            listener of the filter. On a waypoint, load the module with a `WasmPlugin` or a \
+            `TrafficExtension`.",
+    }
+    PathNormalization = "path-normalization" {
+        meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
+            `path_with_escaped_slashes_action` is not set, so one path has several spellings.",
+        remedy: "Set it in the connection manager, to the value that the finding gives.",
+    }
+    PolicyConflict = "policy-conflict" {
+        meaning: "An older or more specific `EnvoyExtensionPolicy` replaces the filter's, or the filter's \
+            switches off the extensions of another; or `mergeGateways` makes Envoy Gateway ignore the \
+            Gateway's own `EnvoyProxy`.",
+        remedy: "Put the entries of both into the policy that applies, with the filter's last. Under \
+            `mergeGateways`, move the settings into the `EnvoyProxy` of the class.",
+    }
+    ReaderBetween = "reader-between" {
+        meaning: "A filter between the [body reader](body-reader.md) and the filter changes or delays the \
+            body, or holds the request. It is a warning if it only may, as Lua, Wasm and unknown \
+            filters.",
+        remedy: "Put that filter in front of the reader.",
+    }
+    ReaderMissing = "reader-missing" {
+        meaning: "A filter with `body_from: reader` needs a body and has no [body reader](body-reader.md). It \
+            is a warning if the reader may be in another file.",
+        remedy: "Load the module once more right in front of the filter, with the configuration `{\"role\": \
+            \"body_reader\"}`.",
+    }
+    ReaderOrder = "reader-order" {
+        meaning: "The body reader is behind the filter, or their order is undefined.",
+        remedy: "Put the reader right in front of the filter. If the files don't show the order, validate the \
+            `/config_dump` of a running Envoy.",
+    }
+    ReaderSelection = "reader-selection" {
+        meaning: "The body reader misses workloads, listeners or routes of the filter. A matcher that is too \
+            complex to check is a warning.",
+        remedy: "Let the reader select the same workloads and routes as the filter. Give it the filter's \
+            matcher, or none.",
+    }
+    ReaderUnused = "reader-unused" {
+        meaning: "No filter uses a [body reader](body-reader.md), which protects nothing by itself.",
+        remedy: "Set `body_from: reader` in the filter behind it, or remove the reader.",
+    }
+    RedisCluster = "redis-cluster" {
+        meaning: "`store.redis.cluster` doesn't exist, is no name that the mesh makes, is missing on the \
+            waypoint, is in an `EnvoyProxy` that the Gateway doesn't use, or is the wrong kind of \
+            cluster for the store.",
+        remedy: "Name the cluster of the link, the store service or the HTTP gateway, whichever the store \
+            uses. In a mesh, write the whole name that the mesh makes, and give the filter's proxies \
+            that cluster.",
+    }
+    RedisFailover = "redis-failover" {
+        meaning: "`redis_proxy` lacks the [settings for a failover](redis.md#failover-of-one-primary), so it \
+            stays with the former primary.",
+        remedy: "Set `max_buffer_size_before_flush: 128` and `buffer_flush_timeout: 60s` in its `settings`.",
+    }
+    RedisLinkFraming = "redis-link-framing" {
+        meaning: "The cluster of the link lacks its framing filter.",
+        remedy: "Take `http_filters` from the cluster `redis-link` in `envoy/redis.yaml`.",
+    }
+    RedisLinkListener = "redis-link-listener" {
+        meaning: "`store.redis.cluster` doesn't lead to an internal listener with `redis_proxy`, although the \
+            store needs the link.",
+        remedy: "Compare the listener with `envoy/redis.yaml`, or print the link with `idempotency \
+            envoy-snippet`.",
+    }
+    RedisLinkOld = "redis-link-old" {
+        meaning: "The link uses the deprecated role `request_end_hold`.",
+        remedy: "Once every Envoy has a module newer than 0.1.0, replace the link with that of \
+            `envoy/redis.yaml`.",
+    }
+    RedisLinkTcp = "redis-link-tcp" {
+        meaning: "The cluster of the link doesn't send the stream as TCP.",
+        remedy: "Take `upstream_config` from the cluster `redis-link` in `envoy/redis.yaml`.",
+    }
+    RedisOpTimeout = "redis-op-timeout" {
+        meaning: "`op_timeout` of `redis_proxy` is missing, or not below half of `store.redis.timeout`.",
+        remedy: "Set `op_timeout` below that half, or raise `store.redis.timeout`.",
+    }
+    RedisPassword = "redis-password" {
+        meaning: "The password or user name for Redis ends with a newline or begins with a byte order mark, \
+            which Envoy sends too. A file that can't be read is not checked. A variable is read from the \
+            command's environment, and gives only a warning.",
+        remedy: "Write the file with `printf %s`, not with `echo` or an editor. Set a variable without those \
+            characters.",
+    }
+    RedisSocket = "redis-socket" {
+        meaning: "The link leads to an abstract Unix socket, which every local process can open.",
+        remedy: "Use a socket with a path and the mode 0600.",
+    }
+    RedisUpstream = "redis-upstream" {
+        meaning: "`redis_proxy` leads to no cluster.",
+        remedy: "Name the cluster of Redis in `prefix_routes.catch_all_route.cluster`, or in a route whose \
+            prefix matches `store.redis.key_prefix`.",
+    }
+    RedisUrl = "redis-url" {
+        meaning: "The way to Redis is that of the other module: `store.redis.url` is for the [native \
+            module](native.md), `store.redis.cluster` for the Wasm module.",
+        remedy: "Give the native module `store.redis.url`. Give the Wasm module `store.redis.cluster`, and \
+            the link.",
+    }
+    RemoteModule = "remote-module" {
+        meaning: "Envoy downloads the native module, and leaves the filter out if that fails.",
+        remedy: "Give Envoy the module as a file.",
+    }
+    Rollout = "rollout" {
+        meaning: "A mesh resource has neither `on_abandoned: retain` nor a long enough drain time, so a \
+            rollout can run a request twice.",
+        remedy: "Set `on_abandoned: retain`, or a drain time above the longest request.",
+    }
+    RouteRetries = "route-retries" {
+        meaning: "Retries of a route, cluster, `VirtualService`, `HTTPRoute` or `BackendTrafficPolicy` may run \
+            a request twice, also those after a gRPC status such as `unavailable`. A mesh's route counts \
+            only if its gateways, hosts and paths can take covered requests; a Gateway of a \
+            `VirtualService` that the set lacks is taken to be the filter's.",
+        remedy: "On covered routes, retry only on `connect-failure`, `refused-stream` and \
+            `reset-before-request`, and remove `per_try_timeout`. Then set `trust_route_retries: true`.",
+    }
+    RouteRule = "route-rule" {
+        meaning: "A route names a rule that doesn't exist, or the filter ignores the route's metadata because \
+            `route_metadata` is false.",
+        remedy: "Name one of the configuration's rules, or remove `route_metadata` from the configuration.",
+    }
+    RouteStale = "route-stale" {
+        meaning: "[Another filter can change the route](limits.md#other-filters-and-routes) after the route \
+            has chosen a rule, or turned the filter off.",
+        remedy: "Select the route by its path, or make sure that no filter changes the header or parameter \
+            that selects it.",
+    }
+    RuleHosts = "rule-hosts" {
+        meaning: "In a mesh, another `Host` header takes a request out of its rule: `hosts` on a sidecar or \
+            waypoint, a host with a port, or a route with more hosts than the rules. A route without \
+            `hostnames` has those of its listeners, or any.",
+        remedy: "Remove `hosts` from the rule, or list every host of the route, without a port.",
+    }
+    RuleMethod = "rule-method" {
+        meaning: "A method of a rule looks like a typing error or a pattern, such as `PSOT` or `*`.",
+        remedy: "List each method by its name, such as `[\"POST\", \"PATCH\"]`.",
+    }
+    RulePath = "rule-path" {
+        meaning: "The path of a rule matches no request, or contains a placeholder that is compared as text.",
+        remedy: "For a placeholder, write a prefix up to there, or a regex such as `/payments/[^/]+/refund`. \
+            A regex has to match the whole path, from its first `/`.",
+    }
+    RuleUnchecked = "rule-unchecked" {
+        meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \
+            `rule-unrouted` were cut short.",
+        remedy: "Begin each regex with the text that sets it apart.",
+    }
+    RuleUnreachable = "rule-unreachable" {
+        meaning: "An earlier rule covers all requests of this one.",
+        remedy: "Put the narrower rule first.",
+    }
+    RuleUnrouted = "rule-unrouted" {
+        meaning: "No route takes the requests of a rule.",
+        remedy: "Compare its hosts and its path with the domains and matches of the routes.",
+    }
+    SamePrefix = "same-prefix" {
+        meaning: "Two filters in one chain use the same key prefix in Redis.",
+        remedy: "Give each its own `store.redis.key_prefix`.",
+    }
+    ScopeJwt = "scope-jwt" {
+        meaning: "The scope uses a verified claim, but no `jwt_authn` filter provides it under `metadata_key`. \
+            That is `payload` in Istio, and the name of the provider in Envoy Gateway.",
+        remedy: "Verify the token in front of the idempotency filter, and make `metadata_key` equal to the \
+            provider's `payload_in_metadata`.",
+    }
+    StopIteration = "stop-iteration" {
+        meaning: "A rule needs the request body, but there is neither `body_from: reader` nor \
+            `allow_on_headers_stop_iteration`.",
+        remedy: "Use a [body reader](body-reader.md). In a file of Envoy 1.35 or later, you can set \
+            `allow_on_headers_stop_iteration: true` beside `vm_config` instead.",
+    }
+    StorePerPod = "store-per-pod" {
+        meaning: "The proxies have several pods, and each has its own embedded store.",
+        remedy: "Keep the records in Redis, behind the [store service](store-service.md).",
+    }
+    StoreServiceHttp2 = "store-service-http2" {
+        meaning: "The cluster or the `Service` of the [store service](store-service.md) is not HTTP/2.",
+        remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in the cluster, or mark the port \
+            of the `Service` as HTTP/2.",
+    }
+    StoreServiceToken = "store-service-token" {
+        meaning: "A resource contains the value of the token for the [store service](store-service.md), with \
+            which anybody can read and change all records.",
+        remedy: "Give the proxy's container the variable from a Secret, and pass it on with `valueFrom: \
+            HOST`, or in an `EnvoyFilter` with `host_env_keys`.",
+    }
+    StreamIdleTimeout = "stream-idle-timeout" {
+        meaning: "A connection manager closes a detached or waiting request before `execute_timeout` or \
+            `wait_timeout`.",
+        remedy: "Raise `stream_idle_timeout` above every such timeout.",
+    }
+    TrustRouteRetries = "trust-route-retries" {
+        meaning: "The retries of a route are safe, but a rule doesn't trust them.",
+        remedy: "Set `trust_route_retries: true`, and keep `retry_on` as it is.",
+    }
+    UnknownKind = "unknown-kind" {
+        meaning: "The `kind` of a mesh's resource is mistyped, so Kubernetes refuses the resource and it is \
+            not checked.",
+        remedy: "Write the kind that the finding suggests, in ASCII letters.",
+    }
+    UnreadFile = "unread-file" {
+        meaning: "A file in a folder, or one that a file refers to, can't be read, so it is not checked.",
+        remedy: "Make the file readable. For one that a file refers to, run the command where Envoy runs, or \
+            in a folder above the file.",
+    }
+    UpgradeFilters = "upgrade-filters" {
+        meaning: "An entry of `upgrade_configs` has its own `filters` without this one, so an `Upgrade` header \
+            avoids every rule.",
+        remedy: "Remove `filters` from the entry, or add this filter to them.",
+    }
+}
+
+impl Code {
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|code| code.name() == name)
+    }
+
+    pub fn names<'a>() -> impl Iterator<Item = &'a str> {
+        Self::ALL.iter().map(|code| code.name())
+    }
 }
 
 impl fmt::Display for Code {

@@ -1,6 +1,22 @@
-//! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
+//! Checks configurations of the filter, and the files of Envoy, Istio and Envoy Gateway around them. This is the library
+//! under `idempotency validate`.
+//!
+//! Say that `filter.yaml` has a `WasmPlugin` that loads the filter, and `routes.yaml` a `VirtualService` with
+//! `retryOn: 5xx`. [`validate`] takes these steps:
+//!
+//! 1. [`idempotency_manifest`] reads the files as a *set*. Both have Kubernetes resources, so they form one *group*, whose
+//!    *manifest* lists its filters, routes and other parts.
+//! 2. `loader` gives the plugin configuration to the filter's own loader.
+//! 3. The *rules* in `rules/` look at the manifest through `model/`. These are checks, not the `rules` of a plugin
+//!    configuration. One of them asks `paths/` whether the route takes requests that the filter covers.
+//! 4. It does, so the rule adds a *finding* to the group's *report*: an error with the [`Code`] `route-retries`, the line
+//!    of the retries, a message and advice.
+//! 5. `report/` drops the findings that `--allow` names, and writes the others under their files.
+//!
+//! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints such a row.
 
 mod codes;
+mod loader;
 mod model;
 mod paths;
 mod report;
@@ -8,13 +24,11 @@ mod rules;
 
 use std::path::PathBuf;
 
-use idempotency::config::{self, Config};
-use idempotency_manifest::{Filter, Group, InputError, Set};
+use idempotency_manifest::{Group, InputError, Set};
 
-use crate::codes::Code;
 use crate::report::outcome::Outcome;
 use crate::report::print::{to_json, to_text};
-use crate::report::{Finding, Found, Report, Severity};
+use crate::report::{Report, Severity};
 use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
 use crate::rules::envoy::{matcher, native, order, reroute, routes, surroundings};
@@ -22,7 +36,9 @@ use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
 use crate::rules::{grpc, istio, mesh, reader};
 
+pub use crate::codes::Code;
 pub use crate::report::allow::allowed_warnings;
+pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::rules::change;
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
@@ -96,7 +112,7 @@ fn check(set: &Set, group: &Group) -> Report {
         report.unchecked("files that can't be read");
     }
     for filter in &manifest.filters {
-        if let Some(config) = load(filter, &mut report) {
+        if let Some(config) = loader::load(filter, &mut report) {
             config_rules::check(manifest, filter, &config, &mut report);
             surroundings::check(manifest, filter, &config, &mut report);
             order::check(manifest, filter, &config, &mut report);
@@ -127,53 +143,4 @@ fn check(set: &Set, group: &Group) -> Report {
     mesh::check(manifest, &loaded, &mut report);
     link::warn_of_old_link(manifest, &mut report);
     report
-}
-
-/// Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
-fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
-    let Filter { name, path, plugin, .. } = filter;
-    let at = |inner: &str| match (path.as_str(), inner) {
-        ("", inner) => inner.to_owned(),
-        (path, "") => path.to_owned(),
-        (path, inner) => format!("{path}: {inner}"),
-    };
-    let config = match config::load_with_warnings(&plugin.json) {
-        Ok((config, warnings)) => {
-            for warning in warnings {
-                let place = (&*at(&warning.path), plugin.span_at(&warning.path));
-                report.push(Finding::of_loader(&warning, &config, place));
-            }
-            for number in plugin.grouped_numbers() {
-                let (written, read) = (number.unquoted.as_deref(), number.integer());
-                let message =
-                    format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
-                report.warn(
-                    Code::AmbiguousNumber,
-                    (path, number.span()),
-                    message,
-                    "write the number without a point",
-                );
-            }
-            Some(config)
-        }
-        Err(errors) => {
-            for error in errors.0 {
-                let span = plugin.span_of(&error.path, &error.message);
-                let advice = plugin.advice(&error.message);
-                report.error(Code::Config, (&at(&error.path), span), error.message, advice);
-            }
-            None
-        }
-    };
-    let sustained = config.as_ref().and_then(Config::sustained_keys_per_100_seconds);
-    report.filters.push(Found {
-        name: name.clone(),
-        path: path.clone(),
-        valid: config.is_some(),
-        rules: config.as_ref().map(|config| config.rules.iter().map(|rule| rule.name.clone()).collect()),
-        sustained_keys_per_second: sustained.map(|keys| keys as f64 / 100.0),
-        sustained_response_bytes: config.as_ref().and_then(Config::sustained_response_bytes),
-        capacity_note: config.as_ref().and_then(Config::capacity_note),
-    });
-    config
 }

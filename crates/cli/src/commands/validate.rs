@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use idempotency_lint::{Options, Styles, validate};
+use idempotency_lint::{Options, Styles, explain, validate};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
@@ -20,10 +20,11 @@ const STYLES: Styles = Styles { error: ERROR, warning: WARNING, good: GOOD, stro
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
-    The codes in brackets are explained in docs/validate.md."
+    The codes in brackets are explained by --explain CODE, and in docs/validate.md."
 )]
 pub struct Args {
     /// The files and folders to check; - is standard input.
+    // An argument that conflicts with this one, as --explain does, lifts the requirement.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Also report the changes since this file or folder that make retries of earlier requests run again or fail; - is standard
@@ -43,9 +44,33 @@ pub struct Args {
     /// Treat a module path that doesn't exist on this machine as an error.
     #[arg(long)]
     require_module: bool,
+    /// Print the meaning and the remedy of a finding's code, and check no file.
+    #[arg(
+        long,
+        value_name = "CODE",
+        conflicts_with_all = ["files", "against", "strict", "allow", "separately", "require_module"]
+    )]
+    explain: Option<String>,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    match &args.explain {
+        Some(code) => explain_code(code, output),
+        None => check_files(args, output),
+    }
+}
+
+fn explain_code(code: &str, output: &Output) -> Result<Exit, Failure> {
+    let explanation = explain(code).map_err(|unknown| Failure::usage(unknown.to_string()))?;
+    if output.json {
+        output.print_json(&explanation.to_json());
+    } else {
+        output.print(&explanation.to_text(&STYLES));
+    }
+    Ok(Exit::Ok)
+}
+
+fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let validation = validate(&Options {
         files: args.files.clone(),
         against: args.against.clone(),

@@ -137,9 +137,9 @@ async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
         assert_eq!(envoy.try_wait().unwrap(), None, "Envoy refuses a case");
         std::fs::read_to_string(&address_file).ok()?.parse::<std::net::SocketAddr>().ok()
     });
-    let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
-    let dump =
-        agent.get(format!("http://{address}/config_dump")).call().unwrap().into_body().read_to_string();
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    let dump = client.get(format!("http://{address}/config_dump")).send().await.unwrap().text().await;
     envoy.kill().await.unwrap();
     let dump: Value = serde_json::from_str(&dump.unwrap()).unwrap();
     let read = &dump["configs"][0]["bootstrap"]["static_resources"]["clusters"][0]["metadata"]["typed_filter_metadata"];

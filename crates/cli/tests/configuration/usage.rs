@@ -1,5 +1,7 @@
 //! What every subcommand has in common.
 
+use idempotency_lint::Code;
+
 use super::Scratch;
 use crate::records::command::{command, run};
 
@@ -70,29 +72,8 @@ fn every_exit_code_and_every_finding_is_in_the_page() {
     for code in 0..=6 {
         assert!(page.contains(&format!("| {code} |")), "exit code {code}");
     }
-    let mut sources = String::new();
-    for file in [
-        "lib",
-        "rules/envoy/surroundings",
-        "rules/envoy/order",
-        "rules/redis/link",
-        "rules/execution/listener",
-        "rules/execution/direct",
-        "rules/envoy/routes",
-        "rules/config/rules",
-        "rules/mesh/names",
-    ] {
-        sources.push_str(&super::read(format!("crates/lint/src/{file}.rs")));
-    }
-    let mut codes = std::collections::BTreeSet::new();
-    for call in ["report.error(", "report.warn(", "report.missing(", "    warn("] {
-        for rest in sources.split(call).skip(1) {
-            let code = rest.split('"').nth(1).unwrap();
-            codes.insert(code.to_owned());
-        }
-    }
-    assert!(codes.len() > 25, "{codes:?}");
-    for code in codes {
+    assert!(Code::ALL.len() > 25, "{:?}", Code::ALL);
+    for code in Code::ALL {
         assert!(page.contains(&format!("`{code}`")), "docs/validate.md does not explain {code}");
     }
 }

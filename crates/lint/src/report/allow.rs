@@ -44,9 +44,8 @@ impl Allowance {
         if code == Code::Config.name() {
             return Some("--allow config has no effect: name the setting, such as on_failure".to_owned());
         }
-        let names = || Code::ALL.iter().map(|known| known.name());
-        if names().all(|name| name != code) && !is_setting(code, &settings()) {
-            let meant = did_you_mean(code, names());
+        if Code::from_name(code).is_none() && !is_setting(code, &settings()) {
+            let meant = did_you_mean(code, Code::names());
             return Some(format!("--allow {code}: there is no such code or setting{meant}"));
         }
         place.as_ref().map(|place| format!("--allow {code}@{place} matches no finding"))
@@ -66,7 +65,8 @@ pub fn allowed_warnings(file: &File, written: &Plugin, json: &[u8]) -> Vec<Strin
     let Ok((config, mut warnings)) = load_with_warnings(json) else { return Vec::new() };
     let mut allowances = Allowance::in_comments(&file.bytes);
     warnings.retain(|warning| {
-        let finding = Finding::of_loader(warning, &config, (&warning.path, written.span_at(&warning.path)));
+        let finding =
+            Finding::from_loader_warning(warning, &config, (&warning.path, written.span_at(&warning.path)));
         allowances.iter_mut().any(|allowance| allowance.covers(&file.name, &finding))
     });
     warnings.iter().map(ToString::to_string).collect()

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use idempotency_manifest::{File, Group, Placed, Set, Span, namespace};
 
 use super::allow::Allowance;
-use super::{Finding, Found, Report, Resource, Severity};
+use super::{FilterSummary, Finding, Report, Resource, Severity};
 use crate::codes::Code;
 
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub struct FileOutcome {
     pub name: String,
     /// Errors, warnings and notes, in this order.
     pub findings: Vec<Finding>,
-    pub filters: Vec<Found>,
+    pub filters: Vec<FilterSummary>,
     pub link_filters: usize,
     pub body_readers: usize,
     /// A file that it is checked with leaves a doubt about the protection.
@@ -82,14 +82,14 @@ impl Outcome {
     }
 
     /// An instance in an xDS file counts for the file that refers to it, and a filter also for its own.
-    fn take_instances(&mut self, set: &Set, index: usize, group: &Group, filters: Vec<Found>) {
+    fn take_instances(&mut self, set: &Set, index: usize, group: &Group, filters: Vec<FilterSummary>) {
         let home = |path: &str| Some(group.holder(path, Span::NONE)).filter(|file| set.is_home(index, *file));
         for found in filters {
             let Some(file) = home(&found.path) else { continue };
             let origin = group.origin(&found.path, Span::NONE);
             let Some(FileOutcome { filters: own, .. }) = self.files.get_mut(origin.file) else { continue };
             if origin.file == file || own.iter().all(|known| known.path != origin.path) {
-                own.push(Found { path: origin.path.to_owned(), ..found.clone() });
+                own.push(FilterSummary { path: origin.path.to_owned(), ..found.clone() });
             }
             if origin.file != file {
                 self.edit(file, |file| file.filters.push(found));
@@ -107,7 +107,7 @@ impl Outcome {
         let mut resources: Vec<&Placed> = group.manifest.resources.iter().collect();
         resources.sort_by_key(|resource| resource.node.span());
         let referred = group.referred.iter().filter_map(|referred| File::read(&referred.path).ok());
-        let of_referred: Vec<u8> = referred.flat_map(|file| [file.bytes, vec![b'\n']].concat()).collect();
+        let referred_text: Vec<u8> = referred.flat_map(|file| [file.bytes, vec![b'\n']].concat()).collect();
         let mut comments = HashMap::new();
         for mut finding in findings {
             let span = finding.span;
@@ -124,7 +124,7 @@ impl Outcome {
             finding.span = Span { file: Some(origin.file), line: origin.line };
             finding.path = origin.path.to_owned();
             let comments = comments.entry(holder).or_insert_with(|| {
-                let texts = set.files.get(holder).map(|file| &file.bytes).into_iter().chain([&of_referred]);
+                let texts = set.files.get(holder).map(|file| &file.bytes).into_iter().chain([&referred_text]);
                 texts.flat_map(|text| Allowance::in_comments(text)).collect::<Vec<_>>()
             });
             // A file can't hide its own errors.

@@ -1,0 +1,49 @@
+//! Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
+
+use idempotency::config::{self, Config};
+use idempotency_manifest::Filter;
+
+use crate::codes::Code;
+use crate::report::{FilterSummary, Finding, Report};
+
+/// Adds the filter to the report. Returns its configuration, unless that has errors.
+pub fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
+    let plugin = &filter.plugin;
+    let config = match config::load_with_warnings(&plugin.json) {
+        Ok((config, warnings)) => {
+            for warning in warnings {
+                let place = (&*setting_path(filter, &warning.path), plugin.span_at(&warning.path));
+                report.push(Finding::from_loader_warning(&warning, &config, place));
+            }
+            check_numbers(filter, report);
+            Some(config)
+        }
+        Err(errors) => {
+            for error in errors.0 {
+                let span = plugin.span_of(&error.path, &error.message);
+                let advice = plugin.advice(&error.message);
+                report.error(Code::Config, (&setting_path(filter, &error.path), span), error.message, advice);
+            }
+            None
+        }
+    };
+    report.filters.push(FilterSummary::new(filter, config.as_ref()));
+    config
+}
+
+/// The path of a setting in the filter's file.
+fn setting_path(filter: &Filter, setting: &str) -> String {
+    match (filter.path.as_str(), setting) {
+        ("", only) | (only, "") => only.to_owned(),
+        (path, setting) => format!("{path}: {setting}"),
+    }
+}
+
+fn check_numbers(filter: &Filter, report: &mut Report) {
+    for number in filter.plugin.grouped_numbers() {
+        let (written, read) = (number.unquoted.as_deref(), number.integer());
+        let message = format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
+        let at = (filter.path.as_str(), number.span());
+        report.warn(Code::AmbiguousNumber, at, message, "write the number without a point");
+    }
+}

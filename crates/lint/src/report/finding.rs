@@ -1,0 +1,65 @@
+//! One thing that a rule has found, and its place.
+
+use idempotency::config::{Config, ConfigWarning};
+use idempotency_manifest::Span;
+use serde::{Serialize, Serializer};
+
+use crate::codes::Code;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Error,
+    Warning,
+    /// It has no effect on the exit code.
+    Note,
+}
+
+/// The field names are those of the `--json` output.
+#[derive(Debug, Clone, Serialize)]
+pub struct Finding {
+    pub severity: Severity,
+    /// A stable identifier for filtering and suppression.
+    pub code: Code,
+    pub path: String,
+    #[serde(rename = "line", serialize_with = "serialize_line")]
+    pub span: Span,
+    pub message: String,
+    pub advice: String,
+    /// The Kubernetes resource that has the line.
+    pub resource: Option<Resource>,
+    /// The rule that a warning of the loader is about.
+    #[serde(skip)]
+    pub rule: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Resource {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Finding {
+    pub fn new(severity: Severity, code: Code, at: (&str, Span), message: String, advice: String) -> Self {
+        let (path, span) = (at.0.to_owned(), at.1);
+        Self { severity, code, path, span, message, advice, resource: None, rule: None }
+    }
+
+    /// A warning of the filter's loader about this configuration.
+    pub fn from_loader_warning(warning: &ConfigWarning, config: &Config, at: (&str, Span)) -> Self {
+        let index = warning.path.strip_prefix("rules[").and_then(|rest| rest.split(']').next());
+        let rule = index.and_then(|index| config.rules.get(index.parse::<usize>().ok()?));
+        let finding = Self::new(Severity::Warning, Code::Config, at, warning.message.clone(), String::new());
+        Self { rule: rule.map(|rule| rule.name.clone()), ..finding }
+    }
+
+    /// Findings that agree in this are reported once.
+    pub fn identity(&self) -> (Code, String, String) {
+        (self.code, self.path.clone(), self.message.clone())
+    }
+}
+
+fn serialize_line<S: Serializer>(span: &Span, serializer: S) -> Result<S::Ok, S::Error> {
+    span.known_line().serialize(serializer)
+}
