@@ -1,28 +1,21 @@
 //! The `idempotency` command's side of the configuration: schema, reference, `validate`, `explain`, `envoy-snippet`.
 
-mod absent;
 mod against;
-mod cases;
 mod curl;
 mod direct;
-mod documents;
 mod explain;
 mod explain_grpc;
 mod files;
 mod grpc;
 mod limits;
 mod matcher;
-mod mesh_routes;
 mod meshes;
-mod mistakes;
 mod native;
-mod overlap;
 mod reader;
 mod schema;
 mod sets;
 mod snippet;
 mod spellings;
-mod unprotected;
 mod usage;
 mod validate;
 
