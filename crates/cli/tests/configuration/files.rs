@@ -1,29 +1,11 @@
 //! The command and the filter read files as people write them, or name the cause and the line.
 
 use serde_json::{Value, json};
+use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 use testkit::{Envoy, Protocol, Request, ask, unique_key};
 
 use super::{Scratch, read};
 use crate::records::command::{Ended, run, run_with};
-
-const JSON: &str = r#"{
-  "store": { "shared_data": {} },
-  "rules": [
-    { "name": "no", "scope": [{ "header": "x-account-id" }], "namespace": "010", "trust_route_retries": true }
-  ]
-}
-"#;
-
-const YAML: &str = "# Payments
-store:
-  shared_data:
-rules:
-  - name: no
-    scope:
-      - header: x-account-id
-    namespace: 010
-    trust_route_retries: yes
-";
 
 fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
     let scratch = Scratch::new();
@@ -36,23 +18,8 @@ fn validate(name: &str, content: impl AsRef<[u8]>) -> Ended {
     on_file(&["validate"], name, content)
 }
 
-fn indented(text: &str) -> String {
-    text.lines().map(|line| format!("    {line}\n")).collect()
-}
-
 fn config_map(entry: &str, text: &str) -> String {
     format!("kind: ConfigMap\ndata:\n  alerts: 'rules: []'\n  {entry}: |\n{}", indented(text))
-}
-
-/// An Envoy filter with this `configuration`, which begins in line 8.
-fn envoy_filter(kind: &str, value: &str) -> String {
-    format!(
-        "name: idempotency\ntyped_config:\n \"@type\": a/b.Wasm\n config:\n  configuration:\n   \
-         \"@type\": a/b.{kind}\n   value: {}\n{}  name: idempotency\n  failure_policy: FAIL_RELOAD\n  \
-         allow_on_headers_stop_iteration: yes\n",
-        if kind == "Struct" { "" } else { "|" },
-        indented(value)
-    )
 }
 
 #[test]
@@ -137,40 +104,6 @@ fn a_syntax_error_names_its_cause_and_its_line() {
 }
 
 #[test]
-fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
-    let plugin = |more: &str| {
-        format!("store: {{ shared_data: {{}} }}\nrules:\n- {{ scope: [{{ header: a }}], {more} }}")
-    };
-    let in_envoy = |more: &str| validate("envoy.yaml", envoy_filter("Struct", &plugin(more)));
-    let in_istio = |more: &str| {
-        let plugin = indented(&plugin(&format!("fingerprint: {{ body: no }}, {more}")));
-        validate("istio.yaml", format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"))
-    };
-    for read in [&in_envoy as &dyn Fn(&str) -> Ended, &in_istio] {
-        read("name: a, mode: off").expect(0, ", rule a");
-        read("name: a, mode: on").expect(1, "YAML reads on and yes as true");
-        read("name: off").expect(1, "put it in quotes");
-        read("name: 'off', trust_route_retries: yes").expect(0, ", rule off");
-    }
-    in_envoy("name: a, max_request_body_bytes: 1e6").expect(1, "got \"1e6\"");
-    in_istio("name: a, max_request_body_bytes: 1e6").expect(0, "");
-    validate("envoy.yaml", envoy_filter("StringValue", YAML)).expect(1, "this is YAML");
-    validate("plugin.json", YAML).expect(1, "this is YAML");
-    validate("plugin.json", format!("# Payments\n{JSON}")).expect(1, "JSON has no comments");
-}
-
-#[test]
-fn a_method_that_no_client_sends_is_reported() {
-    for (method, is_reported) in
-        [("post", false), ("PURGE", false), ("POST.", true), ("psot", true), ("'*'", true)]
-    {
-        let ended =
-            validate("plugin.yaml", format!("{YAML}    match: {{ methods: [{method}] }}\n")).expect(0, "");
-        assert_eq!(ended.out.contains("warning[rule-method] line 10"), is_reported, "{ended:?}");
-    }
-}
-
-#[test]
 fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     let scratch = Scratch::new();
     let check = |source: &str| {
@@ -192,27 +125,6 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
         command.env("REDIS_PASSWORD", "hunter2\n");
     });
     assert!(!validated.expect(0, "REDIS_PASSWORD ends with a newline").out.contains("hunter2"));
-}
-
-#[test]
-fn the_own_members_of_a_plugin_configuration_win_over_merged_ones() {
-    for (rule, name) in [
-        ("{ <<: { name: merged, scope: shared } }", "merged"),
-        ("{ name: own, <<: { name: merged, scope: shared } }", "own"),
-        ("{ <<: [{ name: first }, { name: second, scope: shared }] }", "first"),
-    ] {
-        let text = format!("store: {{ shared_data: {{}} }}\nrules:\n- {rule}\n");
-        validate("plugin.yaml", text).expect(0, &format!("ok, rule {name}"));
-    }
-    validate("plugin.yaml", format!("{YAML}    name: other\n")).expect(2, "line 10: duplicated key");
-}
-
-#[test]
-fn a_tagged_value_keeps_its_type() {
-    for value in ["!!int 5", "!!bool true", "!!float 1.5"] {
-        validate("plugin.yaml", YAML.replace("010", value)).expect(1, "rules[0].namespace");
-    }
-    validate("plugin.yaml", YAML.replace("010", "!!str 5")).expect(0, "ok");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

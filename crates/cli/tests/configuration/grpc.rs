@@ -3,9 +3,9 @@
 use envoy_configuration::{LUA, Parts};
 use serde_json::{Value, json};
 use testkit::documents_of;
+use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 
-use super::Scratch;
-use super::cases::{Cases, FILTER, READER, buffer, edit, plugin, policy, resource};
+use super::{Cases, Scratch};
 use crate::records::command::run;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";

@@ -1,4 +1,6 @@
 //! The `idempotency` command's side of the configuration: schema, reference, `validate`, `explain`, `envoy-snippet`.
+//!
+//! The findings of `validate` are tested in process, in crates/lint/tests.
 
 mod against;
 mod curl;
@@ -20,28 +22,20 @@ mod usage;
 mod validate;
 
 pub use testkit::files::{project, read};
+pub use testkit::scratch::Scratch;
 
-/// A test's temporary directory.
-pub struct Scratch(tempfile::TempDir);
+use testkit::findings::Validator;
 
-impl Scratch {
-    pub fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
-    }
+use crate::records::command::run;
 
-    pub fn path(&self) -> &std::path::Path {
-        self.0.path()
-    }
+type Cases = testkit::findings::Cases<ByCommand>;
 
-    pub fn put(&self, name: &str, text: &str) -> String {
-        let path = self.0.path().join(name);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, text).unwrap();
-        path.to_str().unwrap().to_owned()
-    }
+struct ByCommand;
 
-    /// Writes the configuration of a case of `tests/config/`.
-    pub fn put_case(&self, name: &str) -> String {
-        self.put(&format!("{name}.json"), &testkit::config_cases::named(name).input)
+impl Validator for ByCommand {
+    fn validate_separately(files: &[String], allow: &str) -> String {
+        let mut arguments = vec!["--json", "validate", "--separately", "--allow", allow];
+        arguments.extend(files.iter().map(String::as_str));
+        run(&arguments).out
     }
 }

@@ -1,15 +1,16 @@
 //! A field that is absent, mistyped or unknown is not taken to be harmless.
 
-use super::cases::{Cases, edit, resource};
-use super::unprotected::{INGRESS, ON_GATEWAY, ON_ROUTE, envoy_gateway, istio, route, with_hosts};
-use super::{Scratch, read};
-use crate::records::command::{Ended, run};
+use testkit::manifests::{edit, resource};
+
+use crate::harness::{Cases, Check, Checked};
+use crate::unprotected::{INGRESS, ON_GATEWAY, ON_ROUTE, envoy_gateway, istio, route, with_hosts};
+use crate::{Scratch, read};
 
 const HTTP: &str = "{ name: http, port: 80, protocol: HTTP }";
 const HTTPS: &str = "{ name: https, port: 443, protocol: HTTPS }";
 
-fn validate(text: &str) -> Ended {
-    run(&["validate", &Scratch::new().put("a.yaml", text)])
+fn validate(text: &str) -> Checked {
+    Check::new([Scratch::new().put("a.yaml", text)]).run()
 }
 
 fn gateway(listeners: &str) -> String {
@@ -134,7 +135,7 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
     validate(&(pair.clone() + &resource("XBackendTrafficPolicy", "x", "") + &resource("TCPRoute", "t", "")))
         .expect(0, "ok");
     let scratch = Scratch::new();
-    run(&["validate", &scratch.put("r.yaml", reader), &scratch.put("f.yaml", filter)]).expect(0, "ok");
+    Check::new([scratch.put("r.yaml", reader), scratch.put("f.yaml", filter)]).run().expect(0, "ok");
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
         ),
     ] {
         let scratch = Scratch::new();
-        let report = run(&["--json", "validate", &scratch.put("a.yaml", &text)]).json();
+        let report = Check::new([scratch.put("a.yaml", &text)]).run_json().json();
         assert!(report["not_checked"].to_string().contains(what), "{what}: {report}");
     }
     for text in [envoy_gateway(), istio(INGRESS)] {

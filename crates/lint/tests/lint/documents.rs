@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use testkit::files::{files, project, read};
+use testkit::files::{files, read};
 
-use super::Scratch;
-use crate::records::command::run_in;
+use crate::Scratch;
+use crate::harness::Check;
 
 /// Expected findings: the file, text that identifies a page's block, and the codes.
 const EXPECTED: &[(&str, &str, &[&str])] = &[
@@ -47,7 +47,7 @@ fn blocks(page: &str) -> Vec<String> {
 
 #[test]
 fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
-    let (root, scratch) = (project(""), Scratch::new());
+    let scratch = Scratch::new();
     let name = |path: &Path| path.to_str().unwrap().to_owned();
     let mut sources: Vec<(String, String, String)> = vec![];
     for path in ["envoy", "deploy/envoy.yaml"].map(|path| files(path, "yaml")).concat() {
@@ -60,9 +60,8 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         }
     }
     assert!(sources.len() > 35, "{}", sources.len());
-    let mut arguments = vec!["--json", "validate", "--separately", "--strict", "--allow", "on_failure"];
-    arguments.extend(sources.iter().map(|(.., file)| file.as_str()));
-    let ended = run_in(&root, &arguments).json();
+    let check = Check::new(sources.iter().map(|(.., file)| file));
+    let ended = check.separately().strict().allow("on_failure").run_json().json();
     let mut wrong = vec![];
     for (index, (source, text, _)) in sources.iter().enumerate() {
         let findings = ended["files"][index]["findings"].as_array().unwrap_or_else(|| panic!("{ended:#}"));

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{Scratch, read};
-use crate::records::command::run;
+use crate::Scratch;
+use crate::harness::Check;
 
 fn header(name: &str) -> Value {
     json!({"name": "h", "typed_config": {
@@ -40,7 +40,7 @@ fn found(covers: &Value, matcher: &Value) -> Option<String> {
         "xds_matcher": matcher, "extension_config": filter}}]});
     let scratch = Scratch::new();
     let file = scratch.put("file.yaml", &file.to_string());
-    let report = run(&["--json", "validate", &file]).json();
+    let report = Check::new([file]).run_json().json();
     assert_eq!(report["files"][0]["filters"][0]["rules"], json!(["p"]), "{report:#}");
     let findings = report["files"][0]["findings"].as_array().unwrap();
     let finding = findings.iter().find(|finding| finding["code"] == "matcher-skips")?;
@@ -124,30 +124,4 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
     assert!(message.contains("POST /pay?dry-run, which rule p covers"), "{message}");
     let message = found(&covers_pay, &path(prefix("/static/"))).unwrap();
     assert!(message.contains("a service may read as one that rule p covers"), "{message}");
-}
-
-#[test]
-fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {
-    let paths = [
-        json!({}),
-        json!({"path": {"exact": "/pay"}}),
-        json!({"path": {"prefix": "/pay/"}}),
-        json!({"path": {"regex": "/v[0-9]+/pay(/.*)?"}}),
-        json!({"path": {"regex": "/pays?/x"}}),
-        json!({"path": {"regex": "/a|/b"}}),
-    ];
-    let several = json!({"store": {"shared_data": {}}, "rules": [
-        {"name": "a", "scope": "shared", "match": {"path": {"prefix": "/a"}}},
-        {"name": "b", "scope": "shared", "match": {"path": {"exact": "/b"}}}]});
-    let one = |covers: &Value| json!({"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": "shared", "match": covers}]});
-    for plugin in paths.iter().map(one).chain([several]) {
-        let scratch = Scratch::new();
-        let file = scratch.put("plugin.json", &plugin.to_string());
-        let printed = run(&["envoy-snippet", &file, "--skip-uncovered", "--whole"]).expect(0, "").out;
-        let matched = scratch.put("envoy.yaml", &printed);
-        let report = run(&["--json", "validate", &matched]).expect(0, "").json();
-        let findings = report["files"][0]["findings"].as_array().unwrap();
-        assert!(findings.iter().all(|finding| finding["code"] == "config"), "{report:#}\n{printed}");
-    }
-    assert!(!read("envoy/embedded.yaml").contains("ExtensionWithMatcher"), "the shipped files stay short");
 }

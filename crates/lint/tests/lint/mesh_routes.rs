@@ -1,11 +1,12 @@
 //! Of all routes of a cluster, only those that take covered requests behind the filter get a finding.
 
-use super::Scratch;
-use super::cases::{Cases, edit, plugin, resource};
-use super::unprotected::{
+use testkit::manifests::{edit, plugin, resource};
+
+use crate::Scratch;
+use crate::harness::{Cases, Check};
+use crate::unprotected::{
     INGRESS, ON_GATEWAY, ON_ROUTE, SERVICE, deployment, envoy_gateway, istio, route, with_hosts,
 };
-use crate::records::command::run;
 
 const RETRIES: &[&str] = &["error/route-retries"];
 const MAYBE: &[&str] = &["warning/route-retries can't tell"];
@@ -105,7 +106,7 @@ fn with_rules(prefixes: &[&str], more: &str) -> String {
 /// Whether the command reports this, such as `error[route-retries]`.
 fn reports(text: &str, finding: &str) -> bool {
     let scratch = Scratch::new();
-    run(&["validate", &scratch.put("a.yaml", text)]).out.contains(finding)
+    Check::new([scratch.put("a.yaml", text)]).run().out.contains(finding)
 }
 
 #[test]

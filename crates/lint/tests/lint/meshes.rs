@@ -1,8 +1,9 @@
 //! What `validate` says of Istio and Envoy Gateway, and of the way to the store service.
 
-use super::cases::{Cases, FILTER, READER, buffer, edit, plugin, policy, resource};
-use super::{Scratch, read};
-use crate::records::command::run;
+use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource, with_redis};
+
+use crate::harness::Cases;
+use crate::read;
 
 const OUTBOUND: &str = "outbound|9000||store.shop.svc.cluster.local";
 
@@ -15,10 +16,6 @@ fn istio(spec: &str) -> String {
 
 fn envoy_gateway() -> String {
     policy("p", &[READER, FILTER]) + &buffer()
-}
-
-fn with_redis(text: &str, cluster: &str, more: &str) -> String {
-    edit(text, "shared_data: {}", &format!("redis: {{ cluster: \"{cluster}\", {more} }}"))
 }
 
 fn service(port: &str) -> String {
@@ -182,34 +179,5 @@ fn in_envoy_gateway_the_store_service_is_a_backend() {
     cases.add(right.clone() + &service("port: 9000, name: grpc"), &["error/store-service-http2 name: grpc"]);
     cases.add(edit(&right, CLUSTER, "records"), &["error/redis-cluster gateway/shop/eg/0"]);
     cases.add(edit(&right, "shop/eg/0", "shop/other/0"), &["error/redis-cluster gateway/shop/eg/0"]);
-    cases.check();
-}
-
-#[test]
-fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2() {
-    let scratch = Scratch::new();
-    let plugin = scratch.put("plugin.yaml", &with_redis(FILTER, "store", "service: { token_env: TOKEN }"));
-    let snippet = |more: &[&str]| run(&[&["envoy-snippet", &plugin], more].concat());
-    snippet(&[]).expect(2, "add --store-service");
-    let parts = snippet(&["--store-service", "127.0.0.1:9000"]).expect(0, "port_value: 9000").out;
-    let whole = snippet(&["--store-service", "127.0.0.1:9000", "--whole"]).expect(0, "body_reader").out;
-    let mut cases = Cases::default();
-    cases.add(parts, &[]);
-    cases.add(&whole, &[]);
-    cases.add(
-        edit(&whole, "http2_protocol_options", "http_protocol_options"),
-        &["error/store-service-http2 explicit_http_config"],
-    );
-    cases.add(
-        edit(&whole, "- name: store\n", "- name: stores\n"),
-        &["error/redis-cluster did you mean stores"],
-    );
-    cases.add(whole.replace("[TOKEN]", "[]"), &["error/environment TOKEN"]);
-    let link = edit(
-        &read("envoy/redis.yaml"),
-        "\"cluster\": \"redis-link\"",
-        "\"service\": {}, \"cluster\": \"redis-link\"",
-    );
-    cases.add(link, &["error/redis-cluster is a link"]);
     cases.check();
 }

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Scratch, project, read};
-use crate::records::command::run_in;
+use crate::harness::Check;
+use crate::{Scratch, project, read};
 
 /// A file, an edit, and the expected finding.
 type Mistake = (&'static str, &'static str, &'static str, &'static str, &'static str);
@@ -363,7 +363,7 @@ fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usiz
     before + 1..=changed.lines().count() - after.min(changed.lines().count() - before)
 }
 
-/// One run of the command validates all files independently.
+/// One run validates all files independently.
 #[test]
 fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     let scratch = Scratch::new();
@@ -375,9 +375,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     }
     let right: std::collections::BTreeSet<&str> = MISTAKES.iter().map(|mistake| mistake.0).collect();
     files.extend(right.iter().map(|file| project(format!("envoy/{file}.yaml")).to_str().unwrap().to_owned()));
-    let mut arguments = vec!["--json", "validate", "--separately", "--allow", "on_failure"];
-    arguments.extend(files.iter().map(String::as_str));
-    let ended = run_in(&project(""), &arguments).expect(1, "").json();
+    let ended = Check::new(files).separately().allow("on_failure").run_json().expect(1, "").json();
     let found = |index: usize| ended["files"][index]["findings"].as_array().unwrap();
 
     let mut wrong = vec![];

@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
+use testkit::manifests::edit;
 use testkit::merge::value_of;
 
-use super::cases::{Cases, edit};
-use super::read;
+use crate::harness::Cases;
+use crate::read;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 const NO: &[&str] = &[];

@@ -1,7 +1,9 @@
 //! Set-ups that a control plane accepts, and that leave requests unprotected without a sign. Each stands beside its remedy.
 
-use super::cases::{Cases, FILTER, READER, buffer, edit, plugin, policy, resource};
-use super::read;
+use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
+
+use crate::harness::Cases;
+use crate::read;
 
 pub const INGRESS: &str = "selector: { matchLabels: { istio: ingressgateway } }";
 pub const SIDECAR: &str = "selector: { matchLabels: { app: pay } }\nmatch: [{ mode: SERVER }]";

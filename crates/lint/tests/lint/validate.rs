@@ -4,21 +4,20 @@ use serde_json::Value;
 use testkit::config_cases;
 use testkit::files::files;
 
-use super::{Scratch, project, read};
-use crate::records::command::{Ended, run, run_in};
+use crate::harness::{Check, Checked};
+use crate::{Scratch, read};
 
-fn validate(text: &str, more: &[&str]) -> Ended {
+fn validate(text: &str) -> Checked {
     let scratch = Scratch::new();
-    let file = scratch.put("file.yaml", text);
-    run(&[&["--json", "validate", &file], more].concat())
+    Check::new([scratch.put("file.yaml", text)]).run_json()
 }
 
-fn findings(ended: &Ended) -> Vec<Value> {
+fn findings(ended: &Checked) -> Vec<Value> {
     ended.json()["files"][0]["findings"].as_array().unwrap().clone()
 }
 
 /// Two fields of each finding.
-fn fields(ended: &Ended, names: [&str; 2], between: &str) -> Vec<String> {
+fn fields(ended: &Checked, names: [&str; 2], between: &str) -> Vec<String> {
     findings(ended).iter().map(|one| names.map(|name| one[name].as_str().unwrap()).join(between)).collect()
 }
 
@@ -29,9 +28,9 @@ fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
     assert!(paths.len() >= 10, "{paths:?}");
     for path in paths {
         let rules = if path.ends_with("grpc.yaml") { ": ok, rule payments" } else { ": ok, rules atomic" };
-        run_in(&project(""), &["validate", "--strict", path.to_str().unwrap()]).expect(0, rules);
+        Check::new([path]).strict().run().expect(0, rules);
     }
-    run_in(&project(""), &["validate", "envoy"]).expect(0, "envoy/rds/routes.yaml: ok");
+    Check::new(["envoy"]).run().expect(0, "envoy/rds/routes.yaml: ok");
 }
 
 #[test]
@@ -40,13 +39,12 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
         "envoy_internal_address: { server_listener_name: redis_proxy }",
         "socket_address: { address: 127.0.0.1, port_value: 6379 }",
     );
-    let ended = validate(&direct, &[]).expect(0, "");
+    let ended = validate(&direct).expect(0, "");
     assert!(findings(&ended).iter().all(|finding| finding["code"] == "config"), "{ended:?}");
     let ended = validate(
         &direct
             .replace("- name: framing", "- name: other")
             .replace("inline_bytes: \"AGFz", "inline_bytes: \"BGFz"),
-        &[],
     );
     assert!(findings(&ended.expect(1, "")).iter().any(|finding| finding["code"] == "redis-link-framing"));
 }
@@ -55,7 +53,7 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
 fn a_plugin_configuration_is_told_what_the_filter_would_say() {
     let scratch = Scratch::new();
     for name in ["all_at_once", "scope_empty", "document_not_json", "duplicate_spelling"] {
-        let ended = run(&["--json", "validate", &scratch.put_case(name)]).expect(1, "");
+        let ended = Check::new([scratch.put_case(name)]).run_json().expect(1, "");
         let told = fields(&ended, ["path", "message"], ": ");
         assert_eq!(told, config_cases::named(name).messages, "{name}");
     }
@@ -66,7 +64,7 @@ fn two_filters_on_one_prefix_and_a_loop_are_found() {
     for (file, code) in [("envoy/redis.yaml", "same-prefix"), ("envoy/detached.yaml", "execute-loop")] {
         let text = read(file);
         let (before, after) = text.rsplit_once(ROUTER).unwrap();
-        let ended = validate(&[before, filter_in(&text), ROUTER, after].concat(), &[]).expect(1, "");
+        let ended = validate(&[before, filter_in(&text), ROUTER, after].concat()).expect(1, "");
         assert!(findings(&ended).iter().any(|finding| finding["code"] == code), "{ended:?}");
     }
 }
@@ -86,7 +84,7 @@ const NO_BODY: &str = "fingerprint: { body: false, headers: [content-digest] }";
 
 #[test]
 fn the_resources_of_meshes_and_gateways_are_read() {
-    let codes = |text: &str| fields(&validate(text, &[]), ["severity", "code"], "/");
+    let codes = |text: &str| fields(&validate(text), ["severity", "code"], "/");
     assert_eq!(codes(&wasm_plugin("STATS", NO_BODY)), [""; 0]);
     assert_eq!(codes(&wasm_plugin("STATS", "mode: enforce")), ["error/stop-iteration"]);
     assert_eq!(codes(&wasm_plugin("AUTHN", NO_BODY)), ["error/filter-order"]);
@@ -111,7 +109,7 @@ fn a_key_that_the_vm_does_not_get_is_found() {
     let missing = |text: &str, variables: &str| -> Vec<String> {
         let text = text
             .replace("runtime: envoy.wasm.runtime.v8", &format!("{variables}runtime: envoy.wasm.runtime.v8"));
-        let ended = validate(&text, &[]);
+        let ended = validate(&text);
         let found = findings(&ended).into_iter().filter(|finding| finding["code"] == "environment");
         found
             .map(|finding| finding["message"].as_str().unwrap().split([' ', ',']).nth(6).unwrap().to_owned())
@@ -157,32 +155,24 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
             filter_at(8)
         )
     };
-    let ended = validate(&patch("INSERT_BEFORE"), &[]).expect(0, "");
+    let ended = validate(&patch("INSERT_BEFORE")).expect(0, "");
     let missing = findings(&ended).into_iter().find(|finding| finding["code"] == "redis-cluster").unwrap();
     assert_eq!(missing["severity"], "warning");
     assert!(missing["message"].as_str().unwrap().contains("elsewhere"));
-    validate(&patch("INSERT_BEFORE"), &["--strict"]).expect(1, "");
-    validate(&patch("INSERT_FIRST"), &[]).expect(1, "filter-order");
+    Check::new([Scratch::new().put("file.yaml", &patch("INSERT_BEFORE"))]).strict().run_json().expect(1, "");
+    validate(&patch("INSERT_FIRST")).expect(1, "filter-order");
 
     let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");
     let indented: String = bad.lines().map(|line| format!("    {line}\n")).collect();
     let map = format!(
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: envoy }}\ndata:\n  envoy.yaml: |\n{indented}"
     );
-    let ended = validate(&map, &[]).expect(1, "write \\\"60s\\\" for seconds");
+    let ended = validate(&map).expect(1, "write \\\"60s\\\" for seconds");
     let line = findings(&ended)[0]["line"].as_u64().unwrap() as usize;
     assert!(
         map.lines().skip(line - 3).take(6).any(|line| line.contains("value: |") || line.contains('{')),
         "{line}"
     );
-}
-
-#[test]
-fn a_file_without_the_filter_and_standard_input() {
-    validate("static_resources: {}\n", &[]).expect(1, "no-filter");
-    let text = &config_cases::named("minimal").input;
-    let ended = crate::records::command::run_with(&["validate", "-"], text.as_bytes(), |_| {});
-    ended.expect(0, "found 1 filter");
 }
 
 /// The route's limit overrides the listener's limit and the stream window.
@@ -194,7 +184,7 @@ fn a_routes_own_buffer_limit_is_the_one_that_counts() {
             "- match: { prefix: \"/\" }",
             "- match: { prefix: \"/\" }\n                request_body_buffer_limit: 2097152",
         );
-    let ended = validate(&text, &[]);
+    let ended = validate(&text);
     assert!(findings(&ended).iter().all(|finding| finding["code"] != "buffer-limit"), "{:#}", ended.json());
 }
 
@@ -209,7 +199,7 @@ fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
         ("name: eg }", "name: public }", "/gateway/default/public/0"),
         ("gateway: { dialect", "# gateway: { dialect", "needs TCP"),
     ] {
-        let found = findings(&validate(&shipped.replace(right, wrong), &[]).expect(1, ""));
+        let found = findings(&validate(&shipped.replace(right, wrong)).expect(1, ""));
         let finding = found.iter().find(|finding| finding["code"] == "redis-cluster").expect(wrong);
         assert!(finding["line"] == line && finding["message"].as_str().unwrap().contains(says), "{finding}");
     }
@@ -221,16 +211,16 @@ fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
         let store =
             format!(r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#);
         let text = read("envoy/redis.yaml").replace(r#""cluster": "redis-link""#, &store);
-        validate(&text, &[]).expect(code, says);
+        validate(&text).expect(code, says);
     }
 }
 
 #[test]
 fn metadata_that_the_filter_does_not_read_is_an_error() {
     let lean = read("envoy/embedded.yaml").replace(r#""rules": ["#, r#""route_metadata": false, "rules": ["#);
-    validate(&lean, &[]).expect(0, "");
+    validate(&lean).expect(0, "");
     let chosen = lean.replace("#   metadata:", "metadata:").replace("or { off: true }", "");
-    let found = findings(&validate(&chosen, &[]).expect(1, ""));
+    let found = findings(&validate(&chosen).expect(1, ""));
     assert!(found.iter().any(|finding| finding["code"] == "route-rule"), "{found:?}");
 }
 
@@ -238,7 +228,7 @@ fn metadata_that_the_filter_does_not_read_is_an_error() {
 fn only_detached_executions_need_the_capability_proxy_on_done() {
     let scratch = Scratch::new();
     let findings = |text: &str| {
-        let report = run(&["validate", "--json", &scratch.put("envoy.yaml", text)]).json();
+        let report = Check::new([scratch.put("envoy.yaml", text)]).run_json().json();
         let all = report["files"][0]["findings"].as_array().unwrap().iter();
         let own = all.filter(|finding| finding["code"] == "capabilities");
         own.map(|finding| finding["severity"].as_str().unwrap().to_owned()).collect::<Vec<_>>()

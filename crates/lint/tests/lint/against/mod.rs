@@ -7,8 +7,8 @@ mod truth;
 
 use serde_json::Value;
 
-use super::Scratch;
-use crate::records::command::run;
+use crate::Scratch;
+use crate::harness::Check;
 
 /// The findings of the comparison in the output of `--json`, file by file.
 fn findings(file: &Value) -> impl Iterator<Item = &Value> {
@@ -34,9 +34,8 @@ fn compare_each(pairs: &[(Value, Value)]) -> Vec<Value> {
         old.put(&format!("{index:04}.json"), &before.to_string());
         new.put(&format!("{index:04}.json"), &after.to_string());
     }
-    let [old, new] = [&old, &new].map(|folder| folder.0.path().to_str().unwrap());
     let mut files =
-        run(&["--json", "validate", new, "--against", old]).json()["files"].as_array().unwrap().clone();
+        Check::new([new.path()]).against(old.path()).run_json().json()["files"].as_array().unwrap().clone();
     files.sort_by_key(|file| file["file"].to_string());
     assert_eq!(files.len(), pairs.len());
     files

@@ -1,0 +1,3 @@
+kind: VirtualService
+spec:
+	hosts: [payments]

@@ -1,0 +1,2 @@
+store:
+	shared_data: {}

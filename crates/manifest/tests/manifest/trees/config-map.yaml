@@ -1,0 +1,10 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: idempotency }
+data:
+  plugin.yaml: |
+    store: { redis: { cluster: redis-link } }
+    rules:
+    - name: payments
+      match: { path: { prefix: /payments } }
+      scope: [{ header: x-tenant }, { header: x-account-id }]

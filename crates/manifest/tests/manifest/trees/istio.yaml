@@ -1,0 +1,27 @@
+apiVersion: extensions.istio.io/v1alpha1
+kind: WasmPlugin
+metadata: { name: idempotency, namespace: shop }
+spec:
+  phase: STATS
+  failStrategy: FAIL_RELOAD
+  pluginConfig:
+    store: { shared_data: {} }
+    rules:
+    - name: payments
+      match: { path: { prefix: /payments } }
+      scope: [{ header: x-account-id }]
+      fingerprint: { body: false, headers: [content-digest] }
+      on_abandoned: retain
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: payments, namespace: shop }
+spec:
+  hosts: [payments]
+  http:
+  # No rule covers this route.
+  - match: [{ uri: { exact: /search } }]
+    route: [{ destination: { host: payments } }]
+    retries: { attempts: 2, retryOn: 5xx }
+  - route: [{ destination: { host: payments } }]
+    retries: { attempts: 2, retryOn: 5xx }
