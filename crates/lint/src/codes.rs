@@ -56,9 +56,8 @@ codes! {
     Bypassed = "bypassed" {
         meaning: "The requests of a Service don't meet the filter: it has no waypoint, is headless, has only \
             TCP or TLS ports, or another Service selects its pods.",
-        remedy: "Send them through the filter's waypoint: label the Service or its namespace with \
-            `istio.io/use-waypoint`, serve plain HTTP with `appProtocol: http`, and target every Service \
-            of these pods.",
+        remedy: "Label the Service or its namespace with `istio.io/use-waypoint`, give it a cluster IP, serve \
+            plain HTTP with `appProtocol: http`, and target every Service of these pods.",
     }
     Capabilities = "capabilities" {
         meaning: "`capability_restriction_config` withholds functions that the module calls. `proxy_on_done` \
@@ -154,8 +153,8 @@ codes! {
     DirectRoute = "direct-route" {
         meaning: "An earlier filter can change the route of a direct execution, and the Wasm module would \
             still see the cluster of the first route.",
-        remedy: "Keep that filter from changing the route, or use `\"execution\": \"detached\"`, whose \
-            listener has the routes.",
+        remedy: "Put an `envoy.filters.http.header_mutation` without mutations right before the idempotency \
+            filter.",
     }
     DirectSkips = "direct-skips" {
         meaning: "A [direct execution](detached.md#direct-execution) would skip a rewrite, a header change or \
@@ -478,14 +477,16 @@ codes! {
     RouteStale = "route-stale" {
         meaning: "[Another filter can change the route](limits.md#other-filters-and-routes) after the route \
             has chosen a rule, or turned the filter off.",
-        remedy: "Select the route by its path, or make sure that no filter changes the header or parameter \
-            that selects it.",
+        remedy: "For the Wasm module, put an `envoy.filters.http.header_mutation` without mutations right \
+            before the idempotency filter. Select a route without protection by its path, or make sure \
+            that no filter changes the header or parameter that selects it.",
     }
     RuleHosts = "rule-hosts" {
         meaning: "In a mesh, another `Host` header takes a request out of its rule: `hosts` on a sidecar or \
             waypoint, a host with a port, or a route with more hosts than the rules. A route without \
             `hostnames` has those of its listeners, or any.",
-        remedy: "Remove `hosts` from the rule, or list every host of the route, without a port.",
+        remedy: "Remove `hosts` from the rule, or the port from its host. Give a route the hosts of the rules \
+            as its `hostnames`.",
     }
     RuleMethod = "rule-method" {
         meaning: "A method of a rule looks like a typing error or a pattern, such as `PSOT` or `*`.",
