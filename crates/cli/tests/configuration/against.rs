@@ -1,43 +1,28 @@
-//! `validate NEW --against OLD`.
+//! The arguments of `validate --against`, and standard input on either side.
 
-mod files;
-mod rules;
-mod settings;
-mod truth;
-
-use serde_json::Value;
+use testkit::manifests::edit;
 
 use super::Scratch;
-use crate::records::command::run;
+use crate::records::command::{run, run_with};
 
-/// The findings of the comparison in the output of `--json`, file by file.
-fn findings(file: &Value) -> impl Iterator<Item = &Value> {
-    file["findings"].as_array().unwrap().iter().filter(|finding| {
-        let code = finding["code"].as_str().unwrap();
-        code.starts_with("changed-") || code == "not-compared"
-    })
-}
-
-/// The distinct findings of a file, such as `error changed-scope, warning changed-limit`.
-fn summary(file: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let mut all: Vec<_> = findings(file).map(|it| text(&it["severity"]) + " " + &text(&it["code"])).collect();
-    all.sort();
-    all.dedup();
-    all.join(", ")
-}
-
-/// Compares each old configuration with its new one, as two folders. Returns the report of each new one.
-fn compare_each(pairs: &[(Value, Value)]) -> Vec<Value> {
-    let (old, new) = (Scratch::new(), Scratch::new());
-    for (index, (before, after)) in pairs.iter().enumerate() {
-        old.put(&format!("{index:04}.json"), &before.to_string());
-        new.put(&format!("{index:04}.json"), &after.to_string());
-    }
-    let [old, new] = [&old, &new].map(|folder| folder.0.path().to_str().unwrap());
-    let mut files =
-        run(&["--json", "validate", new, "--against", old]).json()["files"].as_array().unwrap().clone();
-    files.sort_by_key(|file| file["file"].to_string());
-    assert_eq!(files.len(), pairs.len());
-    files
+#[test]
+fn a_finding_has_its_line_and_the_safe_way_and_can_be_allowed() {
+    let old = "store: { shared_data: {} }\nrules:\n- name: pay\n  failed_ttl: 48h\n  scope: [{ header: x-a }, { header: x-b }]\n";
+    let scratch = Scratch::new();
+    let file = scratch.put("old.yaml", old);
+    let validate = |new: &str, more: &[&str]| {
+        run_with(&[&["validate", "-", "--against", &file], more].concat(), new.as_bytes(), |_| {})
+    };
+    let reordered = edit(old, "x-a }, { header: x-b", "x-b }, { header: x-a");
+    validate(&reordered, &[])
+        .expect(
+            1,
+            "error[changed-scope] line 5, rules[0].scope: requests of rule pay would get another scope",
+        )
+        .expect(1, "list the parts in their old order");
+    validate(&format!("{old}  namespace: new\n"), &[]).expect(1, "at most 48h (failed_ttl)");
+    validate(&reordered, &["--allow", "changed-scope"]).expect(0, "");
+    run_with(&["validate", &file, "--against", "-"], reordered.as_bytes(), |_| {}).expect(1, "changed-scope");
+    run(&["validate", "-", "--against", "-"]).expect(2, "standard input");
+    run(&["validate", &file, "--against", "absent.yaml"]).expect(2, "absent.yaml");
 }

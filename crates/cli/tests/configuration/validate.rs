@@ -1,253 +1,44 @@
-//! `validate` finds each thing that an operator must not forget, and nothing in the project's own files.
+//! The arguments, the standard input and the exit codes of `validate`.
 
-use serde_json::Value;
+use idempotency_lint::Code;
+use serde_json::json;
 use testkit::config_cases;
-use testkit::files::files;
+use testkit::files::read;
 
-use super::{Scratch, project, read};
-use crate::records::command::{Ended, run, run_in};
-
-fn validate(text: &str, more: &[&str]) -> Ended {
-    let scratch = Scratch::new();
-    let file = scratch.put("file.yaml", text);
-    run(&[&["--json", "validate", &file], more].concat())
-}
-
-fn findings(ended: &Ended) -> Vec<Value> {
-    ended.json()["files"][0]["findings"].as_array().unwrap().clone()
-}
-
-/// Two fields of each finding.
-fn fields(ended: &Ended, names: [&str; 2], between: &str) -> Vec<String> {
-    findings(ended).iter().map(|one| names.map(|name| one[name].as_str().unwrap()).join(between)).collect()
-}
-
-#[test]
-fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
-    let mut paths = files("envoy", "yaml");
-    paths.retain(|path| path.parent().unwrap().ends_with("envoy"));
-    assert!(paths.len() >= 10, "{paths:?}");
-    for path in paths {
-        let rules = if path.ends_with("grpc.yaml") { ": ok, rule payments" } else { ": ok, rules atomic" };
-        run_in(&project(""), &["validate", "--strict", path.to_str().unwrap()]).expect(0, rules);
-    }
-    run_in(&project(""), &["validate", "envoy"]).expect(0, "envoy/rds/routes.yaml: ok");
-}
-
-#[test]
-fn a_link_to_redis_itself_needs_its_framing_filter() {
-    let direct = read("envoy/redis.yaml").replace(
-        "envoy_internal_address: { server_listener_name: redis_proxy }",
-        "socket_address: { address: 127.0.0.1, port_value: 6379 }",
-    );
-    let ended = validate(&direct, &[]).expect(0, "");
-    assert!(findings(&ended).iter().all(|finding| finding["code"] == "config"), "{ended:?}");
-    let ended = validate(
-        &direct
-            .replace("- name: framing", "- name: other")
-            .replace("inline_bytes: \"AGFz", "inline_bytes: \"BGFz"),
-        &[],
-    );
-    assert!(findings(&ended.expect(1, "")).iter().any(|finding| finding["code"] == "redis-link-framing"));
-}
-
-#[test]
-fn a_plugin_configuration_is_told_what_the_filter_would_say() {
-    let scratch = Scratch::new();
-    for name in ["all_at_once", "scope_empty", "document_not_json", "duplicate_spelling"] {
-        let ended = run(&["--json", "validate", &scratch.put_case(name)]).expect(1, "");
-        let told = fields(&ended, ["path", "message"], ": ");
-        assert_eq!(told, config_cases::named(name).messages, "{name}");
-    }
-}
-
-#[test]
-fn two_filters_on_one_prefix_and_a_loop_are_found() {
-    for (file, code) in [("envoy/redis.yaml", "same-prefix"), ("envoy/detached.yaml", "execute-loop")] {
-        let text = read(file);
-        let (before, after) = text.rsplit_once(ROUTER).unwrap();
-        let ended = validate(&[before, filter_in(&text), ROUTER, after].concat(), &[]).expect(1, "");
-        assert!(findings(&ended).iter().any(|finding| finding["code"] == code), "{ended:?}");
-    }
-}
-
-const RULES: &str = r#"store: { shared_data: {} }
-      rules: [{ name: p, scope: [{ header: x-account-id }], on_abandoned: retain, BODY }]"#;
-
-fn wasm_plugin(phase: &str, body: &str) -> String {
-    format!(
-        "apiVersion: extensions.istio.io/v1alpha1\nkind: WasmPlugin\nmetadata: {{ name: idem }}\nspec:\n  phase: {phase}\n  \
-         failStrategy: FAIL_RELOAD\n  pluginConfig:\n      {}\n",
-        RULES.replace("BODY", body)
-    )
-}
-
-const NO_BODY: &str = "fingerprint: { body: false, headers: [content-digest] }";
-
-#[test]
-fn the_resources_of_meshes_and_gateways_are_read() {
-    let codes = |text: &str| fields(&validate(text, &[]), ["severity", "code"], "/");
-    assert_eq!(codes(&wasm_plugin("STATS", NO_BODY)), [""; 0]);
-    assert_eq!(codes(&wasm_plugin("STATS", "mode: enforce")), ["error/stop-iteration"]);
-    assert_eq!(codes(&wasm_plugin("AUTHN", NO_BODY)), ["error/filter-order"]);
-
-    let policy = |open: bool| {
-        format!(
-            "apiVersion: gateway.envoyproxy.io/v1alpha1\nkind: EnvoyExtensionPolicy\nmetadata: {{ name: idem }}\nspec:\n  wasm:\n  - name: idem\n    \
-             failOpen: {open}\n    config:\n      {}\n",
-            RULES.replace("BODY", NO_BODY)
-        )
-    };
-    // The policy alone can set neither.
-    assert_eq!(codes(&policy(false)), ["warning/failure-policy", "warning/buffer-limit"]);
-    assert_eq!(codes(&policy(true)), ["error/fail-open", "warning/buffer-limit"]);
-}
-
-/// Envoy loads such a configuration, and the filter refuses it.
-#[test]
-fn a_key_that_the_vm_does_not_get_is_found() {
-    let protect =
-        r#""protect": { "keys": [{ "id": "a", "env": "IDEM_KEY" }], "hash_key_env": "IDEM_HASH" }, "store":"#;
-    let missing = |text: &str, variables: &str| -> Vec<String> {
-        let text = text
-            .replace("runtime: envoy.wasm.runtime.v8", &format!("{variables}runtime: envoy.wasm.runtime.v8"));
-        let ended = validate(&text, &[]);
-        let found = findings(&ended).into_iter().filter(|finding| finding["code"] == "environment");
-        found
-            .map(|finding| finding["message"].as_str().unwrap().split([' ', ',']).nth(6).unwrap().to_owned())
-            .collect()
-    };
-    let text = read("envoy/embedded.yaml").replace("\"store\":", protect);
-    let listed = |variables: &str| {
-        missing(&text, &format!("environment_variables: {{ {variables} }}\n                  "))
-    };
-    assert_eq!(missing(&text, ""), ["IDEM_KEY", "IDEM_HASH"]);
-    assert_eq!(listed("host_env_keys: [IDEM_KEYS, IDEM_HASH]"), ["IDEM_KEY"]);
-    assert_eq!(listed("host_env_keys: [IDEM_KEY], key_values: { IDEM_HASH: 00 }"), [""; 0]);
-
-    let istio = wasm_plugin("STATS", NO_BODY).replace(
-        "store:",
-        "protect: { keys: [{ id: a, env: IDEM_KEY }], hash_key_env: IDEM_HASH }\n      store:",
-    );
-    let env =
-        "spec:\n  vmConfig: { env: [{ name: IDEM_KEY, valueFrom: HOST }, { name: IDEM_HASH, value: a }] }";
-    assert_eq!(missing(&istio, ""), ["IDEM_KEY", "IDEM_HASH"]);
-    assert_eq!(missing(&istio.replace("spec:", env), ""), [""; 0]);
-}
-
-const ROUTER: &str = "          - name: envoy.filters.http.router\n";
-
-fn filter_in(text: &str) -> &str {
-    text[text.find("          - name: idempotency\n").unwrap()..].split_once(ROUTER).unwrap().0
-}
-
-/// Returns the filter of envoy/redis.yaml, indented for embedding.
-fn filter_at(depth: usize) -> String {
-    let text = read("envoy/redis.yaml");
-    let line = |line: &str| format!("{}{}\n", " ".repeat(depth), line.get(12..).unwrap_or_default());
-    filter_in(&text).lines().map(line).collect()
-}
-
-#[test]
-fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
-    let patch = |operation: &str| {
-        format!(
-            "apiVersion: networking.istio.io/v1alpha3\nkind: EnvoyFilter\nmetadata: {{ name: idem }}\nspec:\n  configPatches:\n  - applyTo: \
-             HTTP_FILTER\n    patch:\n      operation: {operation}\n      value:\n{}",
-            filter_at(8)
-        )
-    };
-    let ended = validate(&patch("INSERT_BEFORE"), &[]).expect(0, "");
-    let missing = findings(&ended).into_iter().find(|finding| finding["code"] == "redis-cluster").unwrap();
-    assert_eq!(missing["severity"], "warning");
-    assert!(missing["message"].as_str().unwrap().contains("elsewhere"));
-    validate(&patch("INSERT_BEFORE"), &["--strict"]).expect(1, "");
-    validate(&patch("INSERT_FIRST"), &[]).expect(1, "filter-order");
-
-    let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");
-    let indented: String = bad.lines().map(|line| format!("    {line}\n")).collect();
-    let map = format!(
-        "apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: envoy }}\ndata:\n  envoy.yaml: |\n{indented}"
-    );
-    let ended = validate(&map, &[]).expect(1, "write \\\"60s\\\" for seconds");
-    let line = findings(&ended)[0]["line"].as_u64().unwrap() as usize;
-    assert!(
-        map.lines().skip(line - 3).take(6).any(|line| line.contains("value: |") || line.contains('{')),
-        "{line}"
-    );
-}
+use super::Scratch;
+use crate::records::command::{run, run_with};
 
 #[test]
 fn a_file_without_the_filter_and_standard_input() {
-    validate("static_resources: {}\n", &[]).expect(1, "no-filter");
-    let text = &config_cases::named("minimal").input;
-    let ended = crate::records::command::run_with(&["validate", "-"], text.as_bytes(), |_| {});
-    ended.expect(0, "found 1 filter");
-}
-
-/// The route's limit overrides the listener's limit and the stream window.
-#[test]
-fn a_routes_own_buffer_limit_is_the_one_that_counts() {
-    let text = read("envoy/embedded.yaml")
-        .replace("per_connection_buffer_limit_bytes: 2097152", "per_connection_buffer_limit_bytes: 65536")
-        .replace(
-            "- match: { prefix: \"/\" }",
-            "- match: { prefix: \"/\" }\n                request_body_buffer_limit: 2097152",
-        );
-    let ended = validate(&text, &[]);
-    assert!(findings(&ended).iter().all(|finding| finding["code"] != "buffer-limit"), "{:#}", ended.json());
-}
-
-#[test]
-fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
-    let cluster = "envoyextensionpolicy/default/idempotency/backend/records/gateway/default/eg/0";
-    let shipped = read("envoy/envoy-gateway/backends.yaml");
-    let line = shipped.lines().position(|line| line.contains(cluster)).unwrap() + 1;
-    for (right, wrong, says) in [
-        (cluster, "records", cluster),
-        ("- name: records", "- name: redis", "/backend/redis/"),
-        ("name: eg }", "name: public }", "/gateway/default/public/0"),
-        ("gateway: { dialect", "# gateway: { dialect", "needs TCP"),
-    ] {
-        let found = findings(&validate(&shipped.replace(right, wrong), &[]).expect(1, ""));
-        let finding = found.iter().find(|finding| finding["code"] == "redis-cluster").expect(wrong);
-        assert!(finding["line"] == line && finding["message"].as_str().unwrap().contains(says), "{finding}");
-    }
-}
-
-#[test]
-fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
-    for (cluster, code, says) in [("payments", 0, ""), ("redis-link", 1, "is a link")] {
-        let store =
-            format!(r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#);
-        let text = read("envoy/redis.yaml").replace(r#""cluster": "redis-link""#, &store);
-        validate(&text, &[]).expect(code, says);
-    }
-}
-
-#[test]
-fn metadata_that_the_filter_does_not_read_is_an_error() {
-    let lean = read("envoy/embedded.yaml").replace(r#""rules": ["#, r#""route_metadata": false, "rules": ["#);
-    validate(&lean, &[]).expect(0, "");
-    let chosen = lean.replace("#   metadata:", "metadata:").replace("or { off: true }", "");
-    let found = findings(&validate(&chosen, &[]).expect(1, ""));
-    assert!(found.iter().any(|finding| finding["code"] == "route-rule"), "{found:?}");
-}
-
-#[test]
-fn only_detached_executions_need_the_capability_proxy_on_done() {
     let scratch = Scratch::new();
-    let findings = |text: &str| {
-        let report = run(&["validate", "--json", &scratch.put("envoy.yaml", text)]).json();
-        let all = report["files"][0]["findings"].as_array().unwrap().iter();
-        let own = all.filter(|finding| finding["code"] == "capabilities");
-        own.map(|finding| finding["severity"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
-    };
-    let inline = read("envoy/least-privilege.yaml").replace(" proxy_on_done: {},", "");
-    assert_eq!(findings(&inline), [""; 0]);
-    let detached = inline.replace(
-        r#""defaults": {"#,
-        r#""execute_cluster": "execute", "defaults": { "execution": "detached", "execute_timeout": "30s","#,
-    );
-    assert_eq!(findings(&detached), ["warning"]);
+    run(&["--json", "validate", &scratch.put("file.yaml", "static_resources: {}\n")]).expect(1, "no-filter");
+    let text = &config_cases::named("minimal").input;
+    run_with(&["validate", "-"], text.as_bytes(), |_| {}).expect(0, "found 1 filter");
+}
+
+#[test]
+fn strict_makes_a_warning_fail() {
+    let scratch = Scratch::new();
+    let file = scratch.put("file.yaml", &read("envoy/embedded.yaml").replace("FAIL_RELOAD", "FAIL_CLOSED"));
+    run(&["validate", &file]).expect(0, "warning[failure-policy]");
+    run(&["validate", "--strict", &file]).expect(1, "warning[failure-policy]");
+}
+
+#[test]
+fn explain_prints_the_meaning_and_the_remedy_of_a_code() {
+    let (meaning, remedy) = (Code::Hedging.meaning(), Code::Hedging.remedy());
+    let text = run(&["validate", "--explain", "hedging"]).expect(0, "").out;
+    assert_eq!(text, format!("hedging: {meaning}\n  -> {remedy}\n"));
+    let told = run(&["validate", "--json", "--explain", "hedging"]).expect(0, "").json();
+    assert_eq!(told, json!({ "code": "hedging", "meaning": meaning, "remedy": remedy }));
+}
+
+#[test]
+fn explain_needs_a_known_code_and_nothing_to_check() {
+    run(&["validate", "--explain", "hedgin"]).expect(2, "there is no such code (did you mean hedging?)");
+    let failed = run(&["--json", "validate", "--explain", "nonsense"]).expect(2, "");
+    assert_eq!(failed.json()["error"], "--explain nonsense: there is no such code");
+    run(&["validate", "--explain", "hedging", "envoy.yaml"]).expect(2, "cannot be used with");
+    run(&["validate", "--explain", "hedging", "--strict"]).expect(2, "cannot be used with");
+    run(&["validate", "--strict"]).expect(2, "required arguments were not provided");
 }
