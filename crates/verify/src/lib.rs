@@ -29,6 +29,7 @@ mod redact;
 mod report;
 mod request;
 mod rule;
+mod template;
 mod timed_body;
 
 use std::time::Duration;
@@ -41,7 +42,7 @@ use crate::counter::Counter;
 use crate::evidence::{Distinct, Marker};
 use crate::plan::Plan;
 use crate::redact::Redactor;
-use crate::request::Template;
+use crate::template::Template;
 
 pub use crate::check::Check;
 pub use crate::options::Options;

@@ -8,8 +8,9 @@ use crate::curl::{self, ClientRequest};
 use crate::exchange::Step;
 use crate::options::Options;
 use crate::outcome::Outcome;
-use crate::request::{Request, Template, header_map};
+use crate::request::{Request, header_map};
 use crate::rule;
+use crate::template::Template;
 
 pub struct Plan {
     pub first: Step,

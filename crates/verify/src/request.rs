@@ -1,24 +1,14 @@
-//! The user's request, and the variations of it that the checks send.
-
-use std::rc::Rc;
-use std::time::Duration;
+//! One request that a check sends.
 
 use hyper::body::Bytes;
-use idempotency::config::{Config, Rule};
-use idempotency::request::key_sources::places;
 use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Method, Url};
 
-use crate::client::{client, plain_url};
-use crate::curl::{self, Curl, Protocol, Transfer};
-use crate::fields::{self, Field, PROBE, Syntax};
-use crate::key::Format;
-use crate::options::Options;
-use crate::places::Places;
-use crate::{call, rule};
+use crate::call;
+use crate::fields::{PROBE, Syntax};
 
 /// Headers that belong to one connection or one body; the client sets its own.
-const OF_THE_TRANSFER: [&str; 5] = ["content-length", "transfer-encoding", "connection", "expect", "te"];
+const TRANSFER_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "connection", "expect", "te"];
 
 /// A request that is ready to be sent.
 #[derive(Clone)]
@@ -69,153 +59,10 @@ impl Request {
     }
 }
 
-/// The user's request. It is private because it still has the user's key, which may belong to a real operation.
-pub struct Template {
-    request: Request,
-    pub transfer: Transfer,
-    pub key_format: Format,
-    /// The rule of `--config` that covers it.
-    pub rule: Option<Rc<Rule>>,
-    places: Places,
-}
-
-impl Template {
-    /// `command` is a curl command line, or `@FILE`.
-    pub fn new(command: &str, options: &Options, config: Option<&Config>) -> Result<Self, String> {
-        let (request, transfer) = parse(command, options.timeout)?;
-        if request.is_call() && options.key_field.is_some() {
-            return Err(
-                "a key in a gRPC message can't be replaced: send it in metadata, and leave out --key-field"
-                    .to_owned(),
-            );
-        }
-        let rule =
-            config.map(|config| rule::covering(config, options.rule.as_deref(), &request)).transpose()?;
-        let places =
-            match rule.as_ref().filter(|_| options.key_header.is_none() && options.key_field.is_none()) {
-                Some(rule) => Places::from_rule(&request, rule)?,
-                None => Places::find(&request, options)?,
-            };
-        let in_header = places.headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
-        let own = (places.in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
-            .or_else(|| places.in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
-            .or(in_header.map(str::to_owned));
-        let key_format = match &rule {
-            Some(rule) => Format::within(&own.unwrap_or_default(), &rule.key, places.is_only_headers()),
-            None => Format::new(&own.unwrap_or_default()),
-        };
-        let template = Self { request, transfer, key_format, rule, places };
-        template.check_replaced()?;
-        Ok(template)
-    }
-
-    /// Asks the filter's own code whether a fresh key replaces the user's.
-    fn check_replaced(&self) -> Result<(), String> {
-        match &self.rule {
-            Some(rule) if rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?]) => {
-                Err(format!("rule {} would not get a fresh key: it reads {}", rule.name, places(rule)))
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Where the fresh keys go, and which key would be sent as it is.
-    pub fn key_places(&self) -> String {
-        let of_call = " A key in a field of the gRPC message is not replaced: leave that field empty.";
-        self.places.in_words() + if self.request.is_call() { of_call } else { "" }
-    }
-
-    pub fn with_fresh_key(&self) -> Result<Request, String> {
-        self.with_key(self.key_format.fresh()?)
-    }
-
-    pub fn with_key(&self, key: String) -> Result<Request, String> {
-        let mut request = self.request.clone();
-        for name in &self.places.headers {
-            request
-                .headers
-                .insert(name, HeaderValue::from_str(&key).map_err(|_| "the key is no header value")?);
-        }
-        let replaced = |bytes: &[u8], fields: &[Field]| {
-            let mut bytes = bytes.to_vec();
-            for field in fields.iter().rev() {
-                bytes.splice(field.value.clone(), key.bytes());
-            }
-            bytes
-        };
-        request.body = replaced(&request.body, &self.places.in_body).into();
-        if !self.places.in_query.is_empty() {
-            let query = replaced(request.query(), &self.places.in_query);
-            request.url.set_query(Some(&String::from_utf8_lossy(&query)));
-        }
-        Ok(Request { key: Some(key), ..request })
-    }
-
-    /// `None` if the key is in a field.
-    pub fn without_key(&self) -> Option<Request> {
-        let mut request = self.request.clone();
-        for name in &self.places.headers {
-            request.headers.remove(name);
-        }
-        self.places.is_only_headers().then_some(request)
-    }
-
-    /// `request` for the proxy at `address`. It keeps its host, which routes and fingerprints depend on.
-    pub fn through(&self, request: &Request, address: &str, timeout: Duration) -> Result<Request, String> {
-        let mut url = plain_url(address)?;
-        if url.query().is_some() || !["/", request.url.path()].contains(&url.path()) {
-            return Err("expected only a scheme, a host and a port; the path is that of --curl".to_owned());
-        }
-        if url.origin() == request.url.origin() {
-            return Err("this is the address of --curl; expected that of another proxy".to_owned());
-        }
-        url.set_path(request.url.path());
-        url.set_query(request.url.query());
-        let mut headers = request.headers.clone();
-        let host = HeaderValue::from_str(request.url.authority()).map_err(|error| error.to_string())?;
-        headers.entry(header::HOST).or_insert(host);
-        let transfer = Transfer { protocol: Protocol::Http1, ..self.transfer.clone() };
-        Ok(Request { client: client(&transfer, &url, timeout)?, url, headers, ..request.clone() })
-    }
-}
-
-fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
-    let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
-    let Curl { request: given, mut transfer, unread_transfer } = Curl::parse(&line)?;
-    if let Some(option) = unread_transfer {
-        return Err(curl::not_understood(&option));
-    }
-    let url = Url::parse(&format!("{}://{}{}", given.scheme, given.authority, given.path));
-    let url = plain_url(url.map_err(|error| format!("the URL is wrong: {error}"))?.as_str())?;
-    let method = Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;
-    if method.is_safe() {
-        return Err(format!(
-            "this is a {method}, which needs no key: give a body with -d, or a method with -X"
-        ));
-    }
-    let mut headers = header_map(&given.headers)?;
-    call::prepare(&mut headers, &given.body, &mut transfer)?;
-    // Responses are compared decoded, and gzip is the coding that can be decoded here.
-    if transfer.is_compressed || headers.contains_key(header::ACCEPT_ENCODING) {
-        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
-    }
-    // Over HTTP/2, the client takes the authority from the URL alone.
-    if headers.contains_key(header::HOST) {
-        if transfer.protocol == Protocol::Http2 {
-            return Err(
-                "with --http2-prior-knowledge, put the host into the URL and use --resolve".to_owned()
-            );
-        }
-        transfer.protocol = Protocol::Http1;
-    }
-    let client = client(&transfer, &url, timeout)?;
-    Ok((Request { client, method, url, headers, body: given.body.into(), key: None }, transfer))
-}
-
 /// Like curl, it sends no header that is given without a value.
 pub fn header_map(lines: &[(String, String)]) -> Result<HeaderMap, String> {
     let sent =
-        lines.iter().filter(|(name, value)| !value.is_empty() && !OF_THE_TRANSFER.contains(&name.as_str()));
+        lines.iter().filter(|(name, value)| !value.is_empty() && !TRANSFER_HEADERS.contains(&name.as_str()));
     sent.map(|(name, value)| {
         let name =
             HeaderName::try_from(name).map_err(|_| "a header's name has a character that is not allowed")?;

@@ -18,7 +18,7 @@ const OF_THE_RESULT: [&str; 7] = [
     "last-modified",
 ];
 /// Beginnings of the names of headers that belong to one transfer.
-const OF_THE_TRANSFER: [&str; 9] = [
+const TRANSFER_HEADERS: [&str; 9] = [
     "date",
     "connection",
     "keep-alive",
@@ -221,7 +221,7 @@ pub fn compare(result: &Response, replay: &Response, proof: &[&Exchange], marker
         return Outcome::fail(detail, causes::ALTERED, proof);
     }
     let is_expected = |name: &str| {
-        OF_THE_TRANSFER.iter().any(|start| name.starts_with(start))
+        TRANSFER_HEADERS.iter().any(|start| name.starts_with(start))
             || markers.iter().any(|marker| marker == name)
     };
     let names = result.headers.keys().map(|name| name.as_str());
@@ -240,6 +240,6 @@ fn has_other_trailers(result: &Response, replay: &Response) -> bool {
     let mut names = result
         .trailers
         .keys()
-        .filter(|name| !OF_THE_TRANSFER.iter().any(|start| name.as_str().starts_with(start)));
+        .filter(|name| !TRANSFER_HEADERS.iter().any(|start| name.as_str().starts_with(start)));
     result.is_call && names.any(|name| result.trailers.get_all(name) != replay.ending().get_all(name))
 }

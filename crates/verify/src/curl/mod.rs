@@ -56,11 +56,11 @@ const IRRELEVANT_WITH_VALUE: &str = "-m --max-time --connect-timeout --retry --r
     -o --output -w --write-out -c --cookie-jar -D --dump-header --max-redirs --output-dir --max-filesize -Y \
     --speed-limit -y --speed-time --etag-save --libcurl";
 /// Options that leave the request as it is, and change its way.
-const OF_THE_TRANSFER: &str = "-0 --http1.0 --http3 --http3-only -1 --tlsv1 --tlsv1.0 --tlsv1.1 --tlsv1.2 --tlsv1.3 -4 \
+const TRANSFER_OPTIONS: &str = "-0 --http1.0 --http3 --http3-only -1 --tlsv1 --tlsv1.0 --tlsv1.1 --tlsv1.2 --tlsv1.3 -4 \
     --ipv4 -6 --ipv6 -p --proxytunnel --proxy-insecure --location-trusted --post301 --post302 --post303 --no-keepalive \
     --tcp-nodelay --no-alpn --ssl-no-revoke --raw --trace-time --ssl-revoke-best-effort --ca-native --cert-status --no-sessionid \
     --tcp-fastopen --http0.9 --ignore-content-length --haproxy-protocol";
-const OF_THE_TRANSFER_WITH_VALUE: &str = "--connect-to --unix-socket --abstract-unix-socket -U --proxy-user --noproxy \
+const TRANSFER_OPTIONS_WITH_VALUE: &str = "--connect-to --unix-socket --abstract-unix-socket -U --proxy-user --noproxy \
     --socks5 --socks5-hostname --interface --capath --cert-type --key-type --pass --ciphers --tls-max --pinnedpubkey \
     --limit-rate --keepalive-time --expect100-timeout --trace --trace-ascii --stderr --tls13-ciphers --curves \
     --crlfile --proxy-cacert --proxy-cert --proxy-key --proxy-header --preproxy --socks4 --socks4a --dns-servers --doh-url \
@@ -188,8 +188,8 @@ impl Parser {
             "--url" => self.set_url(value()?)?,
             _ if is_among(IRRELEVANT, option) => {}
             _ if is_among(IRRELEVANT_WITH_VALUE, option) => drop(value()?),
-            _ if is_among(OF_THE_TRANSFER, option) => self.curl.unread_transfer = Some(option.to_owned()),
-            _ if is_among(OF_THE_TRANSFER_WITH_VALUE, option) => {
+            _ if is_among(TRANSFER_OPTIONS, option) => self.curl.unread_transfer = Some(option.to_owned()),
+            _ if is_among(TRANSFER_OPTIONS_WITH_VALUE, option) => {
                 value()?;
                 self.curl.unread_transfer = Some(option.to_owned());
             }
