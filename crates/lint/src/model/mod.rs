@@ -1,3 +1,4 @@
 //! What the rules know of the files.
 
+pub mod envoy;
 pub mod lookup;

@@ -1,7 +1,9 @@
-//! Compiles a path's regular expression to an automaton of bounded size.
+//! A path's regular expression as an automaton of bounded size.
 
-use regex_automata::dfa::{StartKind, dense};
-use regex_automata::util::syntax;
+use regex_automata::Anchored;
+use regex_automata::dfa::{Automaton as _, StartKind, dense};
+use regex_automata::util::primitives::StateID;
+use regex_automata::util::{start, syntax};
 
 /// The memory limit of an automaton in bytes.
 pub const LARGEST: usize = 4 * 1024 * 1024;
@@ -10,13 +12,56 @@ pub const LARGEST: usize = 4 * 1024 * 1024;
 #[derive(Debug, Clone, Copy)]
 pub struct TooComplex;
 
-/// Returns an anchored automaton, or `None` if the pattern is invalid or needs more than `limit` bytes.
-pub fn compile(pattern: &str, config: dense::Config, limit: usize) -> Option<dense::DFA<Vec<u32>>> {
-    let config = config
-        .start_kind(StartKind::Anchored)
-        .dfa_size_limit(Some(limit))
-        .determinize_size_limit(Some(limit));
-    // Classes such as \d match only ASCII, as in regex-lite.
-    let syntax = syntax::Config::new().unicode(false).utf8(false);
-    dense::Builder::new().configure(config).syntax(syntax).build(pattern).ok()
+/// A set of paths that is read byte by byte, so that a search can run several in lockstep.
+pub struct Automaton(dense::DFA<Vec<u32>>);
+
+impl Automaton {
+    /// Returns an anchored automaton, or `None` if the pattern is invalid or needs more than `limit` bytes.
+    pub fn new(pattern: &str, config: dense::Config, limit: usize) -> Option<Self> {
+        let config = config
+            .start_kind(StartKind::Anchored)
+            .dfa_size_limit(Some(limit))
+            .determinize_size_limit(Some(limit));
+        // Classes such as \d match only ASCII, as in regex-lite.
+        let syntax = syntax::Config::new().unicode(false).utf8(false);
+        dense::Builder::new().configure(config).syntax(syntax).build(pattern).ok().map(Self)
+    }
+
+    /// Compiles a regular expression that must match the whole path.
+    pub fn from_pattern(pattern: &str) -> Option<Self> {
+        Self::new(&format!("^(?:{pattern})$"), dense::Config::new(), LARGEST)
+    }
+
+    pub fn memory_usage(&self) -> usize {
+        self.0.memory_usage()
+    }
+
+    /// The state after the first bytes of a text.
+    pub fn after(&self, text: &[u8]) -> Option<StateID> {
+        let start = self.0.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()?;
+        Some(text.iter().fold(start, |state, byte| self.next(state, *byte)))
+    }
+
+    /// The state after the leading "/".
+    pub fn begin(&self) -> Option<StateID> {
+        self.after(b"/")
+    }
+
+    pub fn next(&self, state: StateID, byte: u8) -> StateID {
+        self.0.next_state(state, byte)
+    }
+
+    pub fn is_match(&self, state: StateID) -> bool {
+        self.0.is_match_state(self.0.next_eoi_state(state))
+    }
+
+    /// Whether no path with this prefix matches.
+    pub fn is_dead(&self, state: StateID) -> bool {
+        self.0.is_dead_state(state)
+    }
+
+    /// Whether the automaton accepts `text`, which need not be a path.
+    pub fn takes(&self, text: &[u8]) -> bool {
+        self.after(text).is_some_and(|end| self.is_match(end))
+    }
 }

@@ -15,7 +15,7 @@ pub const REST: u8 = 1;
 pub struct Outline(pub Vec<u8>);
 
 impl Outline {
-    pub fn of_text(text: &str, is_prefix: bool) -> Self {
+    pub fn from_text(text: &str, is_prefix: bool) -> Self {
         let mut outline = Self::default();
         text.bytes().for_each(|byte| outline.push(byte));
         if is_prefix {
@@ -25,10 +25,10 @@ impl Outline {
     }
 
     /// One outline for each alternative.
-    pub fn of_regex(regex: &Hir) -> Vec<Self> {
+    pub fn from_regex(regex: &Hir) -> Vec<Self> {
         match regex.kind() {
-            HirKind::Capture(group) => Self::of_regex(&group.sub),
-            HirKind::Alternation(parts) => parts.iter().flat_map(Self::of_regex).collect(),
+            HirKind::Capture(group) => Self::from_regex(&group.sub),
+            HirKind::Alternation(parts) => parts.iter().flat_map(Self::from_regex).collect(),
             HirKind::Empty
             | HirKind::Literal(_)
             | HirKind::Class(_)
@@ -48,8 +48,8 @@ impl Outline {
             HirKind::Literal(text) => text.0.iter().for_each(|byte| self.push(*byte)),
             HirKind::Capture(group) => self.extend(&group.sub),
             HirKind::Concat(parts) => parts.iter().for_each(|part| self.extend(part)),
-            HirKind::Class(class) if letter_of(class).is_some() => {
-                letter_of(class).into_iter().for_each(|it| self.push(it))
+            HirKind::Class(class) if cased_letter(class).is_some() => {
+                cased_letter(class).into_iter().for_each(|it| self.push(it))
             }
             HirKind::Class(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => {
                 let may_vanish = self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
@@ -87,7 +87,7 @@ pub fn parse(pattern: &str) -> Option<Hir> {
 }
 
 /// The letter of a class that has just its two cases.
-fn letter_of(class: &Class) -> Option<u8> {
+fn cased_letter(class: &Class) -> Option<u8> {
     let Class::Bytes(class) = class else { return None };
     let [upper, lower] = class.ranges() else { return None };
     let bounds = [upper.start(), upper.end(), lower.start(), lower.end()];

@@ -118,11 +118,11 @@ struct Indexed<'c> {
 impl<'c> RuleSet<'c> {
     /// Looks for the rules that are not off.
     pub fn new(config: &'c Config) -> Self {
-        Self::of(config, |_| true)
+        Self::filtered(config, |_| true)
     }
 
     /// Looks for those of them that pass the test.
-    pub fn of(config: &'c Config, is_wanted: impl Fn(&Rule) -> bool) -> Self {
+    pub fn filtered(config: &'c Config, is_wanted: impl Fn(&Rule) -> bool) -> Self {
         let mut set = Self {
             rules: Vec::new(),
             wanted: Trie::default(),
@@ -132,8 +132,8 @@ impl<'c> RuleSet<'c> {
         };
         for (position, rule) in config.rules.iter().map(|rule| &**rule).enumerate() {
             let (is_off, path) = (rule.mode == Mode::Off, &rule.matcher.path);
-            let paths = if is_off { PathSet::of_exemption(path) } else { PathSet::of_rule(path) };
-            let (hosts, is_wanted) = (Hosts::of_rule(&rule.matcher.hosts), !is_off && is_wanted(rule));
+            let paths = if is_off { PathSet::from_exemption(path) } else { PathSet::from_rule(path) };
+            let (hosts, is_wanted) = (Hosts::from_rule(&rule.matcher.hosts), !is_off && is_wanted(rule));
             let trie = if is_wanted { &mut set.wanted } else { &mut set.others };
             trie.insert(&hosts, &paths.outlines, position);
             set.by_name.insert(&rule.name, (rule, is_wanted));
@@ -159,7 +159,7 @@ impl<'c> RuleSet<'c> {
         test: impl Fn(&Rule) -> bool,
     ) -> (Overlap, Option<&'c Rule>) {
         let requests = Requests {
-            paths: PathSet::of_route(route.path, route.ignores_case),
+            paths: PathSet::from_route(route.path, route.ignores_case),
             methods: Some(route.methods.clone()).filter(|methods| !methods.is_empty()),
             unread: if let RoutePath::Unknown(kind) = route.path { Some(kind) } else { None },
             authorities: Vec::new(),

@@ -5,9 +5,8 @@ use std::cell::OnceCell;
 use idempotency::config::PathMatcher;
 use regex_syntax::escape;
 
-use super::automaton::TooComplex;
+use super::automaton::{Automaton, TooComplex};
 use super::outline::{self, Outline};
-use super::search::Paths;
 use super::trie::Trie;
 
 /// How a route matches the path.
@@ -38,7 +37,7 @@ pub struct PathSet<'a> {
     pub outlines: Vec<Outline>,
     /// One of the paths.
     sample: Option<String>,
-    automaton: OnceCell<Option<Box<Paths>>>,
+    automaton: OnceCell<Option<Box<Automaton>>>,
 }
 
 enum Form<'a> {
@@ -50,34 +49,34 @@ enum Form<'a> {
 
 impl<'a> PathSet<'a> {
     /// The paths in any case, with and without their last slash.
-    pub fn of_rule(matcher: &'a PathMatcher) -> Self {
+    pub fn from_rule(matcher: &'a PathMatcher) -> Self {
         let toggled = |path: &str| path.strip_suffix('/').map_or_else(|| format!("{path}/"), str::to_owned);
         match matcher {
             PathMatcher::Exact(path) => {
-                Self::of_texts(vec![(path.clone(), false), (toggled(path), false)], true)
+                Self::from_texts(vec![(path.clone(), false), (toggled(path), false)], true)
             }
             PathMatcher::Prefix(path) if path.ends_with('/') => {
-                Self::of_texts(vec![(path.clone(), true), (toggled(path), false)], true)
+                Self::from_texts(vec![(path.clone(), true), (toggled(path), false)], true)
             }
-            PathMatcher::Prefix(path) => Self::of_texts(vec![(path.clone(), true)], true),
-            PathMatcher::Any | PathMatcher::Regex(_) => Self::of_exemption(matcher),
+            PathMatcher::Prefix(path) => Self::from_texts(vec![(path.clone(), true)], true),
+            PathMatcher::Any | PathMatcher::Regex(_) => Self::from_exemption(matcher),
         }
     }
 
     /// A rule that is off matches only as it is written.
-    pub fn of_exemption(matcher: &'a PathMatcher) -> Self {
+    pub fn from_exemption(matcher: &'a PathMatcher) -> Self {
         match matcher {
-            PathMatcher::Any => Self::of_route(RoutePath::Any, false),
-            PathMatcher::Exact(path) => Self::of_route(RoutePath::Exact(path), false),
-            PathMatcher::Prefix(path) => Self::of_route(RoutePath::Prefix(path), false),
+            PathMatcher::Any => Self::from_route(RoutePath::Any, false),
+            PathMatcher::Exact(path) => Self::from_route(RoutePath::Exact(path), false),
+            PathMatcher::Prefix(path) => Self::from_route(RoutePath::Prefix(path), false),
             PathMatcher::Regex(regex) => {
-                Self::of_regex(regex.as_str(), as_written(regex.as_str()), Some(matcher))
+                Self::from_regex(regex.as_str(), as_written(regex.as_str()), Some(matcher))
             }
         }
     }
 
     /// As in Envoy, `ignores_case` has no effect on an expression.
-    pub fn of_route(path: RoutePath, ignores_case: bool) -> Self {
+    pub fn from_route(path: RoutePath, ignores_case: bool) -> Self {
         let texts = match path {
             RoutePath::Any | RoutePath::Unknown(_) | RoutePath::Prefix("") => vec![("/".to_owned(), true)],
             RoutePath::Exact(path) => vec![(path.to_owned(), false)],
@@ -86,18 +85,18 @@ impl<'a> PathSet<'a> {
                 let path = path.trim_end_matches('/');
                 vec![(path.to_owned(), false), (format!("{path}/"), true)]
             }
-            RoutePath::Regex(pattern) => return Self::of_regex(pattern, pattern, None),
+            RoutePath::Regex(pattern) => return Self::from_regex(pattern, pattern, None),
         };
-        Self::of_texts(texts, ignores_case)
+        Self::from_texts(texts, ignores_case)
     }
 
-    fn of_texts(mut texts: Vec<(String, bool)>, ignores_case: bool) -> Self {
+    fn from_texts(mut texts: Vec<(String, bool)>, ignores_case: bool) -> Self {
         texts.retain(|(text, _)| text.starts_with('/'));
         // The outline of the other text differs at most in its last slash.
         let widest = texts.iter().max_by_key(|(_, is_prefix)| *is_prefix);
         Self {
             outlines: widest
-                .map(|(text, is_prefix)| Outline::of_text(text, *is_prefix))
+                .map(|(text, is_prefix)| Outline::from_text(text, *is_prefix))
                 .into_iter()
                 .collect(),
             sample: texts.first().map(|(text, _)| text.clone()),
@@ -106,10 +105,12 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    fn of_regex(pattern: &str, written: &str, compiled: Option<&'a PathMatcher>) -> Self {
+    fn from_regex(pattern: &str, written: &str, compiled: Option<&'a PathMatcher>) -> Self {
         let parsed = outline::parse(written);
         Self {
-            outlines: parsed.as_ref().map_or_else(|| vec![Outline::of_text("/", true)], Outline::of_regex),
+            outlines: parsed
+                .as_ref()
+                .map_or_else(|| vec![Outline::from_text("/", true)], Outline::from_regex),
             sample: parsed.as_ref().and_then(outline::sample),
             form: Form::Regex { pattern: pattern.to_owned(), compiled },
             automaton: OnceCell::new(),
@@ -118,17 +119,19 @@ impl<'a> PathSet<'a> {
 
     /// Outlines that meet those of every set which includes this one.
     pub fn sample_outlines(&self) -> Vec<Outline> {
-        self.sample.as_ref().map_or_else(|| self.outlines.clone(), |path| vec![Outline::of_text(path, false)])
+        self.sample
+            .as_ref()
+            .map_or_else(|| self.outlines.clone(), |path| vec![Outline::from_text(path, false)])
     }
 
-    fn automaton(&self) -> Option<&Paths> {
+    fn automaton(&self) -> Option<&Automaton> {
         let build = || match &self.form {
-            Form::Regex { pattern, .. } => Paths::of_pattern(pattern),
+            Form::Regex { pattern, .. } => Automaton::from_pattern(pattern),
             Form::Texts { texts, ignores_case } => {
                 let each =
                     texts.iter().map(|(text, is_prefix)| escape(text) + if *is_prefix { ".*" } else { "" });
                 let flag = if *ignores_case { "i" } else { "" };
-                Paths::of_pattern(&format!("(?{flag}:{})", each.collect::<Vec<_>>().join("|")))
+                Automaton::from_pattern(&format!("(?{flag}:{})", each.collect::<Vec<_>>().join("|")))
             }
         };
         self.automaton.get_or_init(|| build().map(Box::new)).as_deref()
@@ -182,9 +185,11 @@ impl<'a> PathSet<'a> {
     pub fn shares_written_path(&self, rule: &PathMatcher, test: impl Fn(&str) -> bool) -> bool {
         let written = match rule {
             PathMatcher::Regex(regex) => {
-                PathSet::of_route(RoutePath::Regex(as_written(regex.as_str())), false)
+                PathSet::from_route(RoutePath::Regex(as_written(regex.as_str())), false)
             }
-            PathMatcher::Any | PathMatcher::Exact(_) | PathMatcher::Prefix(_) => PathSet::of_exemption(rule),
+            PathMatcher::Any | PathMatcher::Exact(_) | PathMatcher::Prefix(_) => {
+                PathSet::from_exemption(rule)
+            }
         };
         let both = self.automaton().zip(written.automaton());
         both.is_some_and(|(own, theirs)| matches!(own.shared_path_where(theirs, false, test), Ok(Some(_))))

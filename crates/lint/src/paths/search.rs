@@ -4,13 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use idempotency::config::PathMatcher;
 use percent_encoding::percent_encode_byte;
-use regex_automata::Anchored;
-use regex_automata::dfa::{Automaton as _, dense};
-use regex_automata::util::primitives::StateID;
-use regex_automata::util::start;
 use regex_syntax::escape;
 
-use super::automaton::{self, LARGEST, TooComplex};
+use super::automaton::{Automaton, TooComplex};
 
 /// The state limit when comparing two automata.
 pub const MOST_STATES: usize = 50_000;
@@ -22,56 +18,20 @@ pub fn path_bytes() -> impl Iterator<Item = u8> {
     (b'a'..=b'~').chain(b'0'..b'a').chain(b'!'..b'0').filter(|byte| !b"?#".contains(byte))
 }
 
-/// The paths that a matcher covers, as an automaton.
-pub struct Paths(dense::DFA<Vec<u32>>);
-
-impl Paths {
-    /// A regular expression for the plain paths that a rule covers.
-    pub fn pattern(matcher: &PathMatcher) -> String {
-        match matcher {
-            PathMatcher::Any => ".*".to_owned(),
-            PathMatcher::Exact(path) => format!("(?i:{})/?", escape(path.strip_suffix('/').unwrap_or(path))),
-            PathMatcher::Prefix(path) => match path.strip_suffix('/') {
-                Some(path) => format!("(?i:{})(/.*)?", escape(path)),
-                None => format!("(?i:{}).*", escape(path)),
-            },
-            PathMatcher::Regex(regex) => regex.as_str().to_owned(),
-        }
+/// A regular expression for the plain paths that a rule covers.
+pub fn rule_pattern(matcher: &PathMatcher) -> String {
+    match matcher {
+        PathMatcher::Any => ".*".to_owned(),
+        PathMatcher::Exact(path) => format!("(?i:{})/?", escape(path.strip_suffix('/').unwrap_or(path))),
+        PathMatcher::Prefix(path) => match path.strip_suffix('/') {
+            Some(path) => format!("(?i:{})(/.*)?", escape(path)),
+            None => format!("(?i:{}).*", escape(path)),
+        },
+        PathMatcher::Regex(regex) => regex.as_str().to_owned(),
     }
+}
 
-    /// Compiles a regular expression that must match the whole path.
-    pub fn of_pattern(pattern: &str) -> Option<Self> {
-        automaton::compile(&format!("^(?:{pattern})$"), dense::Config::new(), LARGEST).map(Self)
-    }
-
-    fn start(&self) -> Option<StateID> {
-        self.0.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()
-    }
-
-    /// Returns the state after the leading "/".
-    pub fn begin(&self) -> Option<StateID> {
-        Some(self.next(self.start()?, b'/'))
-    }
-
-    pub fn next(&self, state: StateID, byte: u8) -> StateID {
-        self.0.next_state(state, byte)
-    }
-
-    pub fn is_match(&self, state: StateID) -> bool {
-        self.0.is_match_state(self.0.next_eoi_state(state))
-    }
-
-    /// Whether no path with this prefix is covered.
-    pub fn is_dead(&self, state: StateID) -> bool {
-        self.0.is_dead_state(state)
-    }
-
-    /// Whether the automaton accepts `text`, which need not be a path.
-    pub fn takes(&self, text: &[u8]) -> bool {
-        let end = self.start().map(|start| text.iter().fold(start, |state, byte| self.next(state, *byte)));
-        end.is_some_and(|end| self.is_match(end))
-    }
-
+impl Automaton {
     /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
     pub fn has_path_without(&self, other: Option<&Self>) -> bool {
         let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use idempotency::config::HostPattern;
+use idempotency::http::authority::split_port;
 
 use super::automaton::TooComplex;
 use super::outline::{Outline, REST, SEGMENT};
@@ -27,7 +28,7 @@ impl Hosts {
         Self(if domains.iter().any(|domain| domain == "*") { Vec::new() } else { domains })
     }
 
-    pub fn of_rule(patterns: &[HostPattern]) -> Self {
+    pub fn from_rule(patterns: &[HostPattern]) -> Self {
         let domain = |pattern: &HostPattern| match pattern {
             HostPattern::Any => "*".to_owned(),
             HostPattern::Exact(host) => host.clone(),
@@ -47,7 +48,7 @@ impl Hosts {
 
     pub fn overlap(&self, other: &Self) -> bool {
         let meet = |one: &str, other: &str| {
-            let ((one, port), (other, other_port)) = (split_port(one), split_port(other));
+            let ((one, port), (other, other_port)) = (split_pattern(one), split_pattern(other));
             let is_open =
                 one.ends_with('*') && other.contains('*') || other.ends_with('*') && one.contains('*');
             port.zip(other_port).is_none_or(|(one, other)| one == other)
@@ -57,14 +58,15 @@ impl Hosts {
     }
 
     pub fn include(&self, other: &Self) -> bool {
-        let has = |host: &String| self.0.iter().any(|own| takes(own, host) || takes(own, split_port(host).0));
+        let has =
+            |host: &String| self.0.iter().any(|own| takes(own, host) || takes(own, split_pattern(host).0));
         self.0.is_empty() || (!other.0.is_empty() && other.0.iter().all(has))
     }
 
     /// Each host backwards, so that its wildcard comes last.
     fn keys(&self) -> Vec<Vec<u8>> {
         let key = |host: &String| {
-            let mut key: Vec<u8> = split_port(host).0.bytes().rev().take_while(|it| *it != b'*').collect();
+            let mut key: Vec<u8> = split_pattern(host).0.bytes().rev().take_while(|it| *it != b'*').collect();
             key.extend(host.contains('*').then_some(SEGMENT));
             key
         };
@@ -78,9 +80,13 @@ fn takes(pattern: &str, host: &str) -> bool {
         || pattern.strip_suffix('*').is_some_and(|begin| host.starts_with(begin))
 }
 
-fn split_port(host: &str) -> (&str, Option<&str>) {
-    let parts = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
-    parts.map_or((host, None), |(name, port)| (name, Some(port).filter(|port| *port != "*")))
+/// The name and the port of a host pattern, whose port may be or end with `*`.
+fn split_pattern(pattern: &str) -> (&str, Option<&str>) {
+    let (name, Some(_)) = split_port(pattern.trim_end_matches('*').as_bytes()) else {
+        return (pattern, None);
+    };
+    let (name, port) = pattern.split_at_checked(name.len()).unwrap_or((pattern, ""));
+    (name, port.strip_prefix(':').filter(|port| *port != "*"))
 }
 
 /// Finds the entries whose hosts and outlines may have a request in common with those of a search.
@@ -193,6 +199,21 @@ mod tests {
     use super::super::outline;
     use super::*;
 
+    #[test]
+    fn a_host_pattern_is_split_at_its_port() {
+        for (pattern, parts) in [
+            ("api.example", ("api.example", None)),
+            ("api.*", ("api.*", None)),
+            ("*.example:8443", ("*.example", Some("8443"))),
+            ("api.example:*", ("api.example", None)),
+            ("api.example:8*", ("api.example", Some("8*"))),
+            ("[::1]", ("[::1]", None)),
+            ("[::1]:80", ("[::1]", Some("80"))),
+        ] {
+            assert_eq!(split_pattern(pattern), parts);
+        }
+    }
+
     /// Counts steps, not time.
     #[test]
     fn a_search_takes_no_more_steps_among_more_entries() {
@@ -202,7 +223,7 @@ mod tests {
             let steps = |count: usize| {
                 let entry = |at: usize| {
                     let [host, regex] = [host, regex].map(|text| text.replace('#', &format!("{at:04}")));
-                    (Hosts::new([host.as_str()]), Outline::of_regex(&outline::parse(&regex).unwrap()))
+                    (Hosts::new([host.as_str()]), Outline::from_regex(&outline::parse(&regex).unwrap()))
                 };
                 let mut trie = Trie::default();
                 (0..count)
@@ -223,7 +244,7 @@ mod tests {
 
     #[test]
     fn searches_that_meet_every_entry_end_at_the_limit() {
-        let (hosts, all) = (Hosts::default(), [Outline::of_text("/", true)]);
+        let (hosts, all) = (Hosts::default(), [Outline::from_text("/", true)]);
         let mut trie = Trie::default();
         (0..5_000).for_each(|at| trie.insert(&hosts, &all, at));
         let given_up = (0..5_000).filter(|_| trie.find(&hosts, &all, |_| false).is_err()).count();

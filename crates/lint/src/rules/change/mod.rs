@@ -1,7 +1,6 @@
 //! Judges what a change of the configuration does to the retries of earlier requests, for `run` and `validate --against`.
 
 pub mod against;
-mod paths;
 mod protect;
 mod rule;
 mod store;

@@ -128,7 +128,7 @@ fn table_size(
 fn redis(old: Version<'_>, new: Version<'_>, before: &RedisConfig, after: &RedisConfig) -> Option<Loss> {
     const SAME: Option<&str> = Some("both lead to the same data");
     let server = |version: Version<'_>, redis: &RedisConfig| match &redis.server {
-        Some(server) => Server::of_urls(server.urls.iter().map(String::as_str), server.sentinel.as_deref()),
+        Some(server) => Server::from_urls(server.urls.iter().map(String::as_str), server.sentinel.as_deref()),
         None => version.surroundings.redis.clone(),
     };
     if let (Some(one), Some(other)) = (server(old, before), server(new, after)) {

@@ -10,9 +10,9 @@ use idempotency::config::{HostPattern, Mode, PathMatcher, Rule};
 use idempotency::http::authority::{Authority, split_port};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
 
-use super::paths::{self, Budget, Pattern};
 use super::{Change, Kind, Version, rule};
 use crate::paths::automaton::TooComplex;
+use crate::paths::combinations::{self, Budget, Pattern};
 
 /// The most steps of one comparison. 10,000 rules with a path or a host each take a small part of them.
 const MOST_STEPS: usize = 100_000_000;
@@ -114,7 +114,7 @@ fn search(
     kept: &BTreeSet<(bool, usize)>,
     successions: &mut Successions,
 ) -> Result<(), TooComplex> {
-    let room = Cell::new(paths::ROOM);
+    let room = Cell::new(combinations::ROOM);
     let mut groups: BTreeMap<_, (Pattern<'_>, Vec<Entry<'_>>)> = BTreeMap::new();
     for (is_new, rules) in [(false, before), (true, after)] {
         for (index, rule) in rules.iter().enumerate() {
@@ -131,7 +131,7 @@ fn search(
         return Ok(());
     }
     let mut is_complete = true;
-    paths::each_combination(&patterns, &mut Budget(MOST_STEPS), |path, matching, budget| {
+    combinations::each_combination(&patterns, &mut Budget(MOST_STEPS), |path, matching, budget| {
         is_complete &=
             !matching.iter().filter_map(|index| patterns.get(*index)).any(Pattern::lacks_automaton);
         let entries = matching.iter().filter_map(|index| entries.get(*index)).flatten();

@@ -7,6 +7,7 @@ use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace}
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
+use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable, find_all};
 
 /// What a file doesn't show is empty.
 #[derive(Default)]
@@ -52,8 +53,8 @@ struct Override {
 impl Surroundings {
     pub fn new(manifest: &Manifest, filter: &Filter, config: &Config) -> Self {
         let mut surroundings = Self {
-            plugin: Plugin::of(manifest, filter),
-            variables: variables(&filter.settings),
+            plugin: Plugin::new(manifest, filter),
+            variables: ModuleSettings::new(filter).variable_values(),
             routes: routes(manifest, filter),
             ..Self::default()
         };
@@ -114,34 +115,31 @@ impl Surroundings {
 
 /// The name that Envoy has for the plugin, which a mesh resource and its dump have in common.
 pub fn plugin_name(manifest: &Manifest, filter: &Filter) -> Option<String> {
-    let Plugin { vm_id, name, .. } = Plugin::of(manifest, filter)?;
+    let Plugin { vm_id, name, .. } = Plugin::new(manifest, filter)?;
     // Without the suffix of a `WasmPlugin`.
     Some(format!("{vm_id} {}", name.split('~').next()?))
 }
 
 impl Plugin {
     /// Meshes derive the names as Istio's `model/extensions.go` and Envoy Gateway's `translator/wasm.go` do.
-    fn of(manifest: &Manifest, filter: &Filter) -> Option<Self> {
-        let text = |name: &str| filter.settings.text_of(name).unwrap_or_default().to_owned();
+    fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
+        let settings = ModuleSettings::new(filter);
+        let root_id = settings.root_id().filter(|_| !filter.is_native).unwrap_or_default().to_owned();
         let resource = || manifest.resources.iter().rfind(|resource| filter.path.starts_with(&resource.path));
-        let (vm_id, name, root_id) = match filter.host {
+        let (vm_id, name) = match filter.host {
             Host::None => return None,
-            _ if filter.is_native => (String::new(), text("filter_name"), String::new()),
-            Host::Envoy => {
-                let vm_id = filter.settings.at(&["vm_config", "vm_id"]).and_then(Node::text);
-                (vm_id.unwrap_or_default().to_owned(), text("name"), text("root_id"))
+            _ if filter.is_native => {
+                (String::new(), settings.native_filter_name().unwrap_or_default().to_owned())
             }
-            Host::Istio => {
-                (String::new(), format!("{}.{}", namespace(resource()?), filter.name), text("pluginName"))
-            }
+            Host::Envoy => (
+                settings.vm_id().unwrap_or_default().to_owned(),
+                settings.name().unwrap_or_default().to_owned(),
+            ),
+            Host::Istio => (String::new(), format!("{}.{}", namespace(resource()?), filter.name)),
             Host::EnvoyGateway => {
                 let in_chain = filter_name(resource()?, filter.index_in_policy()?);
                 let (_, vm_id) = in_chain.split_once('/')?;
-                (
-                    vm_id.to_owned(),
-                    filter.settings.text_of("name").unwrap_or(vm_id).to_owned(),
-                    text("rootID"),
-                )
+                (vm_id.to_owned(), settings.name().unwrap_or(vm_id).to_owned())
             }
         };
         let is_wasm_plugin = filter.host == Host::Istio && resource()?.kind() == "WasmPlugin";
@@ -151,7 +149,7 @@ impl Plugin {
 
 impl Server {
     /// `None` without a valid URL.
-    pub fn of_urls<'a>(urls: impl Iterator<Item = &'a str>, sentinel: Option<&str>) -> Option<Self> {
+    pub fn from_urls<'a>(urls: impl Iterator<Item = &'a str>, sentinel: Option<&str>) -> Option<Self> {
         let servers: Vec<_> =
             urls.filter_map(|url| RedisUrl::parse_with_scheme(url).ok()?.connection_info().ok()).collect();
         Some(Self {
@@ -162,69 +160,35 @@ impl Server {
     }
 }
 
-/// Collects what `select` finds in a node and in all below it.
-fn find_all<'a, T>(node: &'a Node, select: &impl Fn(&'a Node) -> Option<T>, found: &mut Vec<T>) {
-    found.extend(select(node));
-    let members = node.members().iter().map(|(_, member)| member);
-    members.chain(node.items()).for_each(|child| find_all(child, select, found));
-}
-
-fn all<'a, T>(nodes: impl IntoIterator<Item = &'a Node>, select: impl Fn(&'a Node) -> Option<T>) -> Vec<T> {
-    let mut found = Vec::new();
-    nodes.into_iter().for_each(|node| find_all(node, &select, &mut found));
-    found
-}
-
 fn endpoints(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
-    let assignment = manifest.cluster(cluster).and_then(|cluster| cluster.node.get("load_assignment"));
-    let addresses = all(assignment, |node| {
-        Some(format!(
-            "{}:{}",
-            node.text_of("address")?.to_ascii_lowercase(),
-            node.get("port_value")?.integer()?
-        ))
-    });
-    addresses.into_iter().collect()
+    Cluster::named(manifest, cluster).map(Cluster::socket_addresses).unwrap_or_default()
 }
 
 fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
-    let targets = all([&manifest.cluster(cluster)?.node], |node| node.text_of("server_listener_name"));
-    let listener = manifest.listener(targets.first()?)?;
-    let clusters = all([&listener.node], |node| node.get("catch_all_route")?.text_of("cluster"));
-    let addresses = endpoints(manifest, clusters.first()?);
+    let listener = Listener::named(manifest, Cluster::named(manifest, cluster)?.any_internal_target()?)?;
+    let addresses = endpoints(manifest, listener.any_redis_cluster()?);
     (!addresses.is_empty()).then_some(Server { addresses, database: 0, sentinel: None })
 }
 
 /// The Redis of the containers that run `serve-store`.
 fn behind_service(manifest: &Manifest) -> Option<Server> {
-    let containers = all(manifest.resources.iter().map(|resource| &resource.node), |node| {
+    let containers = find_all(manifest.resources.iter().map(|resource| &resource.node), |node| {
         let mut words = node.list("command").iter().chain(node.list("args"));
         words.any(|word| word.text() == Some("serve-store")).then_some(node)
     });
-    let words = all(containers, Node::text);
+    let words = find_all(containers, Node::text);
     let sentinel = words.iter().find_map(|word| word.strip_prefix("--sentinel="));
     let urls =
         words.iter().map(|word| word.trim_start_matches("--redis=")).filter(|word| word.starts_with("redis"));
-    Server::of_urls(urls, sentinel)
-}
-
-fn variables(settings: &Node) -> BTreeMap<String, String> {
-    let of_envoy =
-        settings.at(&["vm_config", "environment_variables", "key_values"]).map_or(&[][..], Node::members);
-    let of_envoy = of_envoy.iter().filter_map(|(name, value)| Some((name.as_str(), value.text()?)));
-    let of_istio = settings.list_at(&["vmConfig", "env"]).iter();
-    let of_istio = of_istio.filter_map(|entry| Some((entry.text_of("name")?, entry.text_of("value")?)));
-    of_envoy.chain(of_istio).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    Server::from_urls(urls, sentinel)
 }
 
 fn routes(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
-    let (chain, _) = filter.chain?;
-    let table = manifest.routes_of(manifest.chains.get(chain)?)?;
-    let overrides = all([&table.node], |route| {
-        let metadata = route.at(&["metadata", "filter_metadata", "idempotency"])?;
-        let is_off = metadata.flag("off") || metadata.flag("false");
-        let rule = if is_off { None } else { Some(metadata.text_of("rule")?.to_owned()) };
-        Some(Override { requests: route.get("match")?.to_json().to_string(), rule })
+    let table = ConnectionManager::containing(manifest, filter)?.0.routes(manifest)?;
+    let routes = RouteTable::from(&table.node).routes_with_metadata();
+    let overrides = routes.into_iter().filter_map(|(condition, metadata)| {
+        let rule = if metadata.is_off() { None } else { Some(metadata.rule().value?.to_owned()) };
+        Some(Override { requests: condition.to_json().to_string(), rule })
     });
-    Some(overrides.into_iter().collect())
+    Some(overrides.collect())
 }

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use idempotency_manifest::{Filter, Group, Manifest, Node, Set, Span};
+use idempotency_manifest::{Filter, Group, Manifest, Set, Span};
 
 use crate::codes::Code;
+use crate::model::envoy::{ModuleLocation, ModuleSettings};
 use crate::report::Report;
 
 /// Where Envoy looks for a native module that is given by name.
@@ -38,26 +39,13 @@ pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
 
 /// The path of the module, and the line that gives it.
 fn local_path(manifest: &Manifest, instance: &Filter) -> Option<(String, Span)> {
-    let settings = &instance.settings;
-    let of_gateway = || {
-        let proxies = manifest.of_kind("EnvoyProxy").filter(|_| instance.is_native);
-        let mut modules = proxies.flat_map(|proxy| proxy.node.list_at(&["spec", "dynamicModules"]));
-        let module = modules.find(|module| module.text_of("name") == settings.text_of("name"))?;
-        module.at(&["source", "local", "path"])
+    let (location, span) = ModuleSettings::new(instance).location(manifest)?;
+    let path = match location {
+        ModuleLocation::File(path) => path.to_owned(),
+        ModuleLocation::Library(name) => {
+            let folder = std::env::var_os(SEARCH_PATH).unwrap_or_default();
+            Path::new(&folder).join(format!("lib{name}.so")).display().to_string()
+        }
     };
-    let file = settings
-        .at(&["vm_config", "code", "local", "filename"])
-        .or_else(|| settings.at(&["dynamic_module_config", "module", "local", "filename"]))
-        .or_else(of_gateway);
-    let read = |node: &Node| Some((node.text()?.to_owned(), node.span()));
-    if let Some(file) = file {
-        return read(file);
-    }
-    if let Some((url, span)) = settings.get("url").and_then(read) {
-        return Some((url.strip_prefix("file://")?.to_owned(), span));
-    }
-    let native = settings.get("dynamic_module_config").filter(|native| native.get("module").is_none())?;
-    let (name, span) = read(native.get("name")?)?;
-    let folder = std::env::var_os(SEARCH_PATH).unwrap_or_default();
-    Some((Path::new(&folder).join(format!("lib{name}.so")).display().to_string(), span))
+    Some((path, span))
 }

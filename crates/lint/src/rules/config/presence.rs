@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
 
 use crate::codes::Code;
+use crate::model::envoy::ConnectionManager;
 use crate::report::Report;
 
 /// The kinds whose absence no other check would notice.
@@ -104,12 +105,13 @@ pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     if filter.host == Host::None {
         return report.unchecked("the Envoy around a bare plugin configuration");
     }
-    let chain = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
-    let has_routes = chain.map_or(!manifest.routes.is_empty(), |chain| manifest.routes_of(chain).is_some());
+    let manager = ConnectionManager::containing(manifest, filter);
+    let has_routes =
+        manager.map_or(!manifest.routes.is_empty(), |(manager, _)| manager.routes(manifest).is_some());
     if !has_routes {
         report.unchecked("retries, for lack of routes");
     }
-    if chain.is_none() {
+    if manager.is_none() {
         report.unchecked("the filter chain that the control plane builds");
     } else if !manifest.is_closed {
         report.unchecked("what Envoy gets from elsewhere");

@@ -6,6 +6,7 @@ use idempotency::config::{Config, HostPattern, Matcher, PathMatcher};
 use idempotency_manifest::{Filter, Manifest};
 
 use crate::codes::Code;
+use crate::model::envoy::ConnectionManager;
 use crate::paths::automaton::TooComplex;
 use crate::paths::path_set::PathSet;
 use crate::paths::route_table::Destinations;
@@ -13,10 +14,11 @@ use crate::paths::trie::{Hosts, Trie};
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let paths: Vec<PathSet> = config.rules.iter().map(|rule| PathSet::of_rule(&rule.matcher.path)).collect();
-    let chain = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
-    let table = chain.and_then(|chain| manifest.routes_of(chain));
-    let destinations = table.as_ref().and_then(|table| Destinations::of(&table.node, config));
+    let paths: Vec<PathSet> =
+        config.rules.iter().map(|rule| PathSet::from_rule(&rule.matcher.path)).collect();
+    let table =
+        ConnectionManager::containing(manifest, filter).and_then(|(manager, _)| manager.routes(manifest));
+    let destinations = table.as_ref().and_then(|table| Destinations::new((&table.node).into(), config));
     let (mut reachable, mut has_given_up) = (Trie::default(), false);
     for (index, (rule, own)) in config.rules.iter().zip(&paths).enumerate() {
         let place = |member: &str| format!("rules[{index}]{member}");
@@ -56,7 +58,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
             continue;
         }
-        let hosts = Hosts::of_rule(&rule.matcher.hosts);
+        let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
         let search = reachable.find(&hosts.sample(), &own.sample_outlines(), |at| {
             let covers = config.rules.get(at).zip(paths.get(at)).is_some_and(|(earlier, paths)| {

@@ -1,66 +1,59 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span, operations};
+use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, Span, operations};
 
 use crate::codes::Code;
+use crate::model::envoy::{ConfigPatch, ConnectionManager, RouteLevel, RouteTable};
 use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table::{self, entry_of};
+use crate::paths::route_table;
 use crate::report::Report;
 use crate::rules::istio::Selection;
 
-/// How much of a request Envoy buffers by default.
-const ENVOYS_BUFFER: u64 = 1024 * 1024;
+pub use crate::model::envoy::{BUFFER, WINDOW};
+
 /// Envoy Gateway's default for the listener's buffer.
 const GATEWAYS_BUFFER: u64 = 32 * 1024;
 /// Envoy Gateway's default for the window of an HTTP/2 stream.
 const GATEWAYS_WINDOW: u64 = 64 * 1024;
-pub const BUFFER: &str = "per_connection_buffer_limit_bytes";
-pub const WINDOW: &str = "initial_stream_window_size";
 
 /// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
 /// stream's window over HTTP/2.
 pub fn check_chain(
     manifest: &Manifest,
-    chain: &Chain,
+    manager: ConnectionManager<'_>,
     (filter, config): (&Filter, &Config),
     report: &mut Report,
 ) {
-    const ROUTES: &str = "request_body_buffer_limit";
     let largest = config.active_rules().map(Rule::held_bytes).max().unwrap_or(0);
-    let table = manifest.routes_of(chain);
+    let table = manager.routes(manifest);
     // Whether covered requests get the limit of the listener.
-    let mut overlap = match chain.manager.get("rds").filter(|_| table.is_none()) {
-        Some(_) => Overlap::Maybe(format!("the routes are elsewhere, and may set {ROUTES}")),
-        None => Overlap::Yes,
+    let mut overlap = if manager.uses_rds() && table.is_none() {
+        Overlap::Maybe(format!("the routes are elsewhere, and may set {}", RouteLevel::BUFFER_LIMIT))
+    } else {
+        Overlap::Yes
     };
-    if let Some(table) = table.as_ref().filter(|table| table.node.any(&|node| node.get(ROUTES).is_some())) {
-        let rules = RuleSet::new(config);
+    let table = table.as_ref().map(|table| RouteTable::from(&table.node));
+    if let Some(table) = table.filter(|table| table.has_buffer_limits()) {
+        let (rules, entry) = (RuleSet::new(config), ConnectionManager::entry(manifest, filter));
         overlap = Overlap::No;
-        route_table::walk(&table.node, config, |route| {
-            match route.levels.iter().find_map(|level| level.get(ROUTES)) {
-                _ if !route.runs(entry_of(manifest, filter)) => {}
-                None => overlap = overlap.clone().max(route.overlap(&rules)),
+        route_table::walk(table, config, |visited| {
+            match visited.settings().into_iter().find_map(RouteLevel::buffer_limit) {
+                _ if !visited.runs(entry) => {}
+                None => overlap = overlap.clone().max(visited.overlap(&rules)),
                 Some(limit) => {
-                    let Some(room) = limit.integer().filter(|room| *room < largest) else { return };
-                    let (overlap, rule) = route.find(&rules, |rule| rule.held_bytes() > room);
+                    let Some(room) = limit.value.filter(|room| *room < largest) else { return };
+                    let (overlap, rule) = visited.find(&rules, |rule| rule.held_bytes() > room);
                     let largest = rule.map_or(largest, Rule::held_bytes);
-                    too_small(ROUTES, (room, largest), (&chain.path, limit.span()), &overlap, report);
+                    too_small(limit.name, (room, largest), (manager.path(), limit.span), &overlap, report);
                 }
             }
         });
     }
-    let mut check = |room: u64, name: &str, at: (&str, Span)| {
-        if room < largest {
-            too_small(name, (room, largest), at, &overlap, report);
-        }
-    };
-    if let Some(listener) = &chain.listener {
-        let room = listener.node.get(BUFFER).and_then(Node::integer).unwrap_or(ENVOYS_BUFFER);
-        check(room, BUFFER, (&listener.path, listener.node.span_at(&[BUFFER])));
-    }
-    if let Some(window) = chain.manager.at(&["http2_protocol_options", WINDOW]) {
-        check(window.integer().unwrap_or(u64::MAX), WINDOW, (&chain.path, window.span()));
+    let buffer = manager.listener().map(|listener| (listener.path(), listener.buffer_limit()));
+    let window = manager.stream_window().present().map(|window| (manager.path(), window));
+    for (path, limit) in buffer.into_iter().chain(window).filter(|(_, limit)| limit.value < largest) {
+        too_small(limit.name, (limit.value, largest), (path, limit.span), &overlap, report);
     }
 }
 
@@ -101,21 +94,17 @@ fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<(&'m str, 
     let is_apart = |resource| own.as_ref().is_some_and(|own| own.is_apart(&Selection::of(resource)));
     let mut resources: Vec<&Placed> = manifest.of_kind("EnvoyFilter").filter(|it| !is_apart(it)).collect();
     resources.sort_by_key(|resource| resource.priority().unwrap_or(0));
-    let mut found: Vec<(&str, &Node, &Placed, &Node)> = Vec::new();
+    let mut found: Vec<(&str, &Node, &Placed, ConfigPatch<'_>)> = Vec::new();
     for resource in resources {
         let selection = Selection::of(resource);
-        let has_all_of = |earlier| {
+        let replaces = |earlier| {
             selection.lacks(&Selection::of(earlier)).is_none()
                 || own.as_ref().is_some_and(|own| selection.lacks(own).is_none())
         };
-        for patch in resource.node.list_at(&["spec", "configPatches"]) {
-            let Some(value) = patch.at(&["patch", "value"]) else { continue };
-            let window = value.at(&["typed_config", "http2_protocol_options", WINDOW]);
-            let listeners = |patch: &Node| patch.get("match").map(Node::to_json);
-            for (name, limit) in [(BUFFER, value.get(BUFFER)), (WINDOW, window)] {
-                let Some(limit) = limit else { continue };
-                found.retain(|&(earlier, _, of, by)| {
-                    !(earlier == name && has_all_of(of) && listeners(by) == listeners(patch))
+        for patch in ConfigPatch::all(resource) {
+            for (name, limit) in patch.buffer_limits() {
+                found.retain(|&(earlier_name, _, earlier, earlier_patch)| {
+                    !(earlier_name == name && replaces(earlier) && earlier_patch.has_same_match(patch))
                 });
                 found.push((name, limit, resource, patch));
             }

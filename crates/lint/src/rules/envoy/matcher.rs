@@ -8,12 +8,11 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Filter, Node, Span};
 use regex_automata::util::primitives::StateID;
-use regex_syntax::escape;
 
 use crate::codes::Code;
-use crate::paths::automaton::TooComplex;
-use crate::paths::route_match::string_pattern as pattern;
-use crate::paths::search::{MOST_STATES, Paths};
+use crate::model::envoy::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
+use crate::paths::automaton::{Automaton, TooComplex};
+use crate::paths::search::{MOST_STATES, rule_pattern};
 use crate::report::Report;
 
 const ADVICE: &str =
@@ -24,7 +23,7 @@ const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 const MOST_CONDITIONS: usize = 1_000;
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(matcher) = filter.matcher.as_ref().and_then(conditions) else { return };
+    let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else { return };
     let at = (filter.path.as_str(), matcher.span());
     let mut search = Search::new(matcher);
     for rule in config.active_rules() {
@@ -52,12 +51,12 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
 
 /// The matcher of an `ExtensionWithMatcher`.
 pub fn conditions(extension: &Node) -> Option<&Node> {
-    extension.get("xds_matcher").or_else(|| extension.get("matcher"))
+    Matcher::from_extension(extension).map(Matcher::node)
 }
 
 /// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.
 pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(Span, Result<&'c str, TooComplex>)> {
-    let matcher = conditions(instance.matcher.as_ref()?)?;
+    let matcher = Matcher::from_extension(instance.matcher.as_ref()?)?;
     let mut search = Search::new(matcher);
     let rule = config
         .active_rules()
@@ -66,8 +65,8 @@ pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(Span, Re
 }
 
 /// Whether a matcher may skip a POST on the paths of a rule.
-pub fn may_skip_post(matcher: &Node, rule: &Rule) -> Result<bool, TooComplex> {
-    Ok(Search::new(matcher).skipped(&Paths::pattern(&rule.matcher.path), "POST")?.is_some())
+pub fn may_skip_post(matcher: Matcher<'_>, rule: &Rule) -> Result<bool, TooComplex> {
+    Ok(Search::new(matcher).skipped(&rule_pattern(&rule.matcher.path), "POST")?.is_some())
 }
 
 /// A request that may skip the filter although a rule covers it.
@@ -77,10 +76,10 @@ enum Skipped {
 }
 
 struct Search<'m> {
-    matcher: &'m Node,
-    conditions: Vec<(&'m Node, String)>,
+    matcher: Matcher<'m>,
+    conditions: Vec<(ConditionId<'m>, String)>,
     /// Those of the conditions; `None` if one is too large or of an unknown kind.
-    automata: Option<Vec<Paths>>,
+    automata: Option<Vec<Automaton>>,
     /// The results by pattern and method.
     known: HashMap<(String, String), Option<String>>,
     /// The states of all searches. Those with many conditions count several times.
@@ -88,12 +87,10 @@ struct Search<'m> {
 }
 
 impl<'m> Search<'m> {
-    fn new(matcher: &'m Node) -> Self {
-        let mut conditions = Vec::new();
-        collect(matcher, &mut conditions);
-        let is_read =
-            conditions.len() <= MOST_CONDITIONS && !matcher.any(&|node| node.get("custom_match").is_some());
-        let automata = conditions.iter().map(|(_, pattern)| Paths::of_pattern(pattern));
+    fn new(matcher: Matcher<'m>) -> Self {
+        let conditions = matcher.path_conditions();
+        let is_read = conditions.len() <= MOST_CONDITIONS && !matcher.has_custom_match();
+        let automata = conditions.iter().map(|(_, pattern)| Automaton::from_pattern(pattern));
         let automata = if is_read { automata.collect() } else { None };
         Self { matcher, conditions, automata, known: HashMap::new(), steps: 0 }
     }
@@ -107,7 +104,7 @@ impl<'m> Search<'m> {
             if self.skipped(".*", &method)?.is_none() {
                 continue;
             }
-            if let Some(path) = self.skipped(&Paths::pattern(&rule.matcher.path), &method)? {
+            if let Some(path) = self.skipped(&rule_pattern(&rule.matcher.path), &method)? {
                 return Ok(Some((Skipped::Covered(path), method)));
             }
             if let Some(path) = self.skipped(OTHER_SPELLINGS, &method)? {
@@ -123,14 +120,14 @@ impl<'m> Search<'m> {
         if let Some(known) = self.known.get(&key) {
             return Ok(known.clone());
         }
-        let found = self.search(&Paths::of_pattern(pattern).ok_or(TooComplex)?, method)?;
+        let found = self.search(&Automaton::from_pattern(pattern).ok_or(TooComplex)?, method)?;
         self.known.insert(key, found.clone());
         Ok(found)
     }
 
-    fn search(&mut self, wanted: &Paths, method: &str) -> Result<Option<String>, TooComplex> {
+    fn search(&mut self, wanted: &Automaton, method: &str) -> Result<Option<String>, TooComplex> {
         let automata = self.automata.as_ref().ok_or(TooComplex)?;
-        let states: Option<Vec<StateID>> = automata.iter().map(Paths::begin).collect();
+        let states: Option<Vec<StateID>> = automata.iter().map(Automaton::begin).collect();
         let begin = (wanted.begin().ok_or(TooComplex)?, states.ok_or(TooComplex)?, false);
         let mut seen = BTreeSet::from([begin.clone()]);
         let mut open = VecDeque::from([(begin, "/".to_owned())]);
@@ -138,7 +135,7 @@ impl<'m> Search<'m> {
             let ends: Vec<bool> =
                 automata.iter().zip(&states).map(|(paths, state)| paths.is_match(*state)).collect();
             let request = Request { method, conditions: &self.conditions, ends: &ends };
-            if wanted.is_match(own) && request.tries(self.matcher).may_skip {
+            if wanted.is_match(own) && request.evaluate(self.matcher).may_skip {
                 return Ok(Some(path));
             }
             self.steps += 1 + automata.len() / 4;
@@ -164,27 +161,6 @@ impl<'m> Search<'m> {
     }
 }
 
-/// Collects each path condition with its node, as a whole-path pattern.
-fn collect<'n>(node: &'n Node, found: &mut Vec<(&'n Node, String)>) {
-    if node.get("input").is_some_and(|input| header(input) == Some(":path")) {
-        if let Some(condition) = node.get("value_match") {
-            found.extend(pattern(condition).map(|pattern| (condition, pattern)));
-        }
-        for (name, rest) in [("exact_match_map", ""), ("prefix_match_map", ".*")] {
-            let entries = node.at(&[name, "map"]).map_or(&[][..], Node::members);
-            found.extend(entries.iter().map(|(key, entry)| (entry, escape(key) + rest)));
-        }
-    }
-    node.members().iter().for_each(|(_, member)| collect(member, found));
-    node.items().iter().for_each(|item| collect(item, found));
-}
-
-/// The header that an input reads.
-fn header(input: &Node) -> Option<&str> {
-    let (kind, typed) = input.get("typed_config")?.typed()?;
-    typed.text_of("header_name").filter(|_| kind == "HttpRequestHeaderMatchInput")
-}
-
 /// The possible results of a matcher.
 #[derive(Debug, Clone, Copy, Default)]
 struct Verdict {
@@ -194,79 +170,72 @@ struct Verdict {
 
 struct Request<'a> {
     method: &'a str,
-    conditions: &'a [(&'a Node, String)],
+    conditions: &'a [(ConditionId<'a>, String)],
     /// Which of the conditions the path meets.
     ends: &'a [bool],
 }
 
 impl Request<'_> {
     /// Evaluates the matcher. A condition on anything but method and path may be true or false.
-    fn tries(&self, matcher: &Node) -> Verdict {
+    fn evaluate(&self, matcher: Matcher<'_>) -> Verdict {
         let mut may_skip = false;
-        let mut take = |holds: Option<bool>, on_match: &Node| {
-            let verdict = if holds == Some(false) { return false } else { self.takes(on_match) };
+        let mut take = |holds: Option<bool>, on_match: OnMatch<'_>| {
+            let verdict = if holds == Some(false) { return false } else { self.follow(on_match) };
             may_skip |= verdict.may_skip;
             holds == Some(true) && !verdict.may_match_nothing
         };
-        for entry in matcher.list_at(&["matcher_list", "matchers"]) {
-            let holds = entry.get("predicate").and_then(|predicate| self.holds(predicate));
-            if entry.get("on_match").is_some_and(|on_match| take(holds, on_match)) {
+        for (predicate, on_match) in matcher.list() {
+            let holds = predicate.and_then(|predicate| self.holds(predicate));
+            if on_match.is_some_and(|on_match| take(holds, on_match)) {
                 return Verdict { may_skip, may_match_nothing: false };
             }
         }
-        if let Some(tree) = matcher.get("matcher_tree") {
-            let value = tree.get("input").and_then(|input| self.value(input));
-            for (name, is_whole) in [("exact_match_map", true), ("prefix_match_map", false)] {
-                let mut entries: Vec<_> =
-                    tree.at(&[name, "map"]).map_or(&[][..], Node::members).iter().collect();
-                // The longest prefix wins.
-                entries.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
-                for (key, entry) in entries {
-                    let holds =
-                        value.map(|value| if is_whole { value == key } else { value.starts_with(key) });
-                    if take(holds.or_else(|| self.meets(entry)), entry) {
-                        return Verdict { may_skip, may_match_nothing: false };
-                    }
+        if let Some((input, mut entries)) = matcher.tree() {
+            let value = input.and_then(|input| self.value(input));
+            // The longest prefix wins.
+            entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
+            for entry in entries {
+                let holds = value.map(|value| {
+                    if entry.is_prefix { value.starts_with(entry.key) } else { value == entry.key }
+                });
+                if take(holds.or_else(|| self.meets(entry.id())), entry.on_match) {
+                    return Verdict { may_skip, may_match_nothing: false };
                 }
             }
         }
-        match matcher.get("on_no_match") {
+        match matcher.on_no_match() {
             Some(otherwise) => {
-                let verdict = self.takes(otherwise);
+                let verdict = self.follow(otherwise);
                 Verdict { may_skip: may_skip || verdict.may_skip, ..verdict }
             }
             None => Verdict { may_skip, may_match_nothing: true },
         }
     }
 
-    fn takes(&self, on_match: &Node) -> Verdict {
-        if let Some(matcher) = on_match.get("matcher") {
-            return self.tries(matcher);
-        }
-        let action = on_match.at(&["action", "typed_config"]).and_then(Node::typed);
-        Verdict {
-            may_skip: action.is_none_or(|(kind, _)| kind == "SkipFilter"),
-            may_match_nothing: on_match.flag("keep_matching"),
+    fn follow(&self, on_match: OnMatch<'_>) -> Verdict {
+        match on_match.nested_matcher() {
+            Some(matcher) => self.evaluate(matcher),
+            None => {
+                Verdict { may_skip: on_match.may_skip_filter(), may_match_nothing: on_match.keeps_matching() }
+            }
         }
     }
 
-    fn holds(&self, predicate: &Node) -> Option<bool> {
-        let parts = |name: &str| predicate.get(name).map(|list| list.list("predicate"));
-        if let Some(one) = predicate.get("single_predicate") {
-            let condition = one.get("value_match")?;
-            return self.meets(condition).or_else(|| {
-                let value = one.get("input").and_then(|input| self.value(input))?;
-                Some(Paths::of_pattern(&pattern(condition)?)?.takes(value.as_bytes()))
-            });
-        }
-        if let Some(not) = predicate.get("not_matcher") {
-            return self.holds(not).map(|holds| !holds);
-        }
+    fn holds(&self, predicate: Predicate<'_>) -> Option<bool> {
         // One true part decides an "or", and one false part decides an "and".
-        let (parts, decides) = parts("or_matcher")
-            .map(|parts| (parts, true))
-            .or_else(|| Some((parts("and_matcher")?, false)))?;
-        let known: Vec<Option<bool>> = parts.iter().map(|part| self.holds(part)).collect();
+        let (parts, decides) = match predicate.kind()? {
+            PredicateKind::Single(input, condition) => {
+                let condition = condition?;
+                return self.meets(condition.id()).or_else(|| {
+                    let value = self.value(input?)?;
+                    Some(Automaton::from_pattern(&condition.to_regex()?)?.takes(value.as_bytes()))
+                });
+            }
+            PredicateKind::Not(inner) => return self.holds(inner).map(|holds| !holds),
+            PredicateKind::Or(parts) => (parts, true),
+            PredicateKind::And(parts) => (parts, false),
+        };
+        let known: Vec<Option<bool>> = parts.into_iter().map(|part| self.holds(part)).collect();
         if known.contains(&Some(decides)) {
             return Some(decides);
         }
@@ -274,12 +243,12 @@ impl Request<'_> {
     }
 
     /// Whether the path meets a condition on it.
-    fn meets(&self, condition: &Node) -> Option<bool> {
-        let at = self.conditions.iter().position(|(known, _)| std::ptr::eq(*known, condition))?;
+    fn meets(&self, condition: ConditionId<'_>) -> Option<bool> {
+        let at = self.conditions.iter().position(|(known, _)| *known == condition)?;
         self.ends.get(at).copied()
     }
 
-    fn value(&self, input: &Node) -> Option<&str> {
-        (header(input) == Some(":method")).then_some(self.method)
+    fn value(&self, input: MatchInput<'_>) -> Option<&str> {
+        (input.request_header() == Some(":method")).then_some(self.method)
     }
 }

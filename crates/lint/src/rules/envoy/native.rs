@@ -2,10 +2,10 @@
 
 use idempotency::config::Config;
 use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
-use idempotency_manifest::{Filter, Manifest, Node};
+use idempotency_manifest::{Filter, Manifest};
 
 use crate::codes::Code;
-use crate::model::lookup::internal_target;
+use crate::model::envoy::{Cluster, ConnectionManager, ModuleSettings};
 use crate::report::Report;
 
 /// The message and the advice that `validate` and `envoy-snippet` share.
@@ -39,12 +39,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     check_claims(manifest, filter, config, report);
     let detached = config.rules_through_listener().next().is_some();
     let cluster = config.execute_cluster.as_deref().filter(|_| detached);
-    if let Some(cluster) = cluster.and_then(|name| manifest.cluster(name))
-        && let Some((_, span)) = internal_target(&cluster.node)
+    if let Some(cluster) = cluster.and_then(|name| Cluster::named(manifest, name))
+        && let Some((_, span)) = cluster.internal_target()
     {
         report.error(
             Code::ExecuteSocket,
-            (&cluster.path, span),
+            (cluster.path(), span),
             "the native module can't reach an internal listener: every detached request would be refused",
             "give the execution listener and this cluster the address of a socket; print both with `idempotency envoy-snippet`",
         );
@@ -54,16 +54,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 /// Claims have to be copied after the last `jwt_authn` in front of the filter.
 fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else { return };
-    let Some((chain, place)) = filter.chain else { return };
-    let Some(chain) = manifest.chains.get(chain) else { return };
-    let before = chain.manager.list("http_filters").iter().take(place).rev();
+    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else { return };
+    let before = manager.http_filters().into_iter().take(place).rev();
     let is_copied = before
-        .filter_map(|other| other.get("typed_config"))
-        .take_while(|settings| settings.get("providers").is_none())
-        .flat_map(|settings| settings.list("on_request_headers"))
-        .filter(|state| state.text_of("object_key") == Some(CLAIMS_STATE))
-        .filter_map(|state| state.at(&["format_string", "text_format_source", "inline_string"]))
-        .any(|format| format.text() == Some(CLAIMS_FORMAT));
+        .take_while(|other| !other.has_jwt_providers())
+        .flat_map(|other| other.filter_state_formats(CLAIMS_STATE))
+        .any(|format| format == CLAIMS_FORMAT);
     if !is_copied {
         report.error(
             Code::NativeClaims,
@@ -76,23 +72,12 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
 
 /// Envoy skips a filter if its module fails to download.
 fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
-    let module = filter.settings.get("dynamic_module_config");
-    let own = module
-        .filter(|module| !module.flag("nack_on_cache_miss"))
-        .and_then(|module| module.at(&["module", "remote"]));
-    let mut found: Vec<(&str, &Node)> = own.map(|node| (filter.path.as_str(), node)).into_iter().collect();
-    let name = filter.settings.text_of("name");
-    for proxy in manifest.of_kind("EnvoyProxy") {
-        let modules = proxy.node.list_at(&["spec", "dynamicModules"]);
-        let named = modules.iter().filter(|module| module.text_of("name") == name);
-        found.extend(
-            named.filter_map(|module| Some((proxy.path.as_str(), module.at(&["source", "remote"])?))),
-        );
-    }
-    for (path, node) in found {
+    let settings = ModuleSettings::new(filter);
+    let own = settings.unguarded_download().map(|span| (filter.path.as_str(), span));
+    for at in own.into_iter().chain(settings.gateway_downloads(manifest)) {
         report.error(
             Code::RemoteModule,
-            (path, node.span()),
+            at,
             "if the download of the module fails, Envoy leaves the filter out, and requests run unprotected",
             format!("give Envoy the module as a file; {SEE}"),
         );

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Span};
+use idempotency_manifest::{Filter, Manifest, Span};
 
 use crate::codes::Code;
+use crate::model::envoy::{ConnectionManager, HttpFilter, ModuleSettings};
 use crate::paths::overlap::Overlap;
 use crate::report::Report;
 
@@ -25,16 +26,12 @@ const RATE_LIMITS: [&str; 3] = ["RateLimit", "LocalRateLimit", "RateLimitQuotaFi
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
-    let Some((chain, place)) = filter.chain else { return };
-    let Some(chain) = manifest.chains.get(chain) else { return };
-    let kinds = chain.kinds();
-    let (before, rest) = kinds.split_at_checked(place).unwrap_or((&kinds, &[]));
+    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else { return };
+    let entries = manager.http_filters();
+    let (before, rest) = entries.split_at_checked(place).unwrap_or((&entries, &[]));
     let after = rest.get(1..).unwrap_or_default();
-    let at = (
-        filter.path.as_str(),
-        chain.manager.list("http_filters").get(place).map_or(Span::NONE, |own| own.span()),
-    );
-    if before.iter().any(|(kind, _)| kind == "Router") {
+    let at = (filter.path.as_str(), rest.first().map_or(Span::NONE, |own| own.span()));
+    if before.iter().any(|entry| entry.kind() == "Router") {
         report.error(
             Code::FilterOrder,
             at,
@@ -42,46 +39,50 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put it before the router",
         );
     }
-    for (kind, span) in after.iter().filter(|(kind, _)| GATES.contains(&kind.as_str())) {
+    for (kind, span) in with_kinds(after, &GATES) {
         report.error(
             Code::FilterOrder,
-            (&chain.path, *span),
+            (manager.path(), span),
             format!("{kind} is behind the filter: a client whose access was revoked still gets replays"),
             "put authentication and authorization before the idempotency filter",
         );
     }
-    for (kind, span) in after.iter().filter(|(kind, _)| kind == "Compressor") {
+    for (kind, span) in with_kinds(after, &["Compressor"]) {
         report.warn(
             Code::FilterOrder,
-            (&chain.path, *span),
+            (manager.path(), span),
             format!(
                 "{kind} is behind the filter: every client gets a replay in the encoding of the first one"
             ),
             "put the compressor before the idempotency filter",
         );
     }
-    for (kind, span) in after.iter().filter(|(kind, _)| kind == "Cors" || kind == "CorsPolicy") {
+    for (kind, span) in with_kinds(after, &["Cors", "CorsPolicy"]) {
         report.warn(
             Code::FilterOrder,
-            (&chain.path, *span),
+            (manager.path(), span),
             format!("{kind} is behind the filter: refusals and replays have no CORS headers, and a browser can't read them"),
             "put CORS before the idempotency filter",
         );
     }
-    for (kind, span) in before.iter().filter(|(kind, _)| RATE_LIMITS.contains(&kind.as_str())) {
+    for (kind, span) in with_kinds(before, &RATE_LIMITS) {
         report.warn(
             Code::FilterOrder,
-            (&chain.path, *span),
+            (manager.path(), span),
             format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
             "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
         );
     }
-    check_scope_sources(chain, before, filter, config, report);
+    check_scope_sources(&entries, before, filter, config, report);
+}
+
+/// The kind and the line of each entry that has one of the kinds.
+fn with_kinds<'m>(entries: &[HttpFilter<'m>], kinds: &[&str]) -> impl Iterator<Item = (&'m str, Span)> {
+    entries.iter().map(|entry| (entry.kind(), entry.span())).filter(|(kind, _)| kinds.contains(kind))
 }
 
 fn check_insertion(filter: &Filter, report: &mut Report) {
-    let phase = filter.settings.get("phase").filter(|phase| matches!(phase.text(), Some("AUTHN" | "AUTHZ")));
-    let phase = phase.filter(|_| filter.host == Host::Istio).map(|phase| phase.span());
+    let phase = ModuleSettings::new(filter).phase_before_auth();
     let first = filter.insertion.as_ref().filter(|(operation, _)| operation == "INSERT_FIRST");
     if let Some(span) = phase.or(first.map(|(_, span)| *span))
         && filter.chain.is_none()
@@ -97,8 +98,8 @@ fn check_insertion(filter: &Filter, report: &mut Report) {
 
 /// A scope with a JWT claim needs a filter that verifies the token.
 fn check_scope_sources(
-    chain: &Chain,
-    before: &[(String, Span)],
+    entries: &[HttpFilter<'_>],
+    before: &[HttpFilter<'_>],
     filter: &Filter,
     config: &Config,
     report: &mut Report,
@@ -109,12 +110,7 @@ fn check_scope_sources(
     }
     let index = config.rules.iter().position(|rule| metadata_keys(rule).next().is_some()).unwrap_or_default();
     let at = (filter.path.as_str(), filter.plugin.setting_span(index, "scope"));
-    let mut earlier = chain.manager.list("http_filters").iter().take(before.len());
-    let is_hidden = |entry: &Node| {
-        let has = |kind: &str| entry.any(&|node| node.has_type(kind));
-        entry.get("config_discovery").is_some() || (has(".ExtensionWithMatcher") && has(".JwtAuthentication"))
-    };
-    let overlap = if earlier.any(is_hidden) {
+    let overlap = if before.iter().any(may_hide_jwt_authn) {
         Overlap::Maybe(
             "an earlier filter that is discovered later, or is behind a matcher, may verify the token"
                 .to_owned(),
@@ -122,7 +118,7 @@ fn check_scope_sources(
     } else {
         Overlap::Yes
     };
-    if !before.iter().any(|(kind, _)| kind == "JwtAuthentication") {
+    if !before.iter().any(|entry| entry.kind() == "JwtAuthentication") {
         overlap.report(
             report,
             Code::ScopeJwt,
@@ -132,15 +128,8 @@ fn check_scope_sources(
         );
         return;
     }
-    let given: BTreeSet<&str> = chain
-        .manager
-        .list("http_filters")
-        .iter()
-        .filter_map(|filter| filter.get("typed_config")?.typed()?.1.get("providers"))
-        .flat_map(Node::members)
-        .filter_map(|(_, provider)| provider.text_of("payload_in_metadata"))
-        .collect();
-    for key in wanted.difference(&given) {
+    let provided: BTreeSet<&str> = entries.iter().flat_map(|entry| entry.jwt_payload_keys()).collect();
+    for key in wanted.difference(&provided) {
         overlap.report(
             report,
             Code::ScopeJwt,
@@ -149,6 +138,11 @@ fn check_scope_sources(
             format!("set payload_in_metadata: {key}"),
         );
     }
+}
+
+fn may_hide_jwt_authn(entry: &HttpFilter<'_>) -> bool {
+    entry.is_discovered()
+        || (entry.contains_type(".ExtensionWithMatcher") && entry.contains_type(".JwtAuthentication"))
 }
 
 /// Two filters on one request must not find each other's claims.

@@ -1,46 +1,103 @@
 //! Finds filters that change the route, so that a request takes another than the one that it was judged by.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Chain, Filter, Manifest, Node, Span};
+use idempotency_manifest::{Filter, Manifest, Placed};
 
 use crate::codes::Code;
-use crate::paths::route_table::{self, is_enabled, is_off};
+use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 use crate::rules::grpc;
 
 pub const REMEDY: &str =
     "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";
 
-/// The configuration types of filters that can change the route without a setting that says so.
-const REROUTING: [&str; 9] = [
-    ".Lua",
-    ".Wasm",
-    ".ExternalProcessor",
-    ".DynamicModuleFilter",
-    ".GrpcJsonTranscoder",
-    ".golang.v3alpha.Config",
-    ".IPTagging",
-    ".JsonToMetadata",
-    ".grpc_http1_reverse_bridge.v3.FilterConfig",
-];
+/// The chain of a filter, as far as it decides which route a request ends on.
+pub struct Rerouting<'m> {
+    manifest: &'m Manifest,
+    entries: Vec<HttpFilter<'m>>,
+    /// The index of the chain in the manifest.
+    chain: usize,
+    /// The filter's position in `entries`.
+    place: usize,
+    /// Envoy chooses the route anew only when a filter asks for it, and only the native module can ask. A matcher and
+    /// `HeaderMutation` do too, to find their settings for the route.
+    sees_first_route: bool,
+}
+
+impl<'m> Rerouting<'m> {
+    pub fn new(manifest: &'m Manifest, filter: &Filter) -> Option<Self> {
+        let (chain, place) = filter.chain?;
+        let entries = ConnectionManager::from_index(manifest, chain)?.http_filters();
+        let sees_first_route = !filter.is_native && filter.matcher.is_none();
+        Some(Self { manifest, entries, chain, place, sees_first_route })
+    }
+
+    /// The earlier filters that can change the route without the module noticing, the nearest first.
+    pub fn unnoticed(&self) -> Vec<HttpFilter<'m>> {
+        if !self.sees_first_route {
+            return Vec::new();
+        }
+        let refresh = self.mutations().find(|(_, entry)| !entry.is_disabled_by_default().value);
+        let earlier = self.rerouters(refresh.map_or(0, |(at, _)| at + 1)).filter(|(at, _)| *at < self.place);
+        earlier.rev().map(|(_, entry)| entry).collect()
+    }
+
+    /// The first filter that can move a request from this route to another although the route has no protection.
+    fn exit(&self, visited: &VisitedRoute<'_, '_>, config: &Config) -> Option<HttpFilter<'m>> {
+        let first = self.first_unprotected(visited, config)?;
+        let mut others = self.rerouters(first).map(|(_, entry)| entry);
+        others.find(|entry| entry.is_enabled(&visited.levels) && !grpc::is_own_lua(entry.node()))
+    }
+
+    /// The position from which a change of this route leaves a request unprotected. `None` if the route is protected.
+    fn first_unprotected(&self, visited: &VisitedRoute<'_, '_>, config: &Config) -> Option<usize> {
+        // Envoy picks the filters by the first route.
+        if !self.entries.get(self.place)?.is_enabled(&visited.levels) {
+            return Some(0);
+        }
+        if !(config.route_metadata && visited.route().is_off()) {
+            return None;
+        }
+        // A chain without any mutation is reported by `unnoticed`.
+        let last = self.mutations().next().filter(|_| self.sees_first_route);
+        if last.is_none_or(|(_, entry)| entry.is_enabled(&visited.levels)) {
+            return Some(self.place);
+        }
+        Some(self.mutations().find(|(_, entry)| entry.is_enabled(&visited.levels)).map_or(0, |(at, _)| at))
+    }
+
+    /// The header mutations in front of the filter, the nearest first.
+    fn mutations(&self) -> impl Iterator<Item = (usize, HttpFilter<'m>)> {
+        let earlier = self.entries.iter().copied().enumerate().take(self.place).rev();
+        earlier.filter(|(_, entry)| entry.is_header_mutation())
+    }
+
+    /// The filters from a position on that can change the route, other than this one and its readers.
+    fn rerouters(&self, first: usize) -> impl DoubleEndedIterator<Item = (usize, HttpFilter<'m>)> {
+        self.entries.iter().copied().enumerate().skip(first).filter(|(at, entry)| {
+            *at != self.place && !self.manifest.has_reader_at(self.chain, *at) && entry.may_reroute()
+        })
+    }
+}
 
 /// Reports that the metadata of a route could apply to a request that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some((chain, place)) = filter.chain else { return };
-    let Some(chain) = manifest.chains.get(chain) else { return };
-    check_exits(manifest, filter, config, report);
-    let has_metadata = |table: &Node| table.any(&|it| it.at(&["filter_metadata", "idempotency"]).is_some());
-    let is_used = match manifest.routes_of(chain) {
-        Some(table) => has_metadata(&table.node),
-        None => manifest.routes.iter().any(|table| has_metadata(&table.node)),
-    };
-    if !is_used || !config.route_metadata {
+    let Some(rerouting) = Rerouting::new(manifest, filter) else { return };
+    let Some(manager) = ConnectionManager::from_index(manifest, rerouting.chain) else { return };
+    let table = manager.routes(manifest);
+    if let Some(table) = &table {
+        check_exits(&rerouting, table, config, report);
+    }
+    let tables = table.as_ref().map_or(manifest.routes.as_slice(), std::slice::from_ref);
+    if !config.route_metadata || !tables.iter().any(|table| RouteTable::from(&table.node).has_metadata()) {
         return;
     }
-    for (kind, span) in unnoticed(manifest, filter, chain, place) {
+    for entry in rerouting.unnoticed() {
+        let kind = entry.kind();
         report.error(
             Code::RouteStale,
-            (&chain.path, span),
+            (manager.path(), entry.span()),
             format!(
                 "{kind} can change the route, and the Wasm module would still see the metadata of the first one: a \
                  request can run unprotected, or under another rule"
@@ -51,37 +108,15 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Reports routes without protection that a client selects by a header or a parameter, and that another filter can make its request leave.
-fn check_exits(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) -> Option<()> {
-    let (index, place) = filter.chain?;
-    let chain = manifest.chains.get(index)?;
-    let (table, entries) = (manifest.routes_of(chain)?, chain.manager.list("http_filters"));
-    let (own, kinds) = (entries.get(place)?, chain.kinds());
-    let is_ours =
-        |at: usize, entry| at == place || manifest.has_reader_at(index, at) || grpc::is_own_lua(entry);
-    let sees_first_route = !filter.is_native && filter.matcher.is_none();
-    route_table::walk(&table.node, config, |route| {
-        let (levels, [node, ..]) = (&route.levels, route.levels);
-        let is_chosen =
-            ["headers", "query_parameters"].iter().any(|by| !node.list_at(&["match", by]).is_empty());
-        let is_mutation = |at: &usize| kinds.get(*at).is_some_and(|(kind, _)| kind == "HeaderMutation");
-        let runs = |at: &usize| entries.get(*at).is_some_and(|entry| is_enabled(entry, levels));
-        let mutations = || (0..place).rev().filter(is_mutation);
-        // Envoy picks the filters by the first route. A chain without any mutation is reported by `unnoticed`.
-        let first = match (is_enabled(own, levels), config.route_metadata && is_off(node)) {
-            (false, _) => 0,
-            (true, true) if sees_first_route && mutations().next().is_some_and(|last| !runs(&last)) => {
-                mutations().find(runs).unwrap_or(0)
-            }
-            (true, true) => place,
-            (true, false) => return,
-        };
-        let mut others = entries.iter().zip(&kinds).enumerate().skip(first);
-        let found =
-            others.find(|(at, (entry, _))| runs(at) && !is_ours(*at, entry) && entry.any(&may_reroute));
-        if let Some((_, (_, (kind, _)))) = found.filter(|_| is_chosen) {
+fn check_exits(rerouting: &Rerouting<'_>, table: &Placed, config: &Config, report: &mut Report) {
+    route_table::walk(&table.node, config, |visited| {
+        let condition = visited.route().condition();
+        let is_chosen = condition.headers().next().is_some() || condition.tests_query();
+        if is_chosen && let Some(exit) = rerouting.exit(visited, config) {
+            let kind = exit.kind();
             report.warn(
                 Code::RouteStale,
-                (&table.path, node.span()),
+                (&table.path, visited.route().span()),
                 format!(
                     "a client can select this route, which has no protection, and {kind} can then move its request to another: \
                      it runs there unprotected"
@@ -90,32 +125,4 @@ fn check_exits(manifest: &Manifest, filter: &Filter, config: &Config, report: &m
             );
         }
     });
-    Some(())
-}
-
-/// The kind and the line of each earlier filter that can change the route without the module noticing.
-///
-/// Envoy chooses the route anew only when a filter asks for it, and only the native module can ask. A matcher and
-/// `HeaderMutation` do too, to find their settings for the route.
-pub fn unnoticed(manifest: &Manifest, filter: &Filter, chain: &Chain, place: usize) -> Vec<(String, Span)> {
-    if filter.is_native || filter.matcher.is_some() {
-        return Vec::new();
-    }
-    let is_reader =
-        |place: usize| filter.chain.is_some_and(|(chain, _)| manifest.has_reader_at(chain, place));
-    let earlier =
-        chain.kinds().into_iter().zip(chain.manager.list("http_filters")).enumerate().take(place).rev();
-    earlier
-        .filter_map(|(place, entry)| (!is_reader(place)).then_some(entry))
-        .take_while(|((kind, _), node)| kind != "HeaderMutation" || node.flag("disabled"))
-        .filter(|(_, node)| node.any(&may_reroute))
-        .map(|(found, _)| found)
-        .collect()
-}
-
-/// A filter that is discovered later may be of any kind.
-fn may_reroute(node: &Node) -> bool {
-    node.flag("clear_route_cache")
-        || node.get("config_discovery").is_some()
-        || REROUTING.iter().any(|kind| node.has_type(kind))
 }

@@ -1,12 +1,14 @@
 //! Checks retries, hedging and mirroring, which copy a request behind the filter.
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Manifest, Node};
+use idempotency_manifest::{Filter, Manifest, Placed};
 
 use crate::codes::Code;
-use crate::model::lookup::http_options;
+use crate::model::envoy::{
+    Cluster, ConfigPatch, ConnectionManager, HttpFilter, RetryPolicy, Route, RouteLevel, RouteTable,
+};
 use crate::paths::overlap::{Overlap, RuleSet};
-use crate::paths::route_table::{self, Route, entry_of, is_off, metadata, named_rule};
+use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 use crate::rules::mesh::retries::{SAFE_RETRIES, mirrored};
 
@@ -14,23 +16,24 @@ const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-be
                     trust_route_retries: true";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let chain = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain));
+    let manager = ConnectionManager::containing(manifest, filter);
     let rules = &RuleSet::new(config);
     let distrusting =
         config.rules.iter().position(|rule| rule.mode != Mode::Off && !rule.trust_route_retries);
-    let check = Check { manifest, filter, config, rules, distrusting };
-    if let Some(table) = chain.and_then(|chain| manifest.routes_of(chain)) {
-        check.table(&table.node, &table.path, report);
+    let entry = ConnectionManager::entry(manifest, filter);
+    let check = Check { manifest, filter, entry, config, rules, distrusting };
+    if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
+        check.table((&table.node).into(), &table.path, report);
     } else {
         for table in &manifest.routes {
-            match table.node.text_of("kind") {
-                // `neighbours` checks these.
-                Some("VirtualService" | "HTTPRoute" | "BackendTrafficPolicy") => {}
-                Some(_) | None => {
+            match table.kind() {
+                // The rules of `mesh` check these.
+                "VirtualService" | "HTTPRoute" | "BackendTrafficPolicy" => {}
+                _ => {
                     let is_another_chains =
                         manifest.chains.iter().any(|chain| table.path.starts_with(&chain.path));
                     if !is_another_chains {
-                        check.separate(&table.node, &table.path, report);
+                        check.separate(table, report);
                     }
                 }
             }
@@ -41,6 +44,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 struct Check<'a> {
     manifest: &'a Manifest,
     filter: &'a Filter,
+    /// The filter in its chain.
+    entry: Option<HttpFilter<'a>>,
     config: &'a Config,
     rules: &'a RuleSet<'a>,
     /// The first rule that doesn't trust the retries of routes.
@@ -49,59 +54,61 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Checks a table or a patch that is not tied to a chain.
-    fn separate(&self, table: &Node, path: &str, report: &mut Report) {
-        let value = table.at(&["patch", "value"]).unwrap_or(table);
-        self.table(value, path, report);
-        if ["routes", "virtual_hosts", "match"].iter().all(|name| value.get(name).is_none()) {
-            let host = table.at(&["match", "route_configuration", "vhost"]).unwrap_or(&Node::NULL);
-            let names = [host.get("name"), host.get("domain_name"), host.at(&["route", "name"])];
-            let overlap = match names.into_iter().flatten().filter_map(Node::text).find(|it| !it.is_empty()) {
-                Some(_) => Overlap::Maybe(
+    fn separate(&self, placed: &Placed, report: &mut Report) {
+        let patch = ConfigPatch::from(&placed.node);
+        let value = patch.value().unwrap_or(&placed.node);
+        self.table(value.into(), &placed.path, report);
+        if !RouteTable::from(value).has_routes() {
+            let overlap = if patch.selects_routes_by_name() {
+                Overlap::Maybe(
                     "the patch selects its routes by name, so it is unknown whether a rule covers them"
                         .to_owned(),
-                ),
-                None => Overlap::Yes,
+                )
+            } else {
+                Overlap::Yes
             };
-            self.copies(&[value.get("route").unwrap_or(value), value], path, &overlap, report);
+            let route = Route::from(value);
+            let action = route.action().map_or(route.level(), |action| action.level());
+            self.copies(&[action, route.level()], &placed.path, &overlap, report);
         }
     }
 
     /// Checks a route configuration, virtual host or route.
-    fn table(&self, table: &Node, path: &str, report: &mut Report) {
-        route_table::walk(table, self.config, |route| {
-            self.route(route, &format!("{path}{}", route.path), report)
+    fn table(&self, table: RouteTable<'_>, path: &str, report: &mut Report) {
+        route_table::walk(table, self.config, |visited| {
+            self.route(visited, &format!("{path}{}", visited.path), report)
         });
     }
 
-    fn route(&self, route: &Route, path: &str, report: &mut Report) {
-        let [node, host, table] = route.levels;
-        let Some(action) = node.get("route") else { return };
-        self.metadata(node, path, report);
-        if !route.runs(entry_of(self.manifest, self.filter)) {
+    fn route(&self, visited: &VisitedRoute<'_, '_>, path: &str, report: &mut Report) {
+        let Some(action) = visited.route().action() else { return };
+        self.metadata(visited.route(), path, report);
+        if !visited.runs(self.entry) {
             return;
         }
-        let overlap = route.overlap(self.rules);
+        let overlap = visited.overlap(self.rules);
         if overlap != Overlap::No {
-            self.copies(&[action, host, table], path, &overlap, report);
-            target_clusters(action).for_each(|name| self.cluster(name, &overlap, report));
+            let [_, host, table] = visited.settings();
+            self.copies(&[action.level(), host, table], path, &overlap, report);
+            action.clusters().for_each(|name| self.cluster(name, &overlap, report));
         }
     }
 
-    fn metadata(&self, route: &Node, path: &str, report: &mut Report) {
-        if metadata(route).is_some() && !self.config.route_metadata {
+    fn metadata(&self, route: Route<'_>, path: &str, report: &mut Report) {
+        let Some(metadata) = route.metadata() else { return };
+        if !self.config.route_metadata {
             report.error(
                 Code::RouteRule,
-                (path, route.span_at(&["metadata", "filter_metadata", "idempotency"])),
+                (path, metadata.span()),
                 "the filter ignores this route's metadata, because route_metadata is false",
                 "remove route_metadata from the filter's configuration",
             );
         }
-        if let Some(name) =
-            named_rule(route).filter(|name| !is_off(route) && self.rules.named(name).is_none())
-        {
+        let rule = metadata.rule();
+        if let Some(name) = rule.value.filter(|name| !metadata.is_off() && self.rules.named(name).is_none()) {
             report.error(
                 Code::RouteRule,
-                (path, route.span_at(&["metadata", "filter_metadata", "idempotency", "rule"])),
+                (path, rule.span),
                 format!(
                     "the route names the rule {name}, which does not exist: its requests are refused with 500"
                 ),
@@ -111,13 +118,12 @@ impl Check<'_> {
     }
 
     /// The first of the `levels` that has a setting decides.
-    fn copies(&self, levels: &[&Node], path: &str, overlap: &Overlap, report: &mut Report) {
-        let setting = |name: &str| levels.iter().find_map(|level| level.get(name));
-        if let Some(policy) = setting("retry_policy") {
+    fn copies(&self, levels: &[RouteLevel<'_>], path: &str, overlap: &Overlap, report: &mut Report) {
+        if let Some(policy) = levels.iter().find_map(|level| level.retry_policy()) {
             self.retries(policy, path, overlap, report);
         }
-        if let Some(hedge) = setting("hedge_policy")
-            && (hedge.flag("hedge_on_per_try_timeout") || hedge.get("initial_requests").is_some())
+        if let Some(hedge) = levels.iter().find_map(|level| level.hedge_policy())
+            && hedge.sends_copies()
         {
             overlap.report(
                 report,
@@ -127,28 +133,20 @@ impl Check<'_> {
                 "take hedge_policy out of covered routes",
             );
         }
-        let mut mirrors = levels.iter().filter_map(|level| level.get("request_mirror_policies"));
-        if let Some(mirrors) = mirrors.find(|mirrors| !mirrors.items().is_empty()) {
-            mirrored(path, mirrors.span(), report);
+        if let Some(span) = levels.iter().find_map(|level| level.mirrors_span()) {
+            mirrored(path, span, report);
         }
     }
 
     fn cluster(&self, name: &str, overlap: &Overlap, report: &mut Report) {
-        let Some(cluster) = self.manifest.cluster(name) else { return };
-        let options = http_options(&cluster.node);
-        if let Some(policy) = options.and_then(|options| options.get("retry_policy")) {
-            self.retries(policy, &cluster.path, overlap, report);
+        let Some(cluster) = Cluster::named(self.manifest, name) else { return };
+        if let Some(policy) = cluster.retry_policy() {
+            self.retries(policy, cluster.path(), overlap, report);
         }
-        let is_http2 = options
-            .is_some_and(|options| options.at(&["explicit_http_config", "http2_protocol_options"]).is_some());
-        let closes = |options: &Node| options.at(&["common_http_protocol_options", "idle_timeout"]).is_some();
-        if !is_http2 && !options.is_some_and(closes) {
+        if !cluster.has_explicit_http2() && !cluster.has_idle_timeout() {
             report.warn(
                 Code::IdleConnections,
-                (
-                    &cluster.path,
-                    options.map_or(cluster.node.span(), |it| it.span_at(&["common_http_protocol_options"])),
-                ),
+                (cluster.path(), cluster.connection_options_span()),
                 format!(
                     "Envoy keeps idle connections to {name} for an hour: if the service closes one as a request arrives, it is \
                      unknown whether the request ran"
@@ -158,15 +156,15 @@ impl Check<'_> {
         }
     }
 
-    fn retries(&self, policy: &Node, path: &str, overlap: &Overlap, report: &mut Report) {
-        let at = (path, policy.span_at(&["retry_on"]));
-        let retry_on = policy.text_of("retry_on").unwrap_or_default();
+    fn retries(&self, policy: RetryPolicy<'_>, path: &str, overlap: &Overlap, report: &mut Report) {
+        let retry_on = policy.retry_on();
+        let (at, retry_on) = ((path, retry_on.span), retry_on.value);
         let unsafe_ones: Vec<&str> = retry_on
             .split(',')
             .map(str::trim)
             .filter(|one| !one.is_empty() && !SAFE_RETRIES.contains(one))
             .collect();
-        let retries = policy.get("num_retries").and_then(Node::integer) != Some(0);
+        let retries = policy.allows_retries();
         if retries && !unsafe_ones.is_empty() {
             overlap.report(
                 report,
@@ -186,18 +184,13 @@ impl Check<'_> {
             "set trust_route_retries: true, and keep retry_on as it is",
         );
         }
-        if retries && policy.get("per_try_timeout").is_some() {
+        if retries && let Some(span) = policy.per_try_timeout_span() {
             report.warn(
             Code::RouteRetries,
-            (path, policy.span_at(&["per_try_timeout"])),
+            (path, span),
             "per_try_timeout gives up a try that may be executing; with retries of resets or hedging it is run again",
             "take per_try_timeout out of covered routes",
         );
         }
     }
-}
-
-pub fn target_clusters(action: &Node) -> impl Iterator<Item = &str> {
-    let weighted = action.list_at(&["weighted_clusters", "clusters"]);
-    action.text_of("cluster").into_iter().chain(weighted.iter().filter_map(|cluster| cluster.text_of("name")))
 }

@@ -1,10 +1,11 @@
 //! Checks the filter's loading options, connection manager and listener.
 
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node};
+use idempotency_manifest::{Filter, Host, Manifest};
 
 use super::buffers;
 use crate::codes::Code;
+use crate::model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
 use crate::model::lookup::did_you_mean;
 use crate::report::Report;
 
@@ -23,30 +24,25 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             config.execute_cluster.is_some() || config.active_rules().any(|rule| rule.is_direct);
         check_capabilities(filter, is_detached, report);
     }
-    let Some(chain) = filter.chain.and_then(|(chain, _)| manifest.chains.get(chain)) else {
+    let Some((manager, _)) = ConnectionManager::containing(manifest, filter) else {
         buffers::check_mesh(manifest, filter, config, report);
         return;
     };
-    buffers::check_chain(manifest, chain, (filter, config), report);
-    check_upgrades(chain, filter, report);
+    buffers::check_chain(manifest, manager, (filter, config), report);
+    check_upgrades(manager, ConnectionManager::entry(manifest, filter), report);
     let matches_path = config.active_rules().any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
-    if !chain.is_manager() || !matches_path {
+    if manager.is_bare_list() || !matches_path {
         return;
     }
-    let slashes = "path_with_escaped_slashes_action";
-    let is_unescaped = chain
-        .manager
-        .text_of(slashes)
-        .is_some_and(|action| !["IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED"].contains(&action));
-    for (setting, value, is_set) in [
-        ("normalize_path", "true", chain.manager.flag("normalize_path")),
-        ("merge_slashes", "true", chain.manager.flag("merge_slashes")),
-        (slashes, "UNESCAPE_AND_REDIRECT", is_unescaped),
+    for (Field { name: setting, value: is_set, span }, value) in [
+        (manager.normalizes_path(), "true"),
+        (manager.merges_slashes(), "true"),
+        (manager.handles_escaped_slashes(), "UNESCAPE_AND_REDIRECT"),
     ] {
         if !is_set {
             report.warn(
                 Code::PathNormalization,
-                (&chain.path, chain.manager.span_at(&[setting])),
+                (manager.path(), span),
                 format!("{setting} is not set: one path has several spellings, and a request can reach another route than the one meant"),
                 format!("set {setting}: {value}"),
             );
@@ -61,15 +57,13 @@ pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
 }
 
 /// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
-fn check_upgrades(chain: &Chain, filter: &Filter, report: &mut Report) {
-    let own = filter.chain.and_then(|(_, position)| chain.manager.list("http_filters").get(position));
-    let name = own.and_then(|own| own.text_of("name"));
-    for upgrade in chain.manager.list("upgrade_configs") {
-        let filters = upgrade.list("filters");
-        if !filters.is_empty() && filters.iter().all(|other| other.text_of("name") != name) {
+fn check_upgrades(manager: ConnectionManager<'_>, own: Option<HttpFilter<'_>>, report: &mut Report) {
+    let name = own.and_then(HttpFilter::name);
+    for filters in manager.upgrades().map(|upgrade| upgrade.filters()) {
+        if !filters.value.is_empty() && filters.value.iter().all(|other| other.name() != name) {
             report.warn(
                 Code::UpgradeFilters,
-                (&chain.path, upgrade.span_at(&["filters"])),
+                (manager.path(), filters.span),
                 "the filters of this upgrade lack this filter: a POST with an Upgrade header reaches the service without a claim",
                 "remove filters, or add this filter to them",
             );
@@ -86,18 +80,18 @@ pub fn rule_with_body(config: &Config) -> Option<&Rule> {
 }
 
 fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
-    const SETTING: &str = "allow_on_headers_stop_iteration";
     let Some(Rule { name, .. }) = rule_with_body(config) else { return };
-    if filter.settings.flag(SETTING) {
+    let settings = ModuleSettings::new(filter);
+    let allowed = settings.allows_stop_iteration();
+    if allowed.value {
         return;
     }
-    let misspelt =
-        filter.settings.members().iter().find(|(name, _)| !did_you_mean(name, [SETTING]).is_empty());
+    let misspelt = settings.written_fields().find(|(name, _)| !did_you_mean(name, [allowed.name]).is_empty());
     let span = match misspelt {
-        Some((_, setting)) => setting.span(),
+        Some((_, span)) => span,
         // Istio does not expose this setting, so the configuration must change.
         None if filter.host == Host::Istio => filter.plugin.span_at("body_from"),
-        None => filter.settings.span_at(&[SETTING]),
+        None => allowed.span,
     };
     let at = (filter.path.as_str(), span);
     match filter.host {
@@ -126,16 +120,12 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
 
 /// `is_pair` says that the instance is a reader, or has one.
 fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, report: &mut Report) {
-    let settings = &filter.settings;
-    let name = if filter.host == Host::Istio { "failStrategy" } else { "failure_policy" };
-    let policy = settings.text_of(name);
-    let is_open = policy == Some("FAIL_OPEN") || settings.flag("fail_open");
-    let name = if settings.flag("fail_open") { "fail_open" } else { name };
-    let at = (filter.path.as_str(), settings.span_at(&[name]));
+    let Field { name, value: policy, span } = ModuleSettings::new(filter).failure_policy();
+    let at = (filter.path.as_str(), span);
     let is_policy = filter.host == Host::EnvoyGateway;
     // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
     let can_reload = !(is_policy && is_pair) || manifest.of_kind("EnvoyPatchPolicy").next().is_some();
-    if is_open {
+    if policy == Some("FAIL_OPEN") {
         let is_reader = manifest.readers.iter().any(|reader| std::ptr::eq(reader, filter));
         report.error(
             Code::FailOpen,
@@ -160,32 +150,18 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
 
 /// A VM has only the variables that are listed for it.
 fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
-    let path: &[&str] = match filter.host {
-        Host::None => return,
-        Host::Envoy => &["vm_config", "environment_variables"],
-        Host::Istio => &["vmConfig", "env"],
-        Host::EnvoyGateway => &["env"],
-    };
-    let listed = filter.settings.at(path);
-    let from_host = listed.map_or(&[][..], |listed| listed.list("host_env_keys"));
-    let from_host = from_host.iter().chain(listed.map_or(&[][..], |listed| listed.list("hostKeys")));
-    let values = listed.and_then(|listed| listed.get("key_values")).map_or(&[][..], Node::members);
-    let of_istio = listed.map_or(&[][..], Node::items).iter().filter_map(|variable| variable.text_of("name"));
-    let known: Vec<&str> = from_host
-        .filter_map(Node::text)
-        .chain(values.iter().map(|(name, _)| name.as_str()))
-        .chain(of_istio)
-        .collect();
+    let settings = ModuleSettings::new(filter);
+    let Field { value: known, span, .. } = settings.variable_names();
     for name in config.environment_variables() {
         if !known.contains(&name) {
             report.error(
                 Code::Environment,
-                (&filter.path, filter.settings.span_at(path)),
+                (&filter.path, span),
                 format!(
                     "the VM has no environment variable {name}, so the filter does not load{}",
                     did_you_mean(name, known.iter().copied())
                 ),
-                format!("list {name} in {}", path.join(".")),
+                format!("list {name} in {}", settings.variables_path().join(".")),
             );
         }
     }
@@ -193,20 +169,11 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 
 /// A function that Envoy withholds fails in each request, or keeps the module from loading.
 fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
-    const SETTING: &str = "capability_restriction_config";
     /// The module works without these, and the list that version 0.2.0 shipped lacks them.
     const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
-    let settings = &filter.settings;
-    let restriction = settings.at(&["vm_config", SETTING]).or_else(|| settings.get(SETTING));
-    let Some(allowed) = restriction.and_then(|restriction| restriction.get("allowed_capabilities")) else {
-        return;
-    };
-    // An empty list restricts nothing.
-    if allowed.members().is_empty() {
-        return;
-    }
+    let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else { return };
     let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
-        .filter(|name| allowed.get(name).is_none())
+        .filter(|name| !allowed.contains(name))
         .partition(|name| FOR_DETACHED.contains(name));
     if !optional.is_empty() && is_detached {
         report.warn(

@@ -5,6 +5,7 @@ use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::{Filter, Node, Span};
 
 use crate::codes::Code;
+use crate::model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
 use crate::report::Report;
 
 /// What its code has, however it is laid out.
@@ -55,15 +56,14 @@ pub fn is_in(node: &Node) -> bool {
 }
 
 /// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
-pub fn skips_only_unmarked(conditions: &Node) -> bool {
-    let [only] = conditions.list_at(&["matcher_list", "matchers"]) else { return false };
-    let Some(test) = only.at(&["predicate", "not_matcher", "single_predicate"]) else { return false };
-    let is_mark = |input: &Node| {
-        input.has_type(".HttpResponseHeaderMatchInput") && input.text_of("header_name") == Some(NEEDS_BODY)
-    };
-    test.at(&["input", "typed_config"]).is_some_and(is_mark)
-        && test.at(&["value_match", "exact"]).and_then(Node::text) == Some("1")
-        && conditions.get("on_no_match").is_none()
+pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
+    let entries: Vec<_> = matcher.list().collect();
+    let [(only, _)] = entries.as_slice() else { return false };
+    let Some(PredicateKind::Not(test)) = only.and_then(Predicate::kind) else { return false };
+    let Some(PredicateKind::Single(input, Some(value))) = test.kind() else { return false };
+    input.and_then(MatchInput::response_header) == Some(NEEDS_BODY)
+        && value.exact() == Some("1")
+        && matcher.on_no_match().is_none()
 }
 
 /// A comment begins with `--` and ends with its line, or it is in long brackets: `--[[ … ]]`, `--[=[ … ]=]`.

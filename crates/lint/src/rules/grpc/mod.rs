@@ -7,26 +7,29 @@ mod mesh;
 pub mod refused;
 
 use idempotency::config::Config;
-use idempotency_manifest::{Chain, Filter, Host, Manifest};
+use idempotency_manifest::{Filter, Host, Manifest};
 
 use crate::codes::Code;
+use crate::model::envoy::ConnectionManager;
 use crate::report::Report;
 
 pub use self::lua::is_in as is_own_lua;
 pub use self::mesh::check_envoy_gateway;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    for (index, place) in manifest.places(filter) {
-        manifest.chains.get(index).into_iter().for_each(|chain| refused::check(chain, place, config, report));
+    let places: Vec<_> = (manifest.places(filter).into_iter())
+        .filter_map(|(index, place)| Some((ConnectionManager::from_index(manifest, index)?, place)))
+        .collect();
+    for (manager, place) in &places {
+        refused::check(*manager, *place, config, report);
     }
     if filter.host == Host::None || !config.protects_grpc() {
         return;
     }
-    for (index, place) in manifest.places(filter) {
-        let Some(chain) = manifest.chains.get(index) else { continue };
-        check_translators(chain, place, report);
-        http2::check_routes(manifest, (chain, place), config, report);
-        lua::check((filter, config), report, |rules| chain::fault(manifest, (chain, place), config, rules));
+    for (manager, place) in places {
+        check_translators(manager, place, report);
+        http2::check_routes(manifest, (manager, place), config, report);
+        lua::check((filter, config), report, |rules| chain::fault(manifest, (manager, place), config, rules));
     }
     if filter.chain.is_none() && filter.host != Host::EnvoyGateway {
         lua::check((filter, config), report, |_| mesh::fault_in_istio(manifest, filter));
@@ -34,12 +37,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     http2::check_execution(manifest, config, report);
 }
 
-fn check_translators(chain: &Chain, own: usize, report: &mut Report) {
-    for (place, (kind, span)) in chain.kinds().into_iter().enumerate() {
+fn check_translators(manager: ConnectionManager<'_>, own: usize, report: &mut Report) {
+    for (place, entry) in manager.http_filters().into_iter().enumerate() {
+        let (kind, at) = (entry.kind(), (manager.path(), entry.span()));
         if kind == "GrpcJsonTranscoder" && place < own {
             report.warn(
                 Code::GrpcTranscoder,
-                (&chain.path, span),
+                at,
                 "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule for the \
                  API's own paths protects nothing",
                 "put the transcoder behind the idempotency filter",
@@ -47,7 +51,7 @@ fn check_translators(chain: &Chain, own: usize, report: &mut Report) {
         } else if kind == "GrpcWeb" && place > own {
             report.warn(
                 Code::GrpcWeb,
-                (&chain.path, span),
+                at,
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
                 "put grpc_web before the idempotency filter",
             );

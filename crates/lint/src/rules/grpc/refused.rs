@@ -1,9 +1,9 @@
 //! Finds rules that refuse gRPC where the configuration around them is made for it.
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
-use idempotency_manifest::{Chain, Node};
 
 use crate::codes::Code;
+use crate::model::envoy::ConnectionManager;
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 
@@ -20,7 +20,7 @@ const TRANSLATORS: [(&str, Code); 4] = [
 
 /// Looks for the rules that refuse gRPC.
 pub fn rules(config: &Config) -> RuleSet<'_> {
-    RuleSet::of(config, refuses)
+    RuleSet::filtered(config, refuses)
 }
 
 fn refuses(rule: &Rule) -> bool {
@@ -28,12 +28,12 @@ fn refuses(rule: &Rule) -> bool {
 }
 
 /// A rule that refuses the calls of some service. One without a package is known by the capital in the rule's path.
-fn rule_of_any_call(config: &Config) -> Option<&Rule> {
+fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
     let route = |path| RouteMatch { path: RoutePath::Regex(path), ..RouteMatch::default() };
     let has_capital =
         |rule: &Rule| rule.matcher.path.beginning().as_bytes().get(1).is_some_and(u8::is_ascii_uppercase);
     rule_of(&rules(config), &route(ANY_METHOD)).or_else(|| {
-        let named = RuleSet::of(config, |rule| refuses(rule) && has_capital(rule));
+        let named = RuleSet::filtered(config, |rule| refuses(rule) && has_capital(rule));
         rule_of(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
     })
 }
@@ -46,20 +46,18 @@ pub fn rule_of<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c
 }
 
 /// `own` is the filter's place in the chain.
-pub fn check(chain: &Chain, own: usize, config: &Config, report: &mut Report) {
-    for (place, entry) in chain.manager.list("http_filters").iter().enumerate() {
-        let kind = entry.at(&["typed_config", "@type"]).and_then(Node::text).or(entry.text_of("name"));
-        let is_it = |name: &str| kind.is_some_and(|kind| kind.contains(&format!("filters.http.{name}")));
+pub fn check(manager: ConnectionManager<'_>, own: usize, config: &Config, report: &mut Report) {
+    for (place, entry) in manager.http_filters().into_iter().enumerate() {
         // The filter knows gRPC-Web by its content-type, also before it is translated.
-        if let Some((name, code)) = TRANSLATORS.into_iter().find(|(name, _)| is_it(name))
+        if let Some((name, code)) = TRANSLATORS.into_iter().find(|(name, _)| entry.is_extension(name))
             && (place < own || name == "grpc_web")
-            && let Some(rule) = rule_of_any_call(config)
+            && let Some(rule) = rule_refusing_any_call(config)
         {
             let message = format!(
                 "the chain has {name}, and rule {} refuses every gRPC call that it covers",
                 rule.name
             );
-            report.warn(code, (&chain.path, entry.span()), message, ADVICE);
+            report.warn(code, (manager.path(), entry.span()), message, ADVICE);
         }
     }
 }

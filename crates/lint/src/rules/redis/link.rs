@@ -2,12 +2,13 @@
 
 use envoy_configuration::{LINK, Parts};
 use idempotency::config::RedisConfig;
-use idempotency_manifest::{Chain, Filter, Host, Manifest, Node, Placed, Span};
+use idempotency_manifest::{Filter, Host, Manifest, Span};
 
 use crate::codes::Code;
-use crate::model::lookup::{
-    did_you_mean, endpoint_addresses, http_options, internal_target, network_filters,
+use crate::model::envoy::{
+    Address, Cluster, ConnectionManager, HttpFilter, Listener, RedisProxy, RouteTable, VirtualHost,
 };
+use crate::model::lookup::did_you_mean;
 use crate::report::Report;
 
 const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";
@@ -27,7 +28,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         );
         return;
     }
-    let Some(cluster) = manifest.cluster(&redis.cluster) else {
+    let Some(cluster) = Cluster::named(manifest, &redis.cluster) else {
         if !crate::rules::mesh::names::check_cluster(manifest, filter, redis, here, report) {
             let advice = match filter.host {
                 Host::Istio | Host::EnvoyGateway => crate::rules::mesh::names::USE_SERVICE,
@@ -38,7 +39,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         return;
     };
     if redis.gateway.is_some() {
-        if sends_tcp(&cluster.node) {
+        if cluster.sends_tcp() {
             let message = format!("{} is a link, but store.redis.gateway sends HTTP", redis.cluster);
             report.error(
                 Code::RedisCluster,
@@ -49,10 +50,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         }
         return;
     }
-    let Some((target, target_span)) = internal_target(&cluster.node) else {
-        if sends_tcp(&cluster.node) {
+    let Some((target, target_span)) = cluster.internal_target() else {
+        if cluster.sends_tcp() {
             // The stream goes directly to Redis.
-            check_way(&cluster.path, &cluster.node, report);
+            check_transport(cluster, report);
             return;
         }
         report.error(
@@ -66,47 +67,40 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         );
         return;
     };
-    let at = (cluster.path.as_str(), target_span);
+    let at = (cluster.path(), target_span);
     check_extension(manifest, at, report);
-    let old_link = manifest.listener(target).and_then(|listener| old_link_chain(manifest, listener));
+    let old_link =
+        Listener::named(manifest, target).and_then(|listener| old_link_manager(manifest, listener));
     if old_link.is_none() {
-        check_way(&cluster.path, &cluster.node, report);
+        check_transport(cluster, report);
     }
-    let Some(listener) = manifest.listener(target) else {
-        let meant = did_you_mean(target, manifest.listeners.iter().map(Placed::name));
+    let Some(listener) = Listener::named(manifest, target) else {
+        let meant = did_you_mean(target, Listener::all(manifest).map(Listener::name));
         let message = format!(
             "the link's cluster leads to the internal listener {target}, which does not exist{meant}"
         );
         report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
         return;
     };
-    if listener.node.get("internal_listener").is_none() {
+    if !listener.is_internal() {
         report.error(
             Code::RedisLinkListener,
-            (&listener.path, listener.node.span()),
+            (listener.path(), listener.span()),
             format!("{target} is not an internal listener: every process that can connect to it can read and change all records"),
             "give it internal_listener: {} in place of an address",
         );
     }
-    if listener.node.text_of("traffic_direction") == Some("INBOUND") {
-        drained(&listener.path, &listener.node, report);
-    }
-    if let Some(chain) = old_link {
-        check_old_link(manifest, chain, redis, report);
+    check_direction(listener, report);
+    if let Some(manager) = old_link {
+        check_old_link(manifest, manager, redis, report);
         return;
     }
-    let Some(proxy) = redis_proxy(&listener.node) else {
+    let Some(proxy) = listener.redis_proxy() else {
         let message = format!("{target} has no redis_proxy filter");
-        let other = network_filters(&listener.node).next().unwrap_or(&listener.node);
-        report.error(
-            Code::RedisLinkListener,
-            (&listener.path, other.span_at(&["typed_config", "@type"])),
-            message,
-            SEE,
-        );
+        report.error(Code::RedisLinkListener, (listener.path(), listener.filter_type_span()), message, SEE);
         return;
     };
-    check_proxy(manifest, &listener.path, proxy, redis, report);
+    check_proxy(manifest, listener.path(), proxy, redis, report);
 }
 
 pub fn no_cluster(
@@ -116,15 +110,10 @@ pub fn no_cluster(
     advice: &str,
     report: &mut Report,
 ) {
-    let meant = did_you_mean(&redis.cluster, manifest.clusters.iter().map(Placed::name));
+    let meant = did_you_mean(&redis.cluster, Cluster::all(manifest).map(Cluster::name));
     let message =
         format!("store.redis.cluster names {}, and there is no cluster of that name{meant}", redis.cluster);
     report.missing(manifest, Code::RedisCluster, at, message, advice);
-}
-
-fn redis_proxy(listener: &Node) -> Option<&Node> {
-    let mut filters = network_filters(listener).filter_map(|filter| filter.get("typed_config")?.typed());
-    filters.find(|(kind, _)| *kind == "RedisProxy").map(|(_, proxy)| proxy)
 }
 
 pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
@@ -138,43 +127,42 @@ pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
     }
 }
 
-/// The listener's chain, if it has the filters of the link of version 0.1.0.
-fn old_link_chain<'m>(manifest: &'m Manifest, listener: &Placed) -> Option<&'m Chain> {
-    let chain = manifest.chain_of(listener)?;
-    (filters_in(manifest, chain) > 0).then_some(chain)
+/// The listener's connection manager, if it has the filters of the link of version 0.1.0.
+fn old_link_manager<'m>(manifest: &'m Manifest, listener: Listener<'_>) -> Option<ConnectionManager<'m>> {
+    ConnectionManager::from_listener(manifest, listener)
+        .filter(|manager| count_link_filters(manifest, *manager) > 0)
 }
 
-fn filters_in(manifest: &Manifest, chain: &Chain) -> usize {
-    let is_of_link = |entry: &&Node| {
-        manifest.link_filters.iter().any(|filter| entry.text_of("name") == Some(&filter.name))
-    };
-    chain.manager.list("http_filters").iter().filter(is_of_link).count()
+fn count_link_filters(manifest: &Manifest, manager: ConnectionManager<'_>) -> usize {
+    let names = manager.http_filters().into_iter().filter_map(HttpFilter::name);
+    names.filter(|name| manifest.link_filters.iter().any(|filter| filter.name == *name)).count()
 }
 
 /// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and `redis_proxy`.
-fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, report: &mut Report) {
-    let at = (chain.path.as_str(), chain.manager.span());
-    if filters_in(manifest, chain) != 2 {
+fn check_old_link(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    redis: &RedisConfig,
+    report: &mut Report,
+) {
+    let at = (manager.path(), manager.span());
+    if count_link_filters(manifest, manager) != 2 {
         let message = "the link of version 0.1.0 needs two filters with the role request_end_hold";
         report.error(Code::RedisLinkListener, at, message, SEE);
     }
-    let hosts = chain.manager.list_at(&["route_config", "virtual_hosts"]);
-    let mut routes = hosts.iter().flat_map(|host| host.list("routes"));
-    let cluster = routes.find_map(|route| manifest.cluster(route.at(&["route", "cluster"])?.text()?));
+    let hosts = manager.inline_routes().into_iter().flat_map(RouteTable::virtual_hosts);
+    let mut routes = hosts.flat_map(VirtualHost::routes);
+    let cluster =
+        routes.find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?));
     let socket = cluster.and_then(|cluster| {
-        check_sockets(&cluster.path, &cluster.node, report);
-        endpoint_addresses(&cluster.node).next()
+        check_sockets(cluster, report);
+        cluster.endpoints().next()
     });
-    let has_socket = |listener: &&Placed| {
-        let place = |address: &Node| {
-            let place = address.at(&["pipe", "path"]).or(address.at(&["socket_address", "port_value"]));
-            place.map(Node::to_json)
-        };
-        socket.and_then(place).is_some_and(|own| listener.node.get("address").and_then(place) == Some(own))
-    };
-    let listener = manifest.listeners.iter().find(has_socket);
-    match listener.and_then(|listener| Some((listener, redis_proxy(&listener.node)?))) {
-        Some((listener, proxy)) => check_proxy(manifest, &listener.path, proxy, redis, report),
+    let listener = Listener::all(manifest).find(|listener| {
+        socket.zip(listener.address()).is_some_and(|(own, other)| own.has_same_path_or_port(other))
+    });
+    match listener.and_then(|listener| Some((listener, listener.redis_proxy()?))) {
+        Some((listener, proxy)) => check_proxy(manifest, listener.path(), proxy, redis, report),
         None => {
             let message = "the link's route leads to no listener with redis_proxy";
             report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
@@ -182,31 +170,24 @@ fn check_old_link(manifest: &Manifest, chain: &Chain, redis: &RedisConfig, repor
     }
 }
 
-pub fn sends_tcp(cluster: &Node) -> bool {
-    let upstream = cluster.at(&["upstream_config", "typed_config"]).and_then(Node::typed);
-    upstream.is_some_and(|(kind, _)| kind == "TcpConnectionPoolProto")
-}
-
 /// Checks that the cluster strips the gRPC framing and forwards raw TCP.
-fn check_way(path: &str, cluster: &Node, report: &mut Report) {
-    check_sockets(path, cluster, report);
-    if !sends_tcp(cluster) {
+fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
+    check_sockets(cluster, report);
+    if !cluster.sends_tcp() {
         report.error(
             Code::RedisLinkTcp,
-            (path, cluster.span_at(&["upstream_config", "typed_config", "@type"])),
+            (cluster.path(), cluster.upstream_span()),
             "the link's cluster does not send the stream as TCP: redis_proxy gets HTTP",
             "take upstream_config from the cluster redis-link in envoy/redis.yaml",
         );
     }
-    let filters = http_options(cluster).map_or(&[][..], |options| options.list("http_filters"));
-    let module = ["typed_config", "config", "vm_config", "code", "local", "inline_bytes"];
+    let filters = cluster.http_filters();
     let framing = Parts::new(&[LINK]).text("framing");
-    let is_framing = |filter: &Node| filter.at(&module).and_then(Node::text) == Some(&*framing);
-    if !matches!(filters, [first, _codec] if is_framing(first)) {
-        let span = filters.first().map_or(cluster.span(), |first| first.span_at(&module));
+    if !matches!(filters.as_slice(), [first, _codec] if first.inline_wasm().value == Some(&*framing)) {
+        let span = filters.first().map_or(cluster.span(), |first| first.inline_wasm().span);
         report.error(
             Code::RedisLinkFraming,
-            (path, span),
+            (cluster.path(), span),
             "the filters of the link's cluster are not the framing filter and the codec: the framing of gRPC reaches redis_proxy, or \
              another filter changes what it gets",
             "take http_filters from the cluster redis-link in envoy/redis.yaml",
@@ -214,12 +195,12 @@ fn check_way(path: &str, cluster: &Node, report: &mut Report) {
     }
 }
 
-fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
-    let sockets = endpoint_addresses(cluster).filter_map(|address| address.at(&["pipe", "path"]));
-    for socket in sockets.filter(|socket| socket.text().is_some_and(|name| name.starts_with('@'))) {
+fn check_sockets(cluster: Cluster<'_>, report: &mut Report) {
+    let sockets = cluster.endpoints().filter_map(Address::pipe_path);
+    for (_, span) in sockets.filter(|(name, _)| name.starts_with('@')) {
         report.warn(
             Code::RedisSocket,
-            (path, socket.span()),
+            (cluster.path(), span),
             "an abstract socket has no permissions: every process in this network namespace can read and change all records",
             "use a socket with a path and the mode 0600",
         );
@@ -227,10 +208,14 @@ fn check_sockets(path: &str, cluster: &Node, report: &mut Report) {
 }
 
 /// The link must stay up while requests drain.
-fn drained(path: &str, listener: &Node, report: &mut Report) {
+fn check_direction(listener: Listener<'_>, report: &mut Report) {
+    let is_inbound = listener.is_inbound();
+    if !is_inbound.value {
+        return;
+    }
     report.warn(
         Code::LinkDrained,
-        (path, listener.span_at(&["traffic_direction"])),
+        (listener.path(), is_inbound.span),
         "the link's listener is INBOUND: a drain closes it, and what still runs can't be recorded",
         "set traffic_direction: INBOUND only on the listeners that clients use",
     );
@@ -251,10 +236,17 @@ pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Repor
     }
 }
 
-fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfig, report: &mut Report) {
-    let at = (path, proxy.span_at(&["settings", "op_timeout"]));
+fn check_proxy(
+    manifest: &Manifest,
+    path: &str,
+    proxy: RedisProxy<'_>,
+    redis: &RedisConfig,
+    report: &mut Report,
+) {
+    let op_timeout = proxy.op_timeout_seconds();
+    let at = (path, op_timeout.span);
     let half = redis.timeout.as_secs_f64() / 2.0;
-    match proxy.at(&["settings", "op_timeout"]).and_then(Node::seconds) {
+    match op_timeout.value {
         Some(op_timeout) if op_timeout < half => {}
         Some(op_timeout) => report.error(
             Code::RedisOpTimeout,
@@ -267,9 +259,9 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
         ),
         None => report.error(Code::RedisOpTimeout, at, "redis_proxy has no op_timeout", "set settings.op_timeout below half of store.redis.timeout"),
     }
-    let upstream = ["prefix_routes", "catch_all_route", "cluster"];
-    let at = (path, proxy.span_at(&upstream));
-    let Some(name) = proxy.at(&upstream).and_then(Node::text) else {
+    let upstream = proxy.catch_all_cluster();
+    let at = (path, upstream.span);
+    let Some(name) = upstream.value else {
         report.warn(
             Code::RedisUpstream,
             at,
@@ -278,27 +270,25 @@ fn check_proxy(manifest: &Manifest, path: &str, proxy: &Node, redis: &RedisConfi
         );
         return;
     };
-    let Some(cluster) = manifest.cluster(name) else {
-        let meant = did_you_mean(name, manifest.clusters.iter().map(Placed::name));
+    let Some(cluster) = Cluster::named(manifest, name) else {
+        let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
         let message = format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
         return report.missing(manifest, Code::RedisUpstream, at, message, SEE);
     };
     // The nodes of a Redis Cluster redirect to a new primary.
-    if cluster.node.at(&["cluster_type", "name"]).and_then(Node::text) != Some("envoy.clusters.redis") {
+    if !cluster.is_redis_cluster() {
         check_failover(path, proxy, report);
     }
 }
 
 /// The filter ends a connection with a short command, which the proxy must hold back beyond `op_timeout`, and scripts not at all.
-fn check_failover(path: &str, proxy: &Node, report: &mut Report) {
-    const SIZE: [&str; 2] = ["settings", "max_buffer_size_before_flush"];
-    const TIME: [&str; 2] = ["settings", "buffer_flush_timeout"];
-    let seconds = |place: [&str; 2]| proxy.at(&place).and_then(Node::seconds);
-    let fits = proxy.at(&SIZE).and_then(Node::integer).is_some_and(|bytes| (32..=128).contains(&bytes));
-    if !fits || seconds(TIME) <= seconds(["settings", "op_timeout"]) {
+fn check_failover(path: &str, proxy: RedisProxy<'_>, report: &mut Report) {
+    let (size, time) = (proxy.flush_bytes(), proxy.flush_seconds());
+    let fits = size.value.is_some_and(|bytes| (32..=128).contains(&bytes));
+    if !fits || time.value <= proxy.op_timeout_seconds().value {
         report.warn(
             Code::RedisFailover,
-            (path, proxy.span_at(if fits { &TIME } else { &SIZE })),
+            (path, if fits { time.span } else { size.span }),
             "after a failover behind one address, redis_proxy stays with the former primary: results are not stored, and their \
              requests run again",
             "set max_buffer_size_before_flush: 128 and buffer_flush_timeout: 60s in its settings",

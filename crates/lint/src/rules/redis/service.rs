@@ -5,7 +5,7 @@ use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
 
 use super::link;
 use crate::codes::Code;
-use crate::model::lookup::{http_options, protocol_span};
+use crate::model::envoy::{Cluster, ModuleSettings};
 use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
@@ -19,14 +19,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     }
     check_token(manifest, filter, service, report);
     let (name, here) = (&redis.cluster, (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster")));
-    match manifest.cluster(name) {
-        Some(cluster) if link::sends_tcp(&cluster.node) => {
+    match Cluster::named(manifest, name) {
+        Some(cluster) if cluster.sends_tcp() => {
             let message = format!("{name} is a link, but store.redis.service sends HTTP/2");
             report.error(Code::RedisCluster, here, message, SEE);
         }
-        Some(cluster) if !speaks_http2(&cluster.node) => report.error(
+        Some(cluster) if !cluster.can_speak_http2() => report.error(
             HTTP2,
-            (&cluster.path, protocol_span(&cluster.node)),
+            (cluster.path(), cluster.protocol_span()),
             format!(
                 "{name} does not speak HTTP/2, which the store service needs: the store is never available"
             ),
@@ -40,18 +40,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     }
 }
 
-fn speaks_http2(cluster: &Node) -> bool {
-    let Some(options) = http_options(cluster) else { return cluster.get("http2_protocol_options").is_some() };
-    // With auto_config, TLS negotiates the protocol.
-    options.at(&["explicit_http_config", "http2_protocol_options"]).is_some()
-        || options.get("auto_config").is_some()
-}
-
 /// A mesh takes the protocol of a cluster from the port of its Service.
 fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     let outbound = mesh::outbound(cluster);
-    let of_istio = outbound.and_then(|(port, host)| Some((host.split('.').next()?, port)));
-    let Some((name, number)) = of_istio.or_else(|| mesh::backend_service(manifest, cluster)) else { return };
+    let in_istio = outbound.and_then(|(port, host)| Some((host.split('.').next()?, port)));
+    let Some((name, number)) = in_istio.or_else(|| mesh::backend_service(manifest, cluster)) else { return };
     let is_its_rule =
         |rule: &Placed| rule.node.any(&|node| node.text_of("h2UpgradePolicy") == Some("UPGRADE"));
     let namespace = outbound.and_then(|(_, host)| host.split('.').nth(1));
@@ -91,16 +84,11 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
 /// Whoever may read a resource, or the configuration of one of its proxies, could change every record.
 fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, report: &mut Report) {
     let Some(name) = service.token_env.as_deref() else { return };
-    let mut of_istio = filter.settings.list_at(&["vmConfig", "env"]).iter();
-    let of_istio = of_istio.find(|variable| {
-        variable.text_of("name") == Some(name) && variable.text_of("valueFrom") != Some("HOST")
-    });
-    let of_envoy = filter.settings.at(&["vm_config", "environment_variables", "key_values", name]);
     let is_in_resource = manifest.resource_of(filter).is_some_and(|resource| resource.kind() != "Secret");
-    if let Some(variable) = of_istio.or(of_envoy).filter(|_| is_in_resource) {
+    if let Some(span) = ModuleSettings::new(filter).inline_variable_span(name).filter(|_| is_in_resource) {
         report.error(
             Code::StoreServiceToken,
-            (&filter.path, variable.span_at(&["value"])),
+            (&filter.path, span),
             format!("{name} has its value in this resource: whoever can read it can read and change all records"),
             "give the proxy's container the variable from a Secret, and pass it on with valueFrom: HOST (EnvoyFilter: host_env_keys)",
         );

@@ -6,12 +6,11 @@ use std::cell::{Cell, OnceCell};
 use std::collections::{HashSet, VecDeque};
 
 use idempotency::config::PathMatcher;
-use regex_automata::dfa::{Automaton as _, dense};
+use regex_automata::MatchKind;
+use regex_automata::dfa::dense;
 use regex_automata::util::primitives::StateID;
-use regex_automata::util::start;
-use regex_automata::{Anchored, MatchKind};
 
-use crate::paths::automaton::{self, LARGEST, TooComplex};
+use super::automaton::{Automaton, LARGEST, TooComplex};
 
 /// The memory limit of all automata together, in bytes. One that fails counts with its limit.
 pub const ROOM: usize = 32 * LARGEST;
@@ -39,7 +38,7 @@ pub struct Pattern<'a> {
     /// Only paths of such patterns are looked for.
     pub is_wanted: bool,
     /// Built when a path gets beyond `beginning`. `None` if that fails, as for a very large expression.
-    automaton: OnceCell<Option<dense::DFA<Vec<u32>>>>,
+    automaton: OnceCell<Option<Automaton>>,
     /// What is left of [`ROOM`].
     room: &'a Cell<usize>,
 }
@@ -66,14 +65,14 @@ impl<'a> Pattern<'a> {
         matches!(self.automaton.get(), Some(None))
     }
 
-    fn automaton(&self) -> Option<&dense::DFA<Vec<u32>>> {
+    fn automaton(&self) -> Option<&Automaton> {
         let PathMatcher::Regex(regex) = self.matcher else { return None };
         let build = || {
             let limit = LARGEST.min(self.room.get());
             let config = dense::Config::new().match_kind(MatchKind::All).accelerate(false);
-            let built = automaton::compile(regex.as_str(), config, limit);
+            let built = Automaton::new(regex.as_str(), config, limit);
             self.room
-                .set(self.room.get().saturating_sub(built.as_ref().map_or(limit, dense::DFA::memory_usage)));
+                .set(self.room.get().saturating_sub(built.as_ref().map_or(limit, Automaton::memory_usage)));
             built
         };
         self.automaton.get_or_init(build).as_ref()
@@ -89,10 +88,7 @@ impl<'a> Pattern<'a> {
             PathMatcher::Prefix(prefix) if !prefix.ends_with('/') => Progress::Open,
             PathMatcher::Prefix(_) | PathMatcher::Exact(_) => Progress::Beginning(read),
             PathMatcher::Regex(_) => {
-                let state = self.automaton().and_then(|automaton| {
-                    let start = automaton.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()?;
-                    Some(self.beginning.iter().fold(start, |state, byte| automaton.next_state(state, *byte)))
-                });
+                let state = self.automaton().and_then(|automaton| automaton.after(self.beginning));
                 state.map_or(Progress::Open, Progress::Expression)
             }
         }
@@ -113,8 +109,8 @@ impl<'a> Pattern<'a> {
             Progress::Open => Some(Progress::Open),
             Progress::Expression(state) => {
                 let automaton = self.automaton()?;
-                let next = automaton.next_state(state, byte);
-                (!automaton.is_dead_state(next)).then_some(Progress::Expression(next))
+                let next = automaton.next(state, byte);
+                (!automaton.is_dead(next)).then_some(Progress::Expression(next))
             }
         }
     }
@@ -125,9 +121,9 @@ impl<'a> Pattern<'a> {
             Progress::Beginning(read) => read == self.beginning.len() && (self.is_wide || !has_slash),
             Progress::Slash => self.is_wide || has_slash,
             Progress::Open => true,
-            Progress::Expression(state) => self
-                .automaton()
-                .is_some_and(|automaton| automaton.is_match_state(automaton.next_eoi_state(state))),
+            Progress::Expression(state) => {
+                self.automaton().is_some_and(|automaton| automaton.is_match(state))
+            }
         }
     }
 }

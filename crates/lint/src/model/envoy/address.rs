@@ -1,0 +1,55 @@
+//! The address of a listener or an endpoint.
+
+use idempotency_manifest::{Node, Span};
+
+use super::text_with_span;
+
+view! {
+    /// A socket, a Unix socket or an internal listener.
+    Address
+}
+
+impl<'m> Address<'m> {
+    pub fn internal_listener(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.0.at(&["envoy_internal_address", "server_listener_name"])?)
+    }
+
+    /// The path of a Unix socket.
+    pub fn pipe_path(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.pipe()?)
+    }
+
+    /// The path of a Unix socket, or `HOST:PORT`.
+    pub fn to_text(self) -> Option<String> {
+        if let Some((path, _)) = self.pipe_path() {
+            return Some(path.to_owned());
+        }
+        host_and_port(self.socket()?)
+    }
+
+    /// Whether both have the same path or the same port, whatever their hosts are.
+    pub fn has_same_path_or_port(self, other: Self) -> bool {
+        self.path_or_port().is_some_and(|own| other.path_or_port() == Some(own))
+    }
+
+    fn path_or_port(self) -> Option<serde_json::Value> {
+        self.pipe().or_else(|| port(self.socket()?)).map(Node::to_json)
+    }
+
+    fn pipe(self) -> Option<&'m Node> {
+        self.0.at(&["pipe", "path"])
+    }
+
+    fn socket(self) -> Option<&'m Node> {
+        self.0.get("socket_address")
+    }
+}
+
+/// A `SocketAddress` as `HOST:PORT`.
+pub(super) fn host_and_port(socket: &Node) -> Option<String> {
+    Some(format!("{}:{}", socket.text_of("address")?, port(socket)?.integer()?))
+}
+
+fn port(socket: &Node) -> Option<&Node> {
+    socket.get("port_value")
+}

@@ -1,0 +1,122 @@
+//! An HTTP connection manager: its filters, its routes and its limits.
+
+use idempotency_manifest::{Chain, Filter, Manifest, Node, Placed, Span};
+
+use super::http_filter::HttpFilter;
+use super::listener::Listener;
+use super::route::RouteTable;
+use super::{Field, WINDOW};
+
+/// Envoy's default.
+const STREAM_IDLE_SECONDS: f64 = 300.0;
+
+/// A connection manager, or a bare list of HTTP filters.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectionManager<'m>(&'m Chain);
+
+view! {
+    /// An entry of `upgrade_configs`.
+    Upgrade
+}
+
+impl<'m> ConnectionManager<'m> {
+    pub fn from_index(manifest: &'m Manifest, index: usize) -> Option<Self> {
+        manifest.chains.get(index).map(Self)
+    }
+
+    pub fn from_listener(manifest: &'m Manifest, listener: Listener<'_>) -> Option<Self> {
+        manifest.chain_of(listener.placed()).map(Self)
+    }
+
+    /// The manager that has the filter, and the filter's position among its HTTP filters.
+    pub fn containing(manifest: &'m Manifest, filter: &Filter) -> Option<(Self, usize)> {
+        let (index, position) = filter.chain?;
+        Some((Self::from_index(manifest, index)?, position))
+    }
+
+    /// The filter's entry among the HTTP filters of its manager.
+    pub fn entry(manifest: &'m Manifest, filter: &Filter) -> Option<HttpFilter<'m>> {
+        let (manager, position) = Self::containing(manifest, filter)?;
+        manager.http_filters().get(position).copied()
+    }
+
+    pub fn path(self) -> &'m str {
+        &self.0.path
+    }
+
+    pub const fn span(self) -> Span {
+        self.0.manager.span()
+    }
+
+    /// A bare list has no settings, and may be only a part of the chain.
+    pub fn is_bare_list(self) -> bool {
+        !self.0.is_manager()
+    }
+
+    pub fn listener(self) -> Option<Listener<'m>> {
+        self.0.listener.as_deref().map(Listener::from)
+    }
+
+    pub fn http_filters(self) -> Vec<HttpFilter<'m>> {
+        HttpFilter::list(&self.0.manager)
+    }
+
+    pub fn upgrades(self) -> impl Iterator<Item = Upgrade<'m>> {
+        self.0.manager.list("upgrade_configs").iter().map(Upgrade)
+    }
+
+    /// The route table, whether it is inline or referenced by name.
+    pub fn routes(self, manifest: &Manifest) -> Option<Placed> {
+        manifest.routes_of(self.0)
+    }
+
+    pub fn inline_routes(self) -> Option<RouteTable<'m>> {
+        self.0.manager.get("route_config").map(RouteTable::from)
+    }
+
+    pub fn uses_rds(self) -> bool {
+        self.0.manager.get("rds").is_some()
+    }
+
+    pub fn accepts_only_http1(self) -> bool {
+        self.0.manager.text_of("codec_type") == Some("HTTP1")
+    }
+
+    /// The window of an HTTP/2 stream, in bytes.
+    pub fn stream_window(self) -> Field<Option<u64>> {
+        stream_window(&self.0.manager).read(Node::integer)
+    }
+
+    /// Zero turns the timeout off.
+    pub fn stream_idle_seconds(self) -> Field<f64> {
+        Field::new(&self.0.manager, &["stream_idle_timeout"]).read(Node::seconds).or(STREAM_IDLE_SECONDS)
+    }
+
+    pub fn normalizes_path(self) -> Field<bool> {
+        Field::new(&self.0.manager, &["normalize_path"]).flag()
+    }
+
+    pub fn merges_slashes(self) -> Field<bool> {
+        Field::new(&self.0.manager, &["merge_slashes"]).flag()
+    }
+
+    /// Whether a path with escaped slashes is refused, redirected or unescaped.
+    pub fn handles_escaped_slashes(self) -> Field<bool> {
+        let action = Field::new(&self.0.manager, &["path_with_escaped_slashes_action"]).read(Node::text);
+        action.map(|action| {
+            !matches!(action, None | Some("IMPLEMENTATION_SPECIFIC_DEFAULT" | "KEEP_UNCHANGED"))
+        })
+    }
+}
+
+impl<'m> Upgrade<'m> {
+    /// Unless it is empty, this list replaces the manager's own.
+    pub fn filters(self) -> Field<Vec<HttpFilter<'m>>> {
+        let filters = Field::new(self.0, &["filters"]);
+        filters.map(|list| list.into_iter().flat_map(Node::items).map(HttpFilter::from).collect())
+    }
+}
+
+pub(super) fn stream_window(manager: &Node) -> Field<Option<&Node>> {
+    Field::new(manager, &["http2_protocol_options", WINDOW])
+}

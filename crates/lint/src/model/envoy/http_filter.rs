@@ -1,0 +1,175 @@
+//! An HTTP filter of a connection manager or a cluster.
+
+use idempotency_manifest::{Node, Span};
+
+use super::matcher::Matcher;
+use super::route::{Levels, RouteLevel};
+use super::{Field, enabled_settings, members, text_with_span, typed_config};
+
+/// The configuration types of filters that can change the route without a setting that says so.
+const REROUTING: [&str; 9] = [
+    ".Lua",
+    ".Wasm",
+    ".ExternalProcessor",
+    ".DynamicModuleFilter",
+    ".GrpcJsonTranscoder",
+    ".golang.v3alpha.Config",
+    ".IPTagging",
+    ".JsonToMetadata",
+    ".grpc_http1_reverse_bridge.v3.FilterConfig",
+];
+const DISCOVERY: &str = "config_discovery";
+const DISABLED: &str = "disabled";
+const PROVIDERS: &str = "providers";
+
+view! {
+    /// An entry of `http_filters`.
+    HttpFilter
+}
+
+view! {
+    /// A header that `header_mutation` adds.
+    AddedHeader
+}
+
+impl<'m> HttpFilter<'m> {
+    pub(super) fn list(owner: &'m Node) -> Vec<Self> {
+        owner.list("http_filters").iter().map(Self).collect()
+    }
+
+    pub const fn node(self) -> &'m Node {
+        self.0
+    }
+
+    pub fn name(self) -> Option<&'m str> {
+        self.0.text_of("name")
+    }
+
+    /// The last segment of its configuration's type, such as `Router`, or else its name.
+    pub fn kind(self) -> &'m str {
+        typed_config(self.0).map(|(kind, _)| kind).or_else(|| self.name()).unwrap_or_default()
+    }
+
+    /// Whether its type, or else its name, is that of one of Envoy's extensions, such as `grpc_web`.
+    pub fn is_extension(self, extension: &str) -> bool {
+        let kind = self.raw_config().and_then(|config| config.text_of("@type")).or(self.name());
+        kind.is_some_and(|kind| kind.contains(&format!("filters.http.{extension}")))
+    }
+
+    /// Whether it is or wraps a filter whose type ends with `suffix`.
+    pub fn contains_type(self, suffix: &str) -> bool {
+        self.0.any(&|node| node.has_type(suffix))
+    }
+
+    /// Whether any of its values contains the text.
+    pub fn mentions(self, text: &str) -> bool {
+        self.0.any(&|node| node.text().is_some_and(|value| value.contains(text)))
+    }
+
+    /// Whether Envoy gets its configuration later, by ECDS.
+    pub fn is_discovered(self) -> bool {
+        self.0.get(DISCOVERY).is_some()
+    }
+
+    pub fn is_disabled_by_default(self) -> Field<bool> {
+        Field::new(self.0, &[DISABLED]).flag()
+    }
+
+    /// What a route, its virtual host or its table sets for this filter.
+    pub fn route_setting<'r>(self, levels: &Levels<'r>) -> Option<&'r Node> {
+        let name = self.name()?;
+        levels.iter().find_map(|level| RouteLevel::from(*level).filter_setting(name))
+    }
+
+    /// Any setting of a route enables a filter that is disabled by default.
+    pub fn is_enabled(self, levels: &Levels<'_>) -> bool {
+        !self.route_setting(levels).unwrap_or(self.0).flag(DISABLED)
+    }
+
+    /// A filter that is discovered later may be of any kind.
+    pub fn may_reroute(self) -> bool {
+        self.0.any(&|node| {
+            node.flag("clear_route_cache")
+                || node.get(DISCOVERY).is_some()
+                || REROUTING.iter().any(|kind| node.has_type(kind))
+        })
+    }
+
+    /// The matcher of an `ExtensionWithMatcher`.
+    pub fn matcher(self) -> Option<Matcher<'m>> {
+        Matcher::from_extension(self.config()?)
+    }
+
+    /// The router's settings that add filters of its own.
+    pub fn upstream_filters(self) -> Vec<(&'static str, Span)> {
+        self.config().map(|router| enabled_settings(router, &["upstream_http_filters"])).unwrap_or_default()
+    }
+
+    /// Whether it has the providers of `jwt_authn`.
+    pub fn has_jwt_providers(self) -> bool {
+        self.raw_config().is_some_and(|config| config.get(PROVIDERS).is_some())
+    }
+
+    /// The metadata keys under which `jwt_authn` puts verified claims.
+    pub fn jwt_payload_keys(self) -> impl Iterator<Item = &'m str> {
+        let providers = members(self.config().and_then(|config| config.get(PROVIDERS)));
+        providers.iter().filter_map(|(_, provider)| provider.text_of("payload_in_metadata"))
+    }
+
+    /// The formats that `set_filter_state` writes under a key.
+    pub fn filter_state_formats(self, key: &str) -> impl Iterator<Item = &'m str> {
+        let states = self.raw_config().into_iter().flat_map(|config| config.list("on_request_headers"));
+        states
+            .filter(move |state| state.text_of("object_key") == Some(key))
+            .filter_map(|state| state.at(&["format_string", "text_format_source", "inline_string"])?.text())
+    }
+
+    pub fn is_header_mutation(self) -> bool {
+        self.kind() == "HeaderMutation"
+    }
+
+    pub fn removed_request_headers(self) -> impl Iterator<Item = &'m str> {
+        self.mutations("request_mutations").filter_map(|mutation| mutation.text_of("remove"))
+    }
+
+    pub fn added_response_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
+        self.mutations("response_mutations").filter_map(|mutation| mutation.get("append")).map(AddedHeader)
+    }
+
+    fn mutations(self, list: &'static str) -> impl Iterator<Item = &'m Node> {
+        self.config().into_iter().flat_map(move |config| config.list_at(&["mutations", list]))
+    }
+
+    /// A Wasm module that is written into the configuration, in base64.
+    pub fn inline_wasm(self) -> Field<Option<&'m str>> {
+        let path = ["typed_config", "config", "vm_config", "code", "local", "inline_bytes"];
+        Field::new(self.0, &path).read(Node::text)
+    }
+
+    /// Whether it has Lua code that is in a file, or encoded.
+    pub fn has_unreadable_lua(self) -> bool {
+        self.0.any(&|node| {
+            node.has_type(".Lua")
+                && node.any(&|it| it.get("filename").is_some() || it.get("inline_bytes").is_some())
+        })
+    }
+
+    /// The fields of its configuration, also from inside a `TypedStruct`.
+    fn config(self) -> Option<&'m Node> {
+        typed_config(self.0).map(|(_, config)| config)
+    }
+
+    fn raw_config(self) -> Option<&'m Node> {
+        self.0.get("typed_config")
+    }
+}
+
+impl<'m> AddedHeader<'m> {
+    pub fn name(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.0.at(&["header", "key"])?)
+    }
+
+    pub fn overwrites(self) -> bool {
+        self.0.text_of("append_action") == Some("OVERWRITE_IF_EXISTS_OR_ADD")
+    }
+}

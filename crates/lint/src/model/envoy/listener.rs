@@ -1,0 +1,84 @@
+//! A listener and its network filters.
+
+use idempotency_manifest::{Manifest, Node, Placed, Span};
+
+use super::address::Address;
+use super::redis::{self, RedisProxy};
+use super::{BUFFER, Field, find_all, typed_config};
+
+/// How much of a request Envoy buffers by default.
+const DEFAULT_BUFFER: u64 = 1024 * 1024;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Listener<'m>(&'m Placed);
+
+impl<'m> From<&'m Placed> for Listener<'m> {
+    fn from(placed: &'m Placed) -> Self {
+        Self(placed)
+    }
+}
+
+impl<'m> Listener<'m> {
+    pub fn all(manifest: &'m Manifest) -> impl Iterator<Item = Self> {
+        manifest.listeners.iter().map(Self)
+    }
+
+    pub fn named(manifest: &'m Manifest, name: &str) -> Option<Self> {
+        manifest.listener(name).map(Self)
+    }
+
+    pub(super) const fn placed(self) -> &'m Placed {
+        self.0
+    }
+
+    pub fn name(self) -> &'m str {
+        self.0.name()
+    }
+
+    pub fn path(self) -> &'m str {
+        &self.0.path
+    }
+
+    pub const fn span(self) -> Span {
+        self.0.node.span()
+    }
+
+    pub fn address(self) -> Option<Address<'m>> {
+        self.0.node.get("address").map(Address::from)
+    }
+
+    pub fn is_internal(self) -> bool {
+        self.0.node.get("internal_listener").is_some()
+    }
+
+    pub fn is_inbound(self) -> Field<bool> {
+        let direction = Field::new(&self.0.node, &["traffic_direction"]).read(Node::text);
+        direction.map(|direction| direction == Some("INBOUND"))
+    }
+
+    /// In bytes.
+    pub fn buffer_limit(self) -> Field<u64> {
+        Field::new(&self.0.node, &[BUFFER]).read(Node::integer).or(DEFAULT_BUFFER)
+    }
+
+    pub fn redis_proxy(self) -> Option<RedisProxy<'m>> {
+        let mut filters = self.network_filters().filter_map(typed_config);
+        filters.find(|(kind, _)| *kind == "RedisProxy").map(|(_, proxy)| proxy.into())
+    }
+
+    /// The cluster of the first catch-all route in any part of the listener.
+    pub fn any_redis_cluster(self) -> Option<&'m str> {
+        find_all([&self.0.node], |node| redis::catch_all_cluster(node).value).first().copied()
+    }
+
+    /// The line of the first network filter's type.
+    pub fn filter_type_span(self) -> Span {
+        self.network_filters().next().unwrap_or(&self.0.node).span_at(&["typed_config", "@type"])
+    }
+
+    fn network_filters(self) -> impl Iterator<Item = &'m Node> {
+        let listener = &self.0.node;
+        let chains = listener.list("filter_chains").iter().chain(listener.get("default_filter_chain"));
+        chains.flat_map(|chain| chain.list("filters"))
+    }
+}

@@ -1,0 +1,159 @@
+//! Typed views of Envoy's configuration.
+//!
+//! A view is a reference into the parsed tree. It knows the field names of one of Envoy's messages, so that the rules don't:
+//!
+//! ```yaml
+//! name: main                        # Listener
+//! filter_chains:
+//! - filters:
+//!   - typed_config:                 # ConnectionManager
+//!       http_filters:
+//!       - name: idempotency         # HttpFilter; ModuleSettings says how it loads the module
+//!       route_config:               # RouteTable
+//!         virtual_hosts:
+//!         - routes:                 # VirtualHost
+//!           - match: {prefix: /}    # Route, and its RouteCondition
+//!             route:                # RouteAction
+//!               cluster: payments   # the name of a Cluster
+//!               retry_policy: {}    # RetryPolicy
+//! ```
+//!
+//! Views validate nothing, because a file may be a fragment or a patch. A field of the wrong type reads as an absent one.
+
+/// Declares a view of a node.
+macro_rules! view {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy)]
+        pub struct $name<'m>(&'m idempotency_manifest::Node);
+
+        impl<'m> From<&'m idempotency_manifest::Node> for $name<'m> {
+            fn from(node: &'m idempotency_manifest::Node) -> Self {
+                Self(node)
+            }
+        }
+
+        impl $name<'_> {
+            #[allow(dead_code, reason = "findings point at only some of the views")]
+            pub const fn span(self) -> idempotency_manifest::Span {
+                self.0.span()
+            }
+        }
+    };
+}
+
+mod address;
+mod cluster;
+mod connection_manager;
+mod http_filter;
+mod listener;
+mod matcher;
+mod module;
+mod patch;
+mod redis;
+mod route;
+mod route_condition;
+
+use idempotency_manifest::{Node, Span};
+
+pub use self::address::Address;
+pub use self::cluster::Cluster;
+pub use self::connection_manager::ConnectionManager;
+pub use self::http_filter::HttpFilter;
+pub use self::listener::Listener;
+pub use self::matcher::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
+pub use self::module::{ModuleLocation, ModuleSettings};
+pub use self::patch::ConfigPatch;
+pub use self::redis::{DataSource, RedisProxy};
+pub use self::route::{
+    Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, VirtualHost,
+};
+pub use self::route_condition::{HeaderCondition, RouteCondition};
+
+/// The field of a listener that limits a request over HTTP/1.
+pub const BUFFER: &str = "per_connection_buffer_limit_bytes";
+/// The field of a connection manager's HTTP/2 options that limits a request.
+pub const WINDOW: &str = "initial_stream_window_size";
+
+/// A field that a finding can point at, whether it is set or not.
+#[derive(Debug, Clone, Copy)]
+pub struct Field<T> {
+    pub name: &'static str,
+    pub value: T,
+    /// Its line, or that of its closest ancestor if it is not set.
+    pub span: Span,
+}
+
+impl<'m> Field<Option<&'m Node>> {
+    fn new(parent: &'m Node, path: &[&'static str]) -> Self {
+        let name = path.last().copied().unwrap_or_default();
+        Self { name, value: parent.at(path), span: parent.span_at(path) }
+    }
+
+    fn read<T>(self, read: impl FnOnce(&'m Node) -> Option<T>) -> Field<Option<T>> {
+        self.map(|node| node.and_then(read))
+    }
+
+    fn flag(self) -> Field<bool> {
+        self.map(|node| node.is_some_and(Node::is_true))
+    }
+}
+
+impl<T> Field<T> {
+    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Field<U> {
+        Field { name: self.name, value: convert(self.value), span: self.span }
+    }
+}
+
+impl<T> Field<Option<T>> {
+    /// The field, if it has a value.
+    pub fn present(self) -> Option<Field<T>> {
+        Some(Field { name: self.name, value: self.value?, span: self.span })
+    }
+
+    fn or(self, default: T) -> Field<T> {
+        self.map(|value| value.unwrap_or(default))
+    }
+}
+
+/// Collects what `select` finds in the nodes and at any depth below them.
+pub fn find_all<'m, T>(
+    nodes: impl IntoIterator<Item = &'m Node>,
+    select: impl Fn(&'m Node) -> Option<T>,
+) -> Vec<T> {
+    let mut found = Vec::new();
+    nodes.into_iter().for_each(|node| collect(node, &select, &mut found));
+    found
+}
+
+fn collect<'m, T>(node: &'m Node, select: &impl Fn(&'m Node) -> Option<T>, found: &mut Vec<T>) {
+    found.extend(select(node));
+    children(node).for_each(|child| collect(child, select, found));
+}
+
+fn children(node: &Node) -> impl Iterator<Item = &Node> {
+    node.members().iter().map(|(_, member)| member).chain(node.items())
+}
+
+/// Those of the named settings that are switched on, with their lines.
+pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
+    names.iter().filter_map(|name| Some((*name, node.get(name).filter(|it| is_on(it))?.span()))).collect()
+}
+
+fn is_on(setting: &Node) -> bool {
+    let value = setting.to_json();
+    !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
+}
+
+/// The type and the fields of an extension's configuration.
+fn typed_config(extension: &Node) -> Option<(&str, &Node)> {
+    extension.get("typed_config")?.typed()
+}
+
+fn text_with_span(node: &Node) -> Option<(&str, Span)> {
+    Some((node.text()?, node.span()))
+}
+
+fn members(map: Option<&Node>) -> &[(String, Node)] {
+    map.map_or(&[], Node::members)
+}

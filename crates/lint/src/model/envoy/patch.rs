@@ -1,0 +1,45 @@
+//! The parts of Envoy's configuration that Istio's `EnvoyFilter` has in its patches.
+
+use idempotency_manifest::{Node, Placed};
+
+use super::connection_manager::stream_window;
+use super::{BUFFER, WINDOW};
+
+view! {
+    /// An entry of `configPatches`.
+    ConfigPatch
+}
+
+impl<'m> ConfigPatch<'m> {
+    pub fn all(envoy_filter: &'m Placed) -> impl Iterator<Item = Self> {
+        envoy_filter.node.list_at(&["spec", "configPatches"]).iter().map(Self)
+    }
+
+    /// The fragment of Envoy's configuration.
+    pub fn value(self) -> Option<&'m Node> {
+        self.0.at(&["patch", "value"])
+    }
+
+    pub fn has_same_match(self, other: Self) -> bool {
+        self.selector().map(Node::to_json) == other.selector().map(Node::to_json)
+    }
+
+    /// Whether it applies only to virtual hosts or routes of a certain name.
+    pub fn selects_routes_by_name(self) -> bool {
+        let host = self.selector().and_then(|selector| selector.at(&["route_configuration", "vhost"]));
+        let host = host.unwrap_or(&Node::NULL);
+        let names = [host.get("name"), host.get("domain_name"), host.at(&["route", "name"])];
+        names.into_iter().flatten().filter_map(Node::text).any(|name| !name.is_empty())
+    }
+
+    /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
+    pub fn buffer_limits(self) -> impl Iterator<Item = (&'static str, &'m Node)> {
+        let buffer = self.value().and_then(|listener| listener.get(BUFFER));
+        let window = self.value().and_then(|filter| stream_window(filter.get("typed_config")?).value);
+        [(BUFFER, buffer), (WINDOW, window)].into_iter().filter_map(|(name, limit)| Some((name, limit?)))
+    }
+
+    fn selector(self) -> Option<&'m Node> {
+        self.0.get("match")
+    }
+}

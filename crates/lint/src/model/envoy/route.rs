@@ -1,0 +1,339 @@
+//! A route table and its parts.
+
+use envoy_configuration::ROUTE_SECONDS;
+use idempotency_manifest::{Node, Span};
+
+use super::route_condition::RouteCondition;
+use super::{Field, children, enabled_settings, find_all};
+
+const HOSTS: &str = "virtual_hosts";
+const ROUTES: &str = "routes";
+const OWN_METADATA: [&str; 2] = ["filter_metadata", "idempotency"];
+/// Settings of a route's action, or of a weighted cluster, that change the request or where it goes.
+const REWRITES: [&str; 13] = [
+    "prefix_rewrite",
+    "regex_rewrite",
+    "path_rewrite",
+    "path_rewrite_policy",
+    "host_rewrite",
+    "host_rewrite_literal",
+    "host_rewrite_header",
+    "host_rewrite_path_regex",
+    "auto_host_rewrite",
+    "append_x_forwarded_host",
+    "internal_redirect_policy",
+    "metadata_match",
+    "hash_policy",
+];
+const HEADER_CHANGES: [&str; 4] = [
+    "request_headers_to_add",
+    "request_headers_to_remove",
+    "response_headers_to_add",
+    "response_headers_to_remove",
+];
+/// Settings by which a request chooses among clusters.
+const CLUSTER_CHOICES: [&str; 4] =
+    ["cluster_header", "header_name", "cluster_specifier_plugin", "inline_cluster_specifier_plugin"];
+
+/// A route, its virtual host and its table: the first with a setting decides.
+pub type Levels<'m> = [&'m Node; 3];
+
+view! {
+    /// A route configuration. In a patch, a single virtual host or route stands in its place.
+    RouteTable
+}
+
+view! {
+    /// The routes of some domains.
+    VirtualHost
+}
+
+view! {
+    /// A condition, and what happens to the requests that meet it.
+    Route
+}
+
+view! {
+    /// The `route` of a route, which forwards requests.
+    RouteAction
+}
+
+view! {
+    /// The settings that a table, a virtual host, a route and its parts have in common.
+    RouteLevel
+}
+
+view! {
+    /// What a route's metadata tells the filter.
+    RouteMetadata
+}
+
+view! {
+    /// When Envoy sends a request again.
+    RetryPolicy
+}
+
+view! {
+    /// When Envoy sends a request again while the first still runs.
+    HedgePolicy
+}
+
+/// A route's action or one of its weighted clusters.
+#[derive(Debug, Clone, Copy)]
+pub struct Destination<'m> {
+    node: &'m Node,
+    cluster_field: &'static str,
+}
+
+impl<'m> RouteTable<'m> {
+    pub const fn node(self) -> &'m Node {
+        self.0
+    }
+
+    pub fn virtual_hosts(self) -> impl Iterator<Item = VirtualHost<'m>> {
+        self.0.list(HOSTS).iter().map(VirtualHost)
+    }
+
+    /// Each virtual host with its path below the table, and then the table itself, which may be one.
+    pub fn hosts_with_paths(self) -> impl Iterator<Item = (String, VirtualHost<'m>)> {
+        let listed =
+            self.virtual_hosts().enumerate().map(|(index, host)| (format!(".{HOSTS}[{index}]"), host));
+        listed.chain([(String::new(), VirtualHost(self.0))])
+    }
+
+    /// The virtual hosts in a form that can be compared.
+    pub fn hosts_as_json(self) -> Option<Field<serde_json::Value>> {
+        Field::new(self.0, &[HOSTS]).read(|hosts| Some(hosts.to_json())).present()
+    }
+
+    /// Whether it is a table, a virtual host or a whole route, not only some settings of one.
+    pub fn has_routes(self) -> bool {
+        self.0.get(HOSTS).is_some() || self.0.get(ROUTES).is_some() || Route(self.0).has_condition()
+    }
+
+    /// Whether it has virtual hosts, and no route comes from VHDS or a matcher.
+    pub fn lists_all_routes(self) -> bool {
+        self.virtual_hosts().next().is_some()
+            && self.0.get("vhds").is_none()
+            && self.virtual_hosts().all(|host| host.matcher_span().is_none())
+    }
+
+    pub fn has_buffer_limits(self) -> bool {
+        self.0.any(&|node| RouteLevel(node).buffer_limit().is_some())
+    }
+
+    /// Whether any part has metadata for the filter.
+    pub fn has_metadata(self) -> bool {
+        self.0.any(&|node| node.at(&OWN_METADATA).is_some())
+    }
+
+    /// The routes at any depth that have a condition, and metadata for the filter.
+    pub fn routes_with_metadata(self) -> Vec<(RouteCondition<'m>, RouteMetadata<'m>)> {
+        find_all([self.0], |node| Route(node).written_condition().zip(Route(node).metadata()))
+    }
+}
+
+impl<'m> VirtualHost<'m> {
+    pub const fn node(self) -> &'m Node {
+        self.0
+    }
+
+    pub fn domains(self) -> impl Iterator<Item = &'m str> {
+        self.0.list("domains").iter().filter_map(Node::text)
+    }
+
+    pub fn routes(self) -> impl Iterator<Item = Route<'m>> {
+        self.0.list(ROUTES).iter().map(Route)
+    }
+
+    /// Each route with its path below the host, and then the host itself if a patch has a route in its place.
+    pub fn routes_with_paths(self) -> impl Iterator<Item = (String, Route<'m>)> {
+        let listed = self.routes().enumerate().map(|(index, route)| (format!(".{ROUTES}[{index}]"), route));
+        let own = Some(Route(self.0)).filter(|route| route.has_condition());
+        listed.chain(own.map(|route| (String::new(), route)))
+    }
+
+    /// The line of the matcher that chooses the routes in place of a list.
+    pub fn matcher_span(self) -> Option<Span> {
+        self.matcher().map(Node::span)
+    }
+
+    /// The forwarding routes of that matcher.
+    pub fn matcher_routes(self) -> Vec<Route<'m>> {
+        let mut found = Vec::new();
+        self.matcher().into_iter().for_each(|matcher| collect_routes(matcher, &mut found));
+        found
+    }
+
+    fn matcher(self) -> Option<&'m Node> {
+        self.0.get("matcher")
+    }
+}
+
+fn collect_routes<'m>(node: &'m Node, found: &mut Vec<Route<'m>>) {
+    match Route(node).action() {
+        Some(_) => found.push(Route(node)),
+        None => children(node).for_each(|child| collect_routes(child, found)),
+    }
+}
+
+impl<'m> Route<'m> {
+    pub const fn node(self) -> &'m Node {
+        self.0
+    }
+
+    pub const fn level(self) -> RouteLevel<'m> {
+        RouteLevel(self.0)
+    }
+
+    /// Its `match`, or an empty one.
+    pub fn condition(self) -> RouteCondition<'m> {
+        self.written_condition().unwrap_or((&Node::NULL).into())
+    }
+
+    pub fn has_condition(self) -> bool {
+        self.written_condition().is_some()
+    }
+
+    fn written_condition(self) -> Option<RouteCondition<'m>> {
+        self.0.get("match").map(RouteCondition::from)
+    }
+
+    /// `None` for a redirect or a direct response.
+    pub fn action(self) -> Option<RouteAction<'m>> {
+        self.0.get("route").map(RouteAction)
+    }
+
+    pub fn metadata(self) -> Option<RouteMetadata<'m>> {
+        self.0.get("metadata")?.at(&OWN_METADATA).map(RouteMetadata)
+    }
+
+    /// Whether its metadata switches the filter off.
+    pub fn is_off(self) -> bool {
+        self.metadata().is_some_and(RouteMetadata::is_off)
+    }
+
+    /// The rule that its metadata names.
+    pub fn named_rule(self) -> Option<&'m str> {
+        self.metadata()?.rule().value
+    }
+}
+
+impl<'m> RouteMetadata<'m> {
+    /// Envoy's YAML reads the key `off` as `false`.
+    pub fn is_off(self) -> bool {
+        self.0.flag("off") || self.0.flag("false")
+    }
+
+    pub fn rule(self) -> Field<Option<&'m str>> {
+        Field::new(self.0, &["rule"]).read(Node::text)
+    }
+}
+
+impl<'m> RouteAction<'m> {
+    pub const fn level(self) -> RouteLevel<'m> {
+        RouteLevel(self.0)
+    }
+
+    /// Zero turns the timeout off.
+    pub fn timeout_seconds(self) -> Field<f64> {
+        Field::new(self.0, &["timeout"]).read(Node::seconds).or(ROUTE_SECONDS)
+    }
+
+    pub const fn destination(self) -> Destination<'m> {
+        Destination { node: self.0, cluster_field: "cluster" }
+    }
+
+    pub fn weighted_clusters(self) -> impl Iterator<Item = Destination<'m>> {
+        let clusters = self.weighted().into_iter().flat_map(|weighted| weighted.list("clusters"));
+        clusters.map(|node| Destination { node, cluster_field: "name" })
+    }
+
+    /// The settings by which a request chooses among the weighted clusters.
+    pub fn weighted_choices(self) -> Vec<(&'static str, Span)> {
+        self.weighted().map(|weighted| enabled_settings(weighted, &CLUSTER_CHOICES)).unwrap_or_default()
+    }
+
+    /// The names of all clusters that it may forward to.
+    pub fn clusters(self) -> impl Iterator<Item = &'m str> {
+        std::iter::once(self.destination())
+            .chain(self.weighted_clusters())
+            .filter_map(|it| it.cluster().value)
+    }
+
+    fn weighted(self) -> Option<&'m Node> {
+        self.0.get("weighted_clusters")
+    }
+}
+
+impl<'m> Destination<'m> {
+    pub const fn level(self) -> RouteLevel<'m> {
+        RouteLevel(self.node)
+    }
+
+    pub fn cluster(self) -> Field<Option<&'m str>> {
+        Field::new(self.node, &[self.cluster_field]).read(Node::text)
+    }
+
+    /// The settings that change the request or the host that gets it.
+    pub fn rewrites(self) -> Vec<(&'static str, Span)> {
+        enabled_settings(self.node, &REWRITES)
+    }
+
+    /// The settings by which a request chooses its cluster.
+    pub fn cluster_choices(self) -> Vec<(&'static str, Span)> {
+        enabled_settings(self.node, &CLUSTER_CHOICES)
+    }
+}
+
+impl<'m> RouteLevel<'m> {
+    pub const BUFFER_LIMIT: &'static str = "request_body_buffer_limit";
+
+    /// In bytes. The value is `None` if it is no number.
+    pub fn buffer_limit(self) -> Option<Field<Option<u64>>> {
+        Some(Field::new(self.0, &[Self::BUFFER_LIMIT]).present()?.map(Node::integer))
+    }
+
+    pub fn retry_policy(self) -> Option<RetryPolicy<'m>> {
+        self.0.get("retry_policy").map(RetryPolicy)
+    }
+
+    pub fn hedge_policy(self) -> Option<HedgePolicy<'m>> {
+        self.0.get("hedge_policy").map(HedgePolicy)
+    }
+
+    /// The line of its mirror policies, if it has any.
+    pub fn mirrors_span(self) -> Option<Span> {
+        self.0.get("request_mirror_policies").filter(|mirrors| !mirrors.items().is_empty()).map(Node::span)
+    }
+
+    /// The settings that add or remove headers.
+    pub fn header_changes(self) -> Vec<(&'static str, Span)> {
+        enabled_settings(self.0, &HEADER_CHANGES)
+    }
+
+    pub(super) fn filter_setting(self, filter: &str) -> Option<&'m Node> {
+        self.0.at(&["typed_per_filter_config", filter])
+    }
+}
+
+impl<'m> RetryPolicy<'m> {
+    /// The conditions, separated by commas.
+    pub fn retry_on(self) -> Field<&'m str> {
+        Field::new(self.0, &["retry_on"]).read(Node::text).or("")
+    }
+
+    pub fn allows_retries(self) -> bool {
+        self.0.get("num_retries").and_then(Node::integer) != Some(0)
+    }
+
+    pub fn per_try_timeout_span(self) -> Option<Span> {
+        self.0.get("per_try_timeout").map(Node::span)
+    }
+}
+
+impl HedgePolicy<'_> {
+    pub fn sends_copies(self) -> bool {
+        self.0.flag("hedge_on_per_try_timeout") || self.0.get("initial_requests").is_some()
+    }
+}
