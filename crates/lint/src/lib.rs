@@ -20,7 +20,7 @@ use crate::rules::config::{module_path, presence, rules as config_rules};
 use crate::rules::envoy::{matcher, native, order, reroute, routes, surroundings};
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
-use crate::rules::{grpc, istio, mesh, reader};
+use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::report::allow::allowed_warnings;
 pub use crate::report::print::Styles;
@@ -122,9 +122,9 @@ fn check(set: &Set, group: &Group) -> Report {
     if loaded.iter().any(|(_, config)| config.redis().is_some()) {
         password::check(set, group, &mut report);
     }
-    mesh::names::check(manifest, &mut report);
-    istio::check(manifest, &mut report);
-    mesh::check(manifest, &loaded, &mut report);
+    envoy_gateway::check_patch_names(manifest, &mut report);
+    istio::check_waypoint_context(manifest, &mut report);
+    control_planes::check(manifest, &loaded, &mut report);
     link::warn_of_old_link(manifest, &mut report);
     report
 }

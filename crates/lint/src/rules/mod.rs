@@ -2,6 +2,7 @@
 
 pub mod change;
 pub mod config;
+pub mod control_planes;
 pub mod envoy;
 pub mod envoy_gateway;
 pub mod execution;
@@ -10,3 +11,4 @@ pub mod istio;
 pub mod mesh;
 pub mod reader;
 pub mod redis;
+pub mod resending;

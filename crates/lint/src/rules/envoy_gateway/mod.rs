@@ -1,7 +1,52 @@
-//! Checks the resources of Envoy Gateway.
+//! Checks that Envoy Gateway applies the filter's policy, with the settings that the filter needs.
+//!
+//! For an `EnvoyExtensionPolicy` on a Gateway, for example, `policies` looks for a policy on a route that replaces it, `patches` for
+//! a listener that the `EnvoyPatchPolicy` misses, and `envoy_proxy` for authentication behind the filter.
 
-pub mod attachment;
-pub mod envoy_proxy;
-pub mod listeners;
-pub mod patches;
-pub mod policies;
+mod envoy_proxy;
+mod jwt;
+mod patch_names;
+mod patches;
+mod policies;
+mod replicas;
+mod unread;
+
+use idempotency::config::Config;
+use idempotency_manifest::Filter;
+
+use super::grpc;
+use super::mesh::{drain, hosts, routes};
+use crate::model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
+use crate::model::kubernetes::Index;
+use crate::model::reach::Reach;
+use crate::report::Report;
+
+pub use self::patch_names::check as check_patch_names;
+
+const DRAIN: drain::Texts = drain::Texts {
+    default: "Envoy Gateway stops Envoy 60 s after the drain begins",
+    setting: "shutdown.drainTimeout of the EnvoyProxy",
+};
+
+pub fn check_filter<'m>(
+    index: &Index<'m>,
+    policy: EnvoyExtensionPolicy<'m>,
+    own: (&Filter, &Config),
+    report: &mut Report,
+) {
+    let attachment = Attachment::new(index, policy);
+    let settings = ProxySettings::from_attachment(index, &attachment);
+    policies::check(index, &attachment, own, report);
+    patches::check(index, &attachment, report);
+    unread::check(index, policy, report);
+    hosts::check(own, false, report);
+    jwt::check(index, &attachment, own, report);
+    envoy_proxy::check(index, &attachment, &settings, own, report);
+    for settings in &settings {
+        grpc::check_envoy_gateway(index.manifest, policy, settings, own, report);
+    }
+    replicas::check(index, &attachment, &settings, own, report);
+    let longest = routes::check(index, &Reach::EnvoyGateway(&attachment), own.1, report);
+    let drain = settings.iter().map(ProxySettings::drain_timeout).min().flatten();
+    drain::check(drain, longest, &DRAIN, own, report);
+}

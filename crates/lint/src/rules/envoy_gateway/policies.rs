@@ -1,20 +1,20 @@
 //! Checks that Envoy Gateway applies the filter's policy, and that this policy switches off no other.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Node, Placed};
+use idempotency_manifest::Filter;
 
-use super::attachment::{Attachment, Level, Neighbour, Target};
-use super::patches;
 use crate::codes::Code;
+use crate::model::gateway::{Attachment, EnvoyExtensionPolicy, ExtensionList, Level, Neighbour, Target};
+use crate::model::kubernetes::Index;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::report::Report;
-use crate::rules::istio::selection::check_target;
-use crate::rules::mesh::index::Index;
-use crate::rules::mesh::routes::overlap_of_target;
-use crate::rules::mesh::verdict::{at, judge, title};
+use crate::rules::mesh::routes::target_overlap;
+use crate::rules::mesh::targets::check_target;
+use crate::rules::mesh::verdict::judge;
 
 const CODE: Code = Code::PolicyConflict;
-const LISTS: [&str; 4] = ["wasm", "dynamicModule", "extProc", "lua"];
+
+type OtherPolicy<'m> = Neighbour<'m, EnvoyExtensionPolicy<'m>>;
 
 pub fn check<'m>(
     index: &Index<'m>,
@@ -25,17 +25,17 @@ pub fn check<'m>(
     let own = attachment.policy;
     check_targets(index, attachment, report);
     check_status(own, report);
-    let (rules, list) = (RuleSet::new(config), if filter.is_native { "dynamicModule" } else { "wasm" });
-    for other in attachment.neighbours(index, "EnvoyExtensionPolicy") {
+    let (rules, list) = (RuleSet::new(config), ExtensionList::from_filter(filter));
+    for other in attachment.neighbours::<EnvoyExtensionPolicy>(index) {
         match other.level {
             Level::Same => report_equal(own, &other, report),
             Level::Wider => check_wider(attachment, &other, report),
             Level::Narrower => {
-                let merges = other.target.id.0 != "Gateway" && has(other.policy, "mergeType");
-                if index.has_filter(other.policy) || (merges && !has(other.policy, list)) {
+                let merges = !other.target.is_gateway() && other.policy.merges();
+                if index.has_filter(**other.policy) || (merges && !other.policy.has_list(list)) {
                     continue;
                 }
-                let overlap = overlap_of_target(index, &rules, other.target);
+                let overlap = target_overlap(index, &rules, other.target);
                 let doubt = match &overlap {
                     Overlap::No => continue,
                     Overlap::Maybe(why) => Some(why.as_str()),
@@ -46,12 +46,12 @@ pub fn check<'m>(
                     report,
                     doubt,
                     CODE,
-                    at(other.policy, &["spec", "targetRefs"]),
+                    other.policy.targets_location(),
                     format!(
                         "on the {kind} {name}, {} is more specific and replaces the filter's: there, requests run unprotected",
-                        title(other.policy)
+                        other.policy.title()
                     ),
-                    format!("add the filter's entries of {list} to that policy"),
+                    format!("add the filter's entries of {} to that policy", list.field()),
                 );
             }
         }
@@ -60,66 +60,62 @@ pub fn check<'m>(
 
 fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let own = attachment.policy;
-    own.targets().for_each(|target| check_target(index, own, target, report));
+    own.targets().for_each(|target| check_target(index, **own, target, report));
     for target in attachment.targets.iter().filter(|it| it.doubt.is_none()) {
         check_section(index, own, *target, report);
     }
-    for patch in patches::of_filter(index, attachment) {
-        patch.targets().for_each(|target| check_target(index, patch, target, report));
+    for patch in attachment.patch_policies(index) {
+        patch.targets().for_each(|target| check_target(index, *patch, target, report));
     }
-    let mut kinds = own.node.list_at(&["spec", "targetSelectors"]).iter().filter_map(|it| it.text_of("kind"));
+    let mut kinds = own.target_selectors().filter_map(|it| it.kind());
     if let Some(kind) =
-        kinds.find(|kind| attachment.targets.is_empty() && index.of_kind(kind).next().is_some())
+        kinds.find(|kind| attachment.targets.is_empty() && index.with_kind(kind).next().is_some())
     {
         report.warn(
             Code::NoTarget,
-            at(own, &["spec", "targetSelectors"]),
+            own.target_selectors_location(),
             format!("targetSelectors match no {kind} of these files: unless one is elsewhere, requests run unprotected"),
             "correct the labels, or the policy's namespace",
         );
     }
 }
 
-fn check_section<'m>(index: &Index<'m>, own: &Placed, target: Target<'m>, report: &mut Report) {
+fn check_section<'m>(
+    index: &Index<'m>,
+    own: EnvoyExtensionPolicy<'_>,
+    target: Target<'m>,
+    report: &mut Report,
+) {
     let Some((resource, section)) = index.find(target.id).zip(target.section) else { return };
-    let parts =
-        resource.node.list_at(&["spec", if target.id.0 == "Gateway" { "listeners" } else { "rules" }]);
-    if !parts.is_empty() && parts.iter().all(|part| part.text_of("name") != Some(section)) {
+    let sections = target.sections_in(resource);
+    if !sections.is_empty() && !sections.contains(&Some(section)) {
         report.error(
             Code::NotInserted,
-            at(own, &["spec", "targetRefs"]),
-            format!("{} has no section {section}: there, requests run unprotected", title(resource)),
+            own.targets_location(),
+            format!("{} has no section {section}: there, requests run unprotected", resource.title()),
             "correct sectionName, or remove it",
         );
     }
 }
 
 /// A policy from `kubectl get` has the verdict of Envoy Gateway.
-fn check_status(policy: &Placed, report: &mut Report) {
-    let ancestors = policy.node.list_at(&["status", "ancestors"]).iter();
-    for condition in ancestors.flat_map(|ancestor| ancestor.list("conditions")) {
-        if (condition.text_of("type"), condition.text_of("status")) == (Some("Accepted"), Some("False")) {
-            let reason = condition.text_of("reason").unwrap_or("no reason");
-            let message =
-                format!("Envoy Gateway has not accepted the policy ({reason}), so the filter doesn't run");
-            report.error(
-                Code::NotInserted,
-                (&policy.path, condition.span()),
-                message,
-                "read the message of this condition",
-            );
-        }
+fn check_status(policy: EnvoyExtensionPolicy<'_>, report: &mut Report) {
+    for rejection in policy.rejections() {
+        let reason = rejection.reason.unwrap_or("no reason");
+        let message =
+            format!("Envoy Gateway has not accepted the policy ({reason}), so the filter doesn't run");
+        report.error(Code::NotInserted, rejection.location, message, "read the message of this condition");
     }
 }
 
-fn report_equal(own: &Placed, other: &Neighbour<'_>, report: &mut Report) {
+fn report_equal(own: EnvoyExtensionPolicy<'_>, other: &OtherPolicy<'_>, report: &mut Report) {
     const ADVICE: &str = "merge the two policies into one, with the filter's entries last";
     let (kind, name, _) = other.target.id;
     let both =
-        format!("{} targets the {kind} {name} too, and only the older policy applies", title(other.policy));
-    let here = at(own, &["spec", "targetRefs"]);
+        format!("{} targets the {kind} {name} too, and only the older policy applies", other.policy.title());
+    let here = own.targets_location();
     let unprotected = format!("{both}: requests run unprotected");
-    match age(own).zip(age(other.policy)) {
+    match own.seniority().zip(other.policy.seniority()) {
         Some((own, others)) if own < others => {
             report.warn(CODE, here, format!("{both}: that one has no effect"), ADVICE)
         }
@@ -128,38 +124,23 @@ fn report_equal(own: &Placed, other: &Neighbour<'_>, report: &mut Report) {
     }
 }
 
-/// Envoy Gateway's order among policies. Kubernetes writes times in UTC, so their texts compare.
-fn age(policy: &Placed) -> Option<(&str, &str, &str)> {
-    let (name, namespace) = policy.identity();
-    Some((policy.node.at(&["metadata", "creationTimestamp"])?.text()?, namespace, name))
-}
-
 /// With `mergeType`, a route's policy replaces only the lists that it has.
-fn check_wider(attachment: &Attachment<'_>, other: &Neighbour<'_>, report: &mut Report) {
+fn check_wider(attachment: &Attachment<'_>, other: &OtherPolicy<'_>, report: &mut Report) {
     let own = attachment.policy;
-    let merges = has(own, "mergeType") && other.target.id.0 == "Gateway";
-    for list in LISTS.into_iter().filter(|list| has(own, list) || !merges) {
-        let is_copied = |entry: &Node| {
-            own.node.list_at(&["spec", list]).iter().any(|it| match entry.text_of("name") {
-                Some(name) => it.text_of("name") == Some(name),
-                None => it.to_json() == entry.to_json(),
-            })
-        };
-        if !other.policy.node.list_at(&["spec", list]).iter().all(is_copied) {
-            let advice = if has(own, list) {
-                format!("copy those entries to the front of {list}")
+    let merges = own.merges() && other.target.is_gateway();
+    for list in ExtensionList::ALL.into_iter().filter(|list| own.has_list(*list) || !merges) {
+        if !other.policy.entries(list).all(|entry| own.entries(list).any(|it| it.is_copy_of(entry))) {
+            let field = list.field();
+            let advice = if own.has_list(list) {
+                format!("copy those entries to the front of {field}")
             } else {
                 "set mergeType: JSONMerge (Envoy Gateway 1.9), or copy those entries".to_owned()
             };
             let message = format!(
-                "on its targets, this policy switches off the extensions in {list} of {}",
-                title(other.policy)
+                "on its targets, this policy switches off the extensions in {field} of {}",
+                other.policy.title()
             );
-            judge(report, other.doubt, CODE, at(own, &["spec", list]), message, advice);
+            judge(report, other.doubt, CODE, own.list_location(list), message, advice);
         }
     }
-}
-
-fn has(policy: &Placed, setting: &str) -> bool {
-    policy.node.at(&["spec", setting]).is_some_and(|it| !it.is_null())
 }

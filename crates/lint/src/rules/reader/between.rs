@@ -96,11 +96,11 @@ const EFFECTS: [(Effect, &[&str]); 4] = [
     ),
 ];
 /// Istio's own filters, by name.
-const OF_ISTIO: [&str; 3] = ["istio.metadata_exchange", "istio.stats", "istio.alpn"];
+const ISTIO_FILTERS: [&str; 3] = ["istio.metadata_exchange", "istio.stats", "istio.alpn"];
 
 impl Between {
     /// An entry of `http_filters`.
-    pub fn of_entry(entry: &Node, path: &str) -> Self {
+    pub fn from_entry(entry: &Node, path: &str) -> Self {
         let wrapped =
             entry.get("typed_config").and_then(Node::typed).and_then(|(_, it)| it.get("extension_config"));
         let own = wrapped.unwrap_or(entry);
@@ -111,7 +111,7 @@ impl Between {
             url.unwrap_or(name).split_once("filters.http.").and_then(|(_, rest)| rest.split('.').next());
         let settings = typed.and_then(Node::typed).map_or(&Node::NULL, |(_, settings)| settings);
         let effect = match package {
-            _ if OF_ISTIO.contains(&name) => Effect::None,
+            _ if ISTIO_FILTERS.contains(&name) => Effect::None,
             Some("compressor") if settings.get("request_direction_config").is_some() => Effect::ChangesBody,
             Some("decompressor") if spares_requests(settings) => Effect::None,
             Some("bandwidth_limit") if limits_requests(settings) => Effect::DelaysBody,

@@ -4,30 +4,33 @@ use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::between::{Between, Effect};
-use super::standing::Standing;
+use super::position::ReaderPosition;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, Levels, is_enabled, setting_for};
 use crate::rules::envoy::matcher;
 
 /// Returns `None` if the reader is not in the chain.
-pub fn standing(
+pub fn position(
     manifest: &Manifest,
     reader: &Filter,
     (filter, config): (&Filter, &Config),
     (index, place): (usize, usize),
-) -> Option<Standing> {
+) -> Option<ReaderPosition> {
     let (_, readers_place) = manifest.places(reader).into_iter().find(|(chain, _)| *chain == index)?;
     let chain = manifest.chains.get(index)?;
     let entries = chain.manager.list("http_filters");
     let (readers, own) = (entries.get(readers_place)?, entries.get(place)?);
     if readers_place > place {
-        return Some(Standing::Behind(readers.span(), "put the reader right before the filter"));
+        return Some(ReaderPosition::Behind(readers.span(), "put the reader right before the filter"));
     }
     let conditions = |it: &Filter| it.matcher.as_ref().and_then(matcher::conditions).map(Node::to_json);
     let skipped =
         if conditions(reader) == conditions(filter) { None } else { matcher::skips_rule(reader, config) };
     if let Some((span, Ok(rule))) = skipped {
-        return Some(Standing::OtherTraffic(span, format!("its matcher may skip requests of rule {rule}")));
+        return Some(ReaderPosition::OtherTraffic(
+            span,
+            format!("its matcher may skip requests of rule {rule}"),
+        ));
     }
     let table = manifest.routes_of(chain);
     let routes = table.as_ref().map_or(vec![[&Node::NULL; 3]], |table| covered_routes(&table.node, config));
@@ -35,13 +38,13 @@ pub fn standing(
     if let Some(levels) = routes.iter().find(|levels| !is_enabled(readers, levels)) {
         let span =
             setting_for(readers, levels).map_or(readers.span_at(&["disabled"]), |setting| setting.span());
-        return Some(Standing::OtherTraffic(
+        return Some(ReaderPosition::OtherTraffic(
             span,
             "it is disabled on a route that has the filter".to_owned(),
         ));
     }
     let between = entries.iter().enumerate().take(place).skip(readers_place + 1).map(|(at, entry)| {
-        let between = Between::of_entry(entry, &chain.path);
+        let between = Between::from_entry(entry, &chain.path);
         let runs = routes.is_empty() || routes.iter().any(|levels| is_enabled(entry, levels));
         if runs && !manifest.has_reader_at(index, at) {
             between
@@ -50,8 +53,8 @@ pub fn standing(
         }
     });
     Some(match skipped {
-        Some((span, _)) => Standing::ComplexMatcher(span, between.collect()),
-        None => Standing::InFront(between.collect()),
+        Some((span, _)) => ReaderPosition::ComplexMatcher(span, between.collect()),
+        None => ReaderPosition::InFront(between.collect()),
     })
 }
 

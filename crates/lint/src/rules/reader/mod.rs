@@ -4,26 +4,27 @@ mod between;
 mod chain;
 mod patches;
 mod plugins;
-mod standing;
+mod position;
 
 use std::collections::BTreeSet;
 
 use idempotency::config::{BodyFrom, Config};
 use idempotency_manifest::{Filter, Host, Manifest};
 
-use self::standing::Standing;
+use self::position::ReaderPosition;
 use super::envoy::surroundings;
 use crate::codes::Code;
+use crate::model::kubernetes::Resource;
 use crate::report::Report;
 
 const REFUSED: &str = "covered requests with a body are refused";
 
-/// A filter at one of its places, and how the readers stand to it, each with its index.
+/// A filter at one of its places, and the position of each reader, with its index.
 struct Need<'m> {
     filter: &'m Filter,
     needs_body: bool,
     place: Option<(usize, usize)>,
-    standings: Vec<(usize, Standing)>,
+    positions: Vec<(usize, ReaderPosition)>,
 }
 
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
@@ -32,30 +33,34 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     for (filter, config) in loaded.iter().filter(|(filter, config)| uses_reader(filter, config)) {
         let places: Vec<_> = manifest.places(filter).into_iter().map(Some).collect();
         for place in if places.is_empty() { vec![None] } else { places } {
-            let standings = readers().filter_map(|(index, reader)| {
-                Some((index, standing(manifest, reader, (filter, config), place)?))
+            let positions = readers().filter_map(|(index, reader)| {
+                Some((index, position(manifest, reader, (filter, config), place)?))
             });
             let needs_body = surroundings::rule_with_body(config).is_some();
-            needs.push(Need { filter, needs_body, place, standings: standings.collect() });
+            needs.push(Need { filter, needs_body, place, positions: positions.collect() });
         }
     }
-    let all = needs.iter().flat_map(|need| &need.standings);
+    let all = needs.iter().flat_map(|need| &need.positions);
     let serving: BTreeSet<usize> = all
-        .filter(|(_, standing)| matches!(standing, Standing::InFront(_) | Standing::ComplexMatcher(..)))
+        .filter(|(_, position)| {
+            matches!(position, ReaderPosition::InFront(_) | ReaderPosition::ComplexMatcher(..))
+        })
         .map(|(index, _)| *index)
         .collect();
     let mut used = serving.clone();
     for need in &needs {
         // The resource of another filter's reader is not a mistaken one for this filter.
-        let is_anothers = |(index, standing): &&(usize, Standing)| {
-            need.place.is_none() && serving.contains(index) && matches!(standing, Standing::OtherTraffic(..))
+        let is_anothers = |(index, position): &&(usize, ReaderPosition)| {
+            need.place.is_none()
+                && serving.contains(index)
+                && matches!(position, ReaderPosition::OtherTraffic(..))
         };
         let best =
-            need.standings.iter().filter(|it| !is_anothers(it)).min_by_key(|(_, standing)| standing.rank());
-        match best.and_then(|(index, standing)| Some((*index, manifest.readers.get(*index)?, standing))) {
-            Some((index, reader, standing)) => {
+            need.positions.iter().filter(|it| !is_anothers(it)).min_by_key(|(_, position)| position.rank());
+        match best.and_then(|(index, position)| Some((*index, manifest.readers.get(*index)?, position))) {
+            Some((index, reader, position)) => {
                 used.insert(index);
-                report_standing(reader, standing, report);
+                report_position(reader, position, report);
             }
             None if need.needs_body => report_missing(manifest, need, report),
             None => {}
@@ -77,29 +82,32 @@ fn uses_reader(filter: &Filter, config: &Config) -> bool {
 }
 
 /// Returns `None` if the two have nothing to do with each other.
-fn standing(
+fn position(
     manifest: &Manifest,
     reader: &Filter,
     (filter, config): (&Filter, &Config),
     place: Option<(usize, usize)>,
-) -> Option<Standing> {
+) -> Option<ReaderPosition> {
     if let Some(place) = place {
-        return chain::standing(manifest, reader, (filter, config), place);
+        return chain::position(manifest, reader, (filter, config), place);
     }
-    Some(match (reader.host, filter.host, manifest.resource_of(reader).zip(manifest.resource_of(filter))) {
-        (Host::Istio, Host::Istio, Some((readers, own))) => plugins::of_istio(manifest, readers, own),
-        (Host::EnvoyGateway, Host::EnvoyGateway, Some((readers, own))) => {
-            plugins::of_envoy_gateway(manifest, (reader, readers), (filter, own))
+    let loaders = Resource::from_instance(manifest, reader).zip(Resource::from_instance(manifest, filter));
+    Some(match (reader.host, filter.host, loaders) {
+        (Host::Istio, Host::Istio, Some((readers, own))) => {
+            plugins::istio_position(manifest, readers.into(), own.into())
         }
-        _ => patches::standing(manifest, reader, filter),
+        (Host::EnvoyGateway, Host::EnvoyGateway, Some((readers, own))) => {
+            plugins::envoy_gateway_position(manifest, (reader, readers.into()), (filter, own.into()))
+        }
+        _ => patches::position(manifest, reader, filter),
     })
 }
 
-fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
+fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Report) {
     let path = reader.path.as_str();
-    match standing {
-        Standing::InFront(between) => between.iter().for_each(|other| other.report(report)),
-        Standing::ComplexMatcher(span, between) => {
+    match position {
+        ReaderPosition::InFront(between) => between.iter().for_each(|other| other.report(report)),
+        ReaderPosition::ComplexMatcher(span, between) => {
             report.warn(
                 Code::ReaderSelection,
                 (path, *span),
@@ -108,22 +116,22 @@ fn report_standing(reader: &Filter, standing: &Standing, report: &mut Report) {
             );
             between.iter().for_each(|other| other.report(report));
         }
-        Standing::Unknown(reason) => report.warn(
+        ReaderPosition::Unknown(reason) => report.warn(
             Code::ReaderOrder,
             (path, reader.plugin.span_at("role")),
             format!("can't tell whether the reader is right in front of the filter: {reason}"),
             "validate the /config_dump of a running Envoy",
         ),
-        Standing::Behind(span, advice) => {
+        ReaderPosition::Behind(span, advice) => {
             report.error(Code::ReaderOrder, (path, *span), format!("the reader is behind the filter: {REFUSED}"), *advice);
         }
-        Standing::Undefined(span, advice) => report.error(
+        ReaderPosition::Undefined(span, advice) => report.error(
             Code::ReaderOrder,
             (path, *span),
             format!("nothing sets the order of the reader and the filter: if Istio puts the filter first, {REFUSED}"),
             *advice,
         ),
-        Standing::OtherTraffic(span, cause) => report.error(
+        ReaderPosition::OtherTraffic(span, cause) => report.error(
             Code::ReaderSelection,
             (path, *span),
             format!("the reader does not get all requests of the filter, because {cause}: there, {REFUSED}"),

@@ -3,77 +3,73 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Filter, Manifest, Placed};
+use idempotency_manifest::{Filter, Manifest};
 
 use super::between::Between;
-use super::standing::Standing;
-use crate::rules::istio::{Selection, position};
+use super::position::ReaderPosition;
+use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList};
+use crate::model::istio::{Extension, TrafficExtension, WasmPlugin};
+use crate::model::kubernetes::resources;
 
 /// Compares two `WasmPlugin`s or `TrafficExtension`s.
-pub fn of_istio(manifest: &Manifest, reader: &Placed, filter: &Placed) -> Standing {
+pub fn istio_position(manifest: &Manifest, reader: Extension<'_>, filter: Extension<'_>) -> ReaderPosition {
     const ADVICE: &str = "give both the same phase, and the reader the higher priority";
-    let selection = Selection::of(filter);
-    if let Some(standing) = other_workloads(reader, filter) {
-        return standing;
+    let selection = filter.selection();
+    if let Some(position) = other_workloads(reader, filter) {
+        return position;
     }
-    let (first, last) = (position(reader), position(filter));
-    let span = reader.node.span_at(&["spec", if first.0 == last.0 { "priority" } else { "phase" }]);
+    let (first, last) = (reader.position(), filter.position());
+    let (_, span) = if first.0 == last.0 { reader.priority_location() } else { reader.phase_location() };
     match first.cmp(&last) {
-        Ordering::Greater => Standing::Behind(span, ADVICE),
-        Ordering::Equal => Standing::Undefined(span, ADVICE),
+        Ordering::Greater => ReaderPosition::Behind(span, ADVICE),
+        Ordering::Equal => ReaderPosition::Undefined(span, ADVICE),
         Ordering::Less => {
             let readers: BTreeSet<&str> = manifest
                 .readers
                 .iter()
                 .filter_map(|it| Some(manifest.resource_of(it)?.path.as_str()))
                 .collect();
-            let others = manifest.of_kind("WasmPlugin").chain(manifest.of_kind("TrafficExtension"));
+            let others = resources::<WasmPlugin>(manifest)
+                .map(|it| *it)
+                .chain(resources::<TrafficExtension>(manifest).map(|it| *it));
             let between = others
-                .filter(|other| other.path != filter.path && !readers.contains(other.path.as_str()))
+                .filter(|other| other.path() != filter.path() && !readers.contains(other.path()))
                 .filter(|other| {
-                    (first..=last).contains(&position(other)) && !Selection::of(other).is_apart(&selection)
+                    (first..=last).contains(&other.position()) && !other.selection().is_apart(&selection)
                 })
-                .map(|other| {
-                    Between::plugin(
-                        other.identity().0,
-                        &other.path,
-                        other.node.span_at(&["spec", "priority"]),
-                    )
-                });
-            Standing::InFront(between.collect())
+                .map(|other| Between::plugin(other.name(), other.path(), other.priority_location().1));
+            ReaderPosition::InFront(between.collect())
         }
     }
 }
 
 /// Finds the setting by which the reader's resource misses workloads or listeners of the filter's.
-pub fn other_workloads(reader: &Placed, filter: &Placed) -> Option<Standing> {
-    let setting = Selection::of(reader).lacks(&Selection::of(filter))?;
-    let span = reader.node.span_at(&[if setting == "namespace" { "metadata" } else { "spec" }, setting]);
-    Some(Standing::OtherTraffic(span, format!("the two differ in {setting}")))
+pub fn other_workloads(reader: Extension<'_>, filter: Extension<'_>) -> Option<ReaderPosition> {
+    let setting = reader.selection().lacks(&filter.selection())?;
+    let (_, span) = reader.setting_location(setting);
+    Some(ReaderPosition::OtherTraffic(span, format!("the two differ in {setting}")))
 }
 
 /// Compares two `wasm` entries. A route gets the list of one `EnvoyExtensionPolicy` only.
-pub fn of_envoy_gateway(
+pub fn envoy_gateway_position(
     manifest: &Manifest,
-    (reader, readers_policy): (&Filter, &Placed),
-    (filter, policy): (&Filter, &Placed),
-) -> Standing {
+    (reader, readers_policy): (&Filter, EnvoyExtensionPolicy<'_>),
+    (filter, policy): (&Filter, EnvoyExtensionPolicy<'_>),
+) -> ReaderPosition {
     let span = reader.settings.span();
-    if readers_policy.path != policy.path {
+    if readers_policy.path() != policy.path() {
         let cause = "it is in another EnvoyExtensionPolicy, and a route gets the wasm list of only one";
-        return Standing::OtherTraffic(span, cause.to_owned());
+        return ReaderPosition::OtherTraffic(span, cause.to_owned());
     }
     let (first, last) = (reader.index_in_policy().unwrap_or(0), filter.index_in_policy().unwrap_or(0));
     if first > last {
-        return Standing::Behind(span, "put the reader's entry of wasm before the filter's");
+        return ReaderPosition::Behind(span, "put the reader's entry of wasm before the filter's");
     }
-    let is_reader = |index: usize| {
-        manifest.readers.iter().any(|it| it.path == format!("{}spec.wasm[{index}]", policy.path))
-    };
-    let entries = policy.node.list_at(&["spec", "wasm"]).iter().enumerate().take(last).skip(first + 1);
-    let between = entries.filter(|(index, _)| !is_reader(*index)).map(|(index, entry)| {
-        let path = format!("{}spec.wasm[{index}]", policy.path);
-        Between::plugin(entry.text_of("name").unwrap_or("wasm"), &path, entry.span())
+    let entries = policy.entries(ExtensionList::Wasm).enumerate().take(last).skip(first + 1);
+    let between = entries.filter_map(|(index, entry)| {
+        let path = policy.entry_path(ExtensionList::Wasm, index);
+        let is_reader = manifest.readers.iter().any(|it| it.path == path);
+        (!is_reader).then(|| Between::plugin(entry.name().unwrap_or("wasm"), &path, entry.span()))
     });
-    Standing::InFront(between.collect())
+    ReaderPosition::InFront(between.collect())
 }

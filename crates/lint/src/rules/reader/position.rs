@@ -1,10 +1,10 @@
-//! How one reader stands to one filter.
+//! Where one reader is, relative to one filter.
 
 use idempotency_manifest::Span;
 
 use super::between::Between;
 
-pub enum Standing {
+pub enum ReaderPosition {
     InFront(Vec<Between>),
     /// In front, with a matcher on this line that is too complex to check.
     ComplexMatcher(Span, Vec<Between>),
@@ -18,7 +18,7 @@ pub enum Standing {
     OtherTraffic(Span, String),
 }
 
-impl Standing {
+impl ReaderPosition {
     /// The reader with the lowest rank is the one that is meant for the filter.
     pub fn rank(&self) -> (u8, usize) {
         match self {

@@ -1,0 +1,105 @@
+//! An `EnvoyProxy`, which has the settings of a Gateway's pods and the order of their filters.
+
+use std::time::Duration;
+
+use idempotency_manifest::Node;
+
+use super::gateways::ParametersRef;
+use crate::model::kubernetes::{Index, Kind, Location, Resource, Scaling, parse_duration, view};
+
+/// The types of filters in Envoy Gateway's own order.
+const ORDER: &str = "custom_response health_check fault cors csrf header_mutation ext_authz api_key_auth basic_auth oauth2 jwt_authn \
+    stateful_session buffer lua ext_proc wasm dynamic_modules geoip rbac local_ratelimit ratelimit bandwidth_limit grpc_web \
+    grpc_stats credential_injector compressor dynamic_forward_proxy router";
+
+view!(EnvoyProxy(Resource) = "EnvoyProxy");
+
+impl<'m> EnvoyProxy<'m> {
+    /// `namespace` is that of the resource with the reference.
+    pub fn from_reference(
+        index: &Index<'m>,
+        reference: ParametersRef<'m>,
+        namespace: &'m str,
+    ) -> Option<Self> {
+        let name = reference.name().filter(|_| reference.kind().is_none_or(|kind| kind == Self::KIND))?;
+        index.get(name, reference.namespace().unwrap_or(namespace))
+    }
+
+    pub fn merges_gateways(self) -> bool {
+        self.spec("mergeGateways").is_some_and(Node::is_true)
+    }
+
+    /// Whether a Gateway with this one also gets the settings of its class.
+    pub fn inherits_from_class(self) -> bool {
+        self.spec("mergeType").is_some_and(|it| it.text() != Some("Replace"))
+    }
+
+    /// Whether it names this variable, or has a source of variables that the files don't show.
+    pub fn may_set_variable(self, name: &str) -> bool {
+        self.node().any(&|node| node.text_of("name") == Some(name) || node.get("envFrom").is_some())
+    }
+
+    pub fn provider_location(self) -> Location<'m> {
+        self.spec_location("provider")
+    }
+
+    pub fn autoscaler(self) -> Option<Scaling<'m>> {
+        self.scaling("envoyHpa")
+    }
+
+    pub fn daemon_set(self) -> Option<Scaling<'m>> {
+        self.scaling("envoyDaemonSet")
+    }
+
+    pub fn deployment(self) -> Option<Scaling<'m>> {
+        self.scaling("envoyDeployment")
+    }
+
+    /// The inner `None` is a value that is no duration.
+    #[allow(clippy::option_option)]
+    pub(super) fn drain_timeout(self) -> Option<Option<Duration>> {
+        self.spec("shutdown")?.get("drainTimeout").map(parse_duration)
+    }
+
+    pub(super) fn filter_order(self) -> Option<FilterOrder<'m>> {
+        let order = self.spec("filterOrder")?;
+        Some(FilterOrder { entries: order.items(), location: Some((self.path(), order.span())) })
+    }
+
+    fn scaling(self, field: &str) -> Option<Scaling<'m>> {
+        Some(Scaling::new(*self, self.spec("provider")?.at(&["kubernetes", field])?))
+    }
+}
+
+/// `filterOrder`. The default is Envoy Gateway's own order.
+#[derive(Clone, Copy, Default)]
+pub struct FilterOrder<'m> {
+    entries: &'m [Node],
+    pub location: Option<Location<'m>>,
+}
+
+impl FilterOrder<'_> {
+    /// The types of filters that a listener has, in their order. Each entry moves one, if the listener has the other type.
+    pub fn sort(self, is_there: &dyn Fn(&str) -> bool) -> Vec<&'static str> {
+        let mut chain: Vec<&str> = ORDER.split(' ').filter(|kind| is_there(kind)).collect();
+        for entry in self.entries {
+            let place = |field| {
+                let kind = entry.text_of(field)?.strip_prefix("envoy.filters.http.")?;
+                chain.iter().position(|it| *it == kind)
+            };
+            if let Some((from, to)) = place("name").zip(place("before").or_else(|| Some(place("after")? + 1)))
+            {
+                let moved = chain.remove(from);
+                chain.insert(if from < to { to - 1 } else { to }, moved);
+            }
+        }
+        chain
+    }
+
+    /// Whether the Lua filters are behind the Wasm filters, whichever others the listener has.
+    pub fn puts_lua_behind(self) -> bool {
+        let is_own = |kind: &str| ["lua", "wasm"].contains(&kind);
+        let chains = [self.sort(&|kind| is_own(kind) || kind == "router"), self.sort(&|_| true)];
+        chains.into_iter().all(|chain| chain.into_iter().find(|it| is_own(it)) == Some("wasm"))
+    }
+}

@@ -1,0 +1,78 @@
+//! An `EnvoyPatchPolicy` and its patches.
+
+use idempotency_manifest::{Node, Span, operations};
+
+use super::policy::EnvoyExtensionPolicy;
+use crate::model::kubernetes::{Location, Resource, view};
+
+view!(EnvoyPatchPolicy(Resource) = "EnvoyPatchPolicy");
+
+impl<'m> EnvoyPatchPolicy<'m> {
+    pub fn target_name(self) -> Option<&'m str> {
+        self.spec("targetRef")?.text_of("name")
+    }
+
+    pub fn target_location(self) -> Location<'m> {
+        self.spec_location("targetRef")
+    }
+
+    pub fn patches(self) -> impl Iterator<Item = JsonPatch<'m>> {
+        self.spec_list("jsonPatches").iter().map(JsonPatch)
+    }
+
+    pub fn operations(self) -> impl Iterator<Item = PatchOperation<'m>> {
+        operations(self.placed()).map(PatchOperation)
+    }
+}
+
+/// An entry of `jsonPatches`.
+#[derive(Clone, Copy)]
+pub struct JsonPatch<'m>(&'m Node);
+
+impl<'m> JsonPatch<'m> {
+    /// The name of Envoy's resource that it changes, such as a listener.
+    pub fn resource_name(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.0, "name")
+    }
+
+    pub fn operation(self) -> Option<PatchOperation<'m>> {
+        self.0.get("operation").map(PatchOperation)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct PatchOperation<'m>(&'m Node);
+
+impl<'m> PatchOperation<'m> {
+    pub fn adds_or_replaces(self) -> bool {
+        matches!(self.0.text_of("op"), Some("add" | "replace") | None)
+    }
+
+    pub fn path(self) -> &'m str {
+        self.0.text_of("path").unwrap_or_default()
+    }
+
+    pub fn json_path(self) -> Option<&'m str> {
+        self.json_path_with_span().map(|(path, _)| path)
+    }
+
+    /// The generated name of a Wasm filter in `jsonPath`.
+    pub fn wasm_filter_name(self) -> Option<(&'m str, Span)> {
+        let (path, span) = self.json_path_with_span()?;
+        let rest = path.get(path.find("envoy.filters.http.wasm/envoyextensionpolicy/")?..)?;
+        Some((rest.split(['\'', '"']).next()?, span))
+    }
+
+    pub fn changes_filter_in(self, policy: EnvoyExtensionPolicy<'_>) -> bool {
+        self.json_path().is_some_and(|path| path.contains(&format!("/{}/wasm/", policy.name())))
+    }
+
+    fn json_path_with_span(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.0, "jsonPath")
+    }
+}
+
+fn text_with_span<'m>(node: &'m Node, field: &str) -> Option<(&'m str, Span)> {
+    let member = node.get(field)?;
+    Some((member.text()?, member.span()))
+}

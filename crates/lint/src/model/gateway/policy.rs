@@ -1,0 +1,217 @@
+//! The policies of Envoy Gateway that attach to Gateways and routes.
+
+use idempotency_manifest::{Filter, Node, Span};
+
+use super::target::{Target, TargetRef, TargetSelector};
+use crate::model::kubernetes::{Index, Location, Resource, view};
+
+view!(
+    /// A policy of any kind.
+    Policy(Resource)
+);
+view!(EnvoyExtensionPolicy(Policy) = "EnvoyExtensionPolicy");
+view!(SecurityPolicy(Policy) = "SecurityPolicy");
+view!(BackendTrafficPolicy(Policy) = "BackendTrafficPolicy");
+view!(ClientTrafficPolicy(Policy) = "ClientTrafficPolicy");
+
+/// A condition `Accepted: False` in the status of a policy.
+pub struct Rejection<'m> {
+    pub reason: Option<&'m str>,
+    pub location: Location<'m>,
+}
+
+impl<'m> Policy<'m> {
+    /// What it names, and the resources of the set that it selects.
+    pub fn resolve_targets(self, index: &Index<'m>) -> Vec<Target<'m>> {
+        let namespace = self.namespace();
+        let named = self.spec_list("targetRefs").iter().chain(self.spec("targetRef"));
+        let selected = self.target_selectors().flat_map(|selector| selector.resolve(index, namespace));
+        named.map(|node| TargetRef(node).resolve(namespace)).chain(selected).collect()
+    }
+
+    pub fn target_selectors(self) -> impl Iterator<Item = TargetSelector<'m>> {
+        self.spec_list("targetSelectors").iter().map(TargetSelector)
+    }
+
+    pub fn target_selectors_location(self) -> Location<'m> {
+        self.spec_location("targetSelectors")
+    }
+
+    pub fn lacks_target(self) -> bool {
+        self.targets().next().is_none() && self.spec("targetSelectors").is_none()
+    }
+
+    /// Whether it is merged into a wider policy, which it would otherwise replace.
+    pub fn merges(self) -> bool {
+        self.spec("mergeType").is_some_and(|it| !it.is_null())
+    }
+
+    /// Whether it replaces this field of a wider policy.
+    pub(super) fn replaces(self, field: &str) -> bool {
+        self.spec(field).is_some() || self.spec("mergeType").is_none()
+    }
+
+    /// Envoy Gateway's order among policies, the oldest first.
+    pub fn seniority(self) -> Option<(&'m str, &'m str, &'m str)> {
+        Some((self.creation_time()?, self.namespace(), self.name()))
+    }
+
+    /// Only a policy from `kubectl get` has a status.
+    pub fn rejections(self) -> impl Iterator<Item = Rejection<'m>> {
+        let ancestors = self.node().list_at(&["status", "ancestors"]).iter();
+        ancestors
+            .flat_map(|ancestor| ancestor.list("conditions"))
+            .filter(|it| (it.text_of("type"), it.text_of("status")) == (Some("Accepted"), Some("False")))
+            .map(move |it| Rejection { reason: it.text_of("reason"), location: (self.path(), it.span()) })
+    }
+}
+
+/// The lists of an `EnvoyExtensionPolicy`.
+#[derive(Clone, Copy)]
+pub enum ExtensionList {
+    Wasm,
+    DynamicModule,
+    ExtProc,
+    Lua,
+}
+
+impl ExtensionList {
+    pub const ALL: [Self; 4] = [Self::Wasm, Self::DynamicModule, Self::ExtProc, Self::Lua];
+
+    pub fn from_filter(filter: &Filter) -> Self {
+        if filter.is_native { Self::DynamicModule } else { Self::Wasm }
+    }
+
+    pub fn field(self) -> &'static str {
+        match self {
+            Self::Wasm => "wasm",
+            Self::DynamicModule => "dynamicModule",
+            Self::ExtProc => "extProc",
+            Self::Lua => "lua",
+        }
+    }
+}
+
+impl<'m> EnvoyExtensionPolicy<'m> {
+    pub fn has_list(self, list: ExtensionList) -> bool {
+        self.spec(list.field()).is_some_and(|it| !it.is_null())
+    }
+
+    pub fn entries(self, list: ExtensionList) -> impl Iterator<Item = ExtensionEntry<'m>> {
+        self.spec_list(list.field()).iter().map(ExtensionEntry)
+    }
+
+    pub fn list_location(self, list: ExtensionList) -> Location<'m> {
+        self.spec_location(list.field())
+    }
+
+    pub fn entry_path(self, list: ExtensionList, index: usize) -> String {
+        format!("{}spec.{}[{index}]", self.path(), list.field())
+    }
+
+    /// The names that Envoy Gateway gives its Wasm filters.
+    pub fn filter_names(self) -> impl Iterator<Item = String> {
+        let count = self.entries(ExtensionList::Wasm).count();
+        (0..count).map(move |index| idempotency_manifest::filter_name(self.placed(), index))
+    }
+}
+
+/// An entry of an [`ExtensionList`].
+#[derive(Clone, Copy)]
+pub struct ExtensionEntry<'m>(&'m Node);
+
+impl<'m> ExtensionEntry<'m> {
+    pub fn name(self) -> Option<&'m str> {
+        self.0.text_of("name")
+    }
+
+    pub fn node(self) -> &'m Node {
+        self.0
+    }
+
+    pub fn span(self) -> Span {
+        self.0.span()
+    }
+
+    /// An entry without a name is known by its content.
+    pub fn is_copy_of(self, original: Self) -> bool {
+        match original.name() {
+            Some(name) => self.name() == Some(name),
+            None => self.0.to_json() == original.0.to_json(),
+        }
+    }
+}
+
+/// A setting of a `SecurityPolicy` that refuses callers.
+#[derive(Clone, Copy)]
+pub struct Gate {
+    pub(super) field: &'static str,
+    /// The type of Envoy's filter for it.
+    pub filter: &'static str,
+}
+
+impl Gate {
+    pub const JWT: Self = Self { field: "jwt", filter: "jwt_authn" };
+    pub const AUTHORIZATION: Self = Self { field: "authorization", filter: "rbac" };
+    pub const ALL: [Self; 6] = [
+        Self { field: "extAuth", filter: "ext_authz" },
+        Self { field: "apiKeyAuth", filter: "api_key_auth" },
+        Self { field: "basicAuth", filter: "basic_auth" },
+        Self { field: "oidc", filter: "oauth2" },
+        Self::JWT,
+        Self::AUTHORIZATION,
+    ];
+}
+
+impl<'m> SecurityPolicy<'m> {
+    pub fn has_gate(self, gate: Gate) -> bool {
+        self.spec(gate.field).is_some()
+    }
+
+    pub fn jwt_providers(self) -> impl Iterator<Item = &'m str> {
+        self.node().list_at(&["spec", "jwt", "providers"]).iter().filter_map(|it| it.text_of("name"))
+    }
+}
+
+/// `retry` of a `BackendTrafficPolicy`.
+pub struct Retry<'m> {
+    pub path: String,
+    pub span: Span,
+    /// `None` also if it has neither list, because Envoy Gateway then drops it.
+    pub retry_on: Option<RetryOn<'m>>,
+}
+
+#[derive(Clone, Copy)]
+pub struct RetryOn<'m> {
+    triggers: &'m [Node],
+    status_codes: &'m [Node],
+}
+
+impl<'m> BackendTrafficPolicy<'m> {
+    pub(super) const RETRY: &'static str = "retry";
+
+    /// `None` if the policy doesn't retry.
+    pub fn retry(self) -> Option<Retry<'m>> {
+        let retry =
+            self.spec(Self::RETRY).filter(|it| it.get("numRetries").and_then(Node::integer) != Some(0))?;
+        let retry_on = retry.get("retryOn").and_then(RetryOn::parse);
+        Some(Retry { path: format!("{}spec.retry", self.path()), span: retry.span(), retry_on })
+    }
+}
+
+impl<'m> RetryOn<'m> {
+    fn parse(node: &'m Node) -> Option<Self> {
+        let lists = ["triggers", "httpStatusCodes"].map(|name| node.get(name).filter(|list| !list.is_null()));
+        let [triggers, status_codes] = lists.map(|list| list.map_or(&[][..], Node::items));
+        lists.iter().any(Option::is_some).then_some(Self { triggers, status_codes })
+    }
+
+    /// `None` for the default ones.
+    pub fn triggers(self) -> Option<impl Iterator<Item = &'m str>> {
+        (!self.triggers.is_empty()).then(|| self.triggers.iter().filter_map(Node::text))
+    }
+
+    pub fn has_status_codes(self) -> bool {
+        !self.status_codes.is_empty()
+    }
+}

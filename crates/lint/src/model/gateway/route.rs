@@ -1,0 +1,135 @@
+//! An `HTTPRoute` or a `GRPCRoute`, its rules, and their conditions.
+
+use std::time::Duration;
+
+use idempotency_manifest::{Node, Span};
+
+use super::target::{Target, TargetRef};
+use crate::model::kubernetes::{Location, Resource, parse_duration, view};
+
+view!(
+    /// A route of either kind.
+    Route(Resource)
+);
+view!(HttpRoute(Route) = "HTTPRoute");
+view!(GrpcRoute(Route) = "GRPCRoute");
+
+impl<'m> Route<'m> {
+    pub fn hostnames(self) -> Vec<&'m str> {
+        self.spec_texts("hostnames")
+    }
+
+    pub fn hostnames_location(self) -> Location<'m> {
+        self.spec_location("hostnames")
+    }
+
+    pub fn parent_refs(self) -> impl Iterator<Item = TargetRef<'m>> {
+        self.spec_list("parentRefs").iter().map(TargetRef)
+    }
+
+    /// What the route is attached to.
+    pub fn parents(self) -> impl Iterator<Item = Target<'m>> {
+        let namespace = self.namespace();
+        self.parent_refs().map(move |parent| parent.resolve(namespace))
+    }
+
+    pub fn rules(self) -> impl Iterator<Item = RouteRule<'m>> {
+        self.spec_list("rules").iter().map(RouteRule)
+    }
+
+    pub fn rule_path(self, number: usize) -> String {
+        format!("{}spec.rules[{number}]", self.path())
+    }
+}
+
+/// An entry of `rules`.
+#[derive(Clone, Copy)]
+pub struct RouteRule<'m>(&'m Node);
+
+impl<'m> RouteRule<'m> {
+    pub fn new(node: &'m Node) -> Self {
+        Self(node)
+    }
+
+    pub fn name(self) -> Option<&'m str> {
+        self.0.text_of("name")
+    }
+
+    pub fn span(self) -> Span {
+        self.0.span()
+    }
+
+    pub fn conditions(self) -> impl Iterator<Item = RuleMatch<'m>> {
+        self.0.list("matches").iter().map(RuleMatch)
+    }
+
+    pub fn timeout(self) -> Option<Duration> {
+        parse_duration(self.0.at(&["timeouts", "request"])?)
+    }
+
+    pub fn redirects(self) -> bool {
+        self.filter("RequestRedirect").is_some()
+    }
+
+    pub fn mirror_span(self) -> Option<Span> {
+        self.filter("RequestMirror").map(Node::span)
+    }
+
+    /// `None` if the rule doesn't retry.
+    pub fn retry_span(self) -> Option<Span> {
+        let retry = self.0.get("retry")?;
+        (retry.get("attempts").and_then(Node::integer) != Some(0)).then(|| retry.span())
+    }
+
+    fn filter(self, kind: &str) -> Option<&'m Node> {
+        self.0.list("filters").iter().find(|filter| filter.text_of("type") == Some(kind))
+    }
+}
+
+/// An entry of `matches`.
+#[derive(Clone, Copy)]
+pub struct RuleMatch<'m>(&'m Node);
+
+pub enum PathType<'m> {
+    Prefix,
+    Exact,
+    Regex,
+    Other(&'m str),
+}
+
+impl<'m> RuleMatch<'m> {
+    pub fn path_type(self) -> PathType<'m> {
+        match self.0.at(&["path", "type"]).and_then(Node::text) {
+            Some("PathPrefix") | None => PathType::Prefix,
+            Some("Exact") => PathType::Exact,
+            Some("RegularExpression") => PathType::Regex,
+            Some(other) => PathType::Other(other),
+        }
+    }
+
+    pub fn path(self) -> &'m str {
+        self.0.at(&["path", "value"]).and_then(Node::text).unwrap_or("/")
+    }
+
+    pub fn method(self) -> Option<&'m str> {
+        self.0.text_of("method")
+    }
+
+    pub fn is_path_only(self) -> bool {
+        is_path_only(self.0)
+    }
+
+    /// How the paths of the gRPC calls begin; `None` for any service.
+    pub fn call_prefix(self) -> Option<String> {
+        let call = self.0.get("method").filter(|it| it.text_of("type") != Some("RegularExpression"))?;
+        Some(format!("/{}/{}", call.text_of("service")?, call.text_of("method").unwrap_or_default()))
+    }
+}
+
+/// Whether a condition of either mesh asks for nothing but a path.
+pub fn is_path_only(condition: &Node) -> bool {
+    condition
+        .members()
+        .iter()
+        .all(|(name, _)| ["uri", "path", "name", "ignoreUriCase"].contains(&name.as_str()))
+}

@@ -1,0 +1,87 @@
+//! References from a policy to its targets, and from a route to its parents.
+
+use idempotency_manifest::Node;
+
+use crate::model::kubernetes::{Id, Index, Resource, is_same_namespace, label_value, parse_labels};
+
+const GATEWAY: &str = "Gateway";
+
+/// A resource, or one listener or rule of it.
+#[derive(Clone, Copy)]
+pub struct Target<'m> {
+    pub id: Id<'m>,
+    pub section: Option<&'m str>,
+    /// Why the policy may not be attached to it.
+    pub doubt: Option<&'static str>,
+}
+
+impl<'m> Target<'m> {
+    pub fn is_gateway(self) -> bool {
+        self.id.0 == GATEWAY
+    }
+
+    /// The name of each listener or rule of the resource that this target names.
+    pub fn sections_in(self, resource: Resource<'m>) -> Vec<Option<&'m str>> {
+        let sections = resource.spec_list(if self.is_gateway() { "listeners" } else { "rules" });
+        sections.iter().map(|section| section.text_of("name")).collect()
+    }
+}
+
+/// An entry of `targetRefs` or `parentRefs`.
+#[derive(Clone, Copy)]
+pub struct TargetRef<'m>(pub(super) &'m Node);
+
+impl<'m> TargetRef<'m> {
+    pub fn kind(self) -> &'m str {
+        self.0.text_of("kind").unwrap_or(GATEWAY)
+    }
+
+    pub fn port(self) -> Option<u64> {
+        self.0.get("port")?.integer()
+    }
+
+    /// `namespace` is that of the resource with the reference.
+    pub fn resolve(self, namespace: &'m str) -> Target<'m> {
+        let name = self.0.text_of("name").unwrap_or_default();
+        let id = (self.kind(), name, self.0.text_of("namespace").unwrap_or(namespace));
+        Target { id, section: self.0.text_of("sectionName"), doubt: None }
+    }
+}
+
+/// An entry of `targetSelectors`.
+#[derive(Clone, Copy)]
+pub struct TargetSelector<'m>(pub(super) &'m Node);
+
+impl<'m> TargetSelector<'m> {
+    pub fn kind(self) -> Option<&'m str> {
+        self.0.text_of("kind")
+    }
+
+    /// `namespace` is that of the policy.
+    pub fn resolve(self, index: &Index<'m>, namespace: &str) -> Vec<Target<'m>> {
+        let from = self.0.at(&["namespaces", "from"]).and_then(Node::text).unwrap_or("Same");
+        let labels = parse_labels(self.0.get("matchLabels"));
+        let mut found = Vec::new();
+        for resource in index.labelled(self.kind().unwrap_or_default(), &labels) {
+            let is_near = is_same_namespace(namespace, resource.namespace());
+            if (is_near || from != "Same")
+                && self.0.list("matchExpressions").iter().all(|it| meets(resource, it))
+            {
+                let doubt = (!is_near).then_some("a policy in another namespace needs a ReferenceGrant");
+                found.push(Target { id: resource.id(), section: None, doubt });
+            }
+        }
+        found
+    }
+}
+
+fn meets(resource: Resource<'_>, expression: &Node) -> bool {
+    let value = label_value(&resource.labels(), expression.text_of("key").unwrap_or_default());
+    let is_listed = value.is_some() && expression.list("values").iter().any(|it| it.text() == value);
+    match expression.text_of("operator") {
+        Some("In") => is_listed,
+        Some("NotIn") => !is_listed,
+        Some("DoesNotExist") => value.is_none(),
+        Some(_) | None => value.is_some(),
+    }
+}

@@ -1,0 +1,109 @@
+//! The resources with which Istio adds something to the proxies that they select.
+
+use std::cmp::Reverse;
+
+use idempotency_manifest::{Filter, Host, Node, Span};
+
+use super::patch::ConfigPatch;
+use super::selection::Selection;
+use crate::model::kubernetes::{Location, Resource, view};
+
+/// Istio's phases in their order. A plugin without one comes last.
+const PHASES: [&str; 3] = ["AUTHN", "AUTHZ", "STATS"];
+
+view!(
+    /// A resource of any of these kinds.
+    Extension(Resource)
+);
+view!(WasmPlugin(Extension) = "WasmPlugin");
+view!(TrafficExtension(Extension) = "TrafficExtension");
+view!(EnvoyFilter(Extension) = "EnvoyFilter");
+view!(RequestAuthentication(Extension) = "RequestAuthentication");
+
+impl<'m> Extension<'m> {
+    /// Returns `None` unless Istio loads the instance with this resource.
+    pub fn from_loader(instance: &Filter, resource: Resource<'m>) -> Option<Self> {
+        (instance.host == Host::Istio || resource.is::<EnvoyFilter>()).then_some(Self(resource))
+    }
+
+    pub fn selection(self) -> Selection<'m> {
+        Selection::new(self.placed())
+    }
+
+    /// Istio sorts plugins by phase, and then by falling priority. No priority is lower than any number.
+    pub fn position(self) -> (usize, Reverse<Option<i64>>) {
+        let phase = self.spec("phase").and_then(Node::text);
+        let phase = PHASES.iter().position(|known| Some(*known) == phase).unwrap_or(PHASES.len());
+        (phase, Reverse(self.placed().priority()))
+    }
+
+    /// Istio applies patches by rising priority.
+    pub fn patch_priority(self) -> i64 {
+        self.placed().priority().unwrap_or(0)
+    }
+
+    /// Those of an `EnvoyFilter`.
+    pub fn patches(self) -> impl Iterator<Item = ConfigPatch<'m>> {
+        let nodes = self.spec_list("configPatches").iter().enumerate();
+        nodes.map(move |(index, node)| ConfigPatch::new(self.0, index, node))
+    }
+
+    /// Whether it is only for one revision of Istio.
+    pub fn has_revision(self) -> bool {
+        self.node().at(&["metadata", "labels", "istio.io/rev"]).is_some()
+    }
+
+    /// Whether it has a `match`, and each entry there names ports.
+    pub fn matches_only_ports(self) -> bool {
+        let entries = self.spec_list("match");
+        !entries.is_empty() && entries.iter().all(|it| !it.list("ports").is_empty())
+    }
+
+    /// Whether Istio gives this plugin that name in a chain. That of a `WasmPlugin` has changed with Istio 1.30.
+    pub fn has_filter_name(self, name: &str) -> bool {
+        let current = name.strip_prefix("extensions.istio.io/trafficextension/");
+        let named = if self.is::<WasmPlugin>() {
+            let translated = current.and_then(|rest| rest.strip_suffix("~istio-translated-wasmplugin"));
+            translated.or_else(|| name.strip_prefix("extensions.istio.io/wasmplugin/"))
+        } else {
+            current
+        };
+        named.and_then(|named| named.split_once('.')).is_some_and(|(namespace, name)| {
+            name == self.name() && (self.namespace().is_empty() || namespace == self.namespace())
+        })
+    }
+
+    pub fn mode_span(self) -> Span {
+        self.match_span("mode")
+    }
+
+    pub fn ports_span(self) -> Span {
+        self.match_span("ports")
+    }
+
+    pub fn phase_location(self) -> Location<'m> {
+        self.spec_location("phase")
+    }
+
+    pub fn priority_location(self) -> Location<'m> {
+        self.spec_location("priority")
+    }
+
+    pub fn selector_location(self) -> Location<'m> {
+        self.spec_location(if self.is::<EnvoyFilter>() { "workloadSelector" } else { "selector" })
+    }
+
+    /// For a setting that [`Selection::lacks`] returns.
+    pub fn setting_location(self, setting: &str) -> Location<'m> {
+        if setting == "namespace" { self.namespace_location() } else { self.spec_location(setting) }
+    }
+
+    fn match_span(self, field: &str) -> Span {
+        self.spec_list("match").first().map_or(Span::NONE, |entry| entry.span_at(&[field]))
+    }
+}
+
+/// The line by which a plugin asks to be a network filter.
+pub fn network_type_span(plugin: &Filter) -> Option<Span> {
+    plugin.settings.get("type").filter(|it| it.text() == Some("NETWORK")).map(Node::span)
+}

@@ -1,0 +1,35 @@
+//! Typed views of Istio's resources, and which proxies they select.
+//!
+//! ```yaml
+//! kind: WasmPlugin
+//! metadata: { name: idempotency, namespace: shop }
+//! spec:
+//!   selector: { matchLabels: { app: pay } }
+//!   match: [{ mode: SERVER }]
+//! ```
+//!
+//! This resource is an [`Extension`], as a `TrafficExtension` or an `EnvoyFilter` would be. Its [`Selection`] is what it says
+//! itself: the inbound listeners of the pods with `app: pay` in `shop`. Its [`Proxies`] add what the other files show: that those
+//! pods belong to the Deployment `pay`, and that their [`Proxy`] is a sidecar, not a gateway or a waypoint.
+
+mod drain;
+mod extension;
+pub mod known_fields;
+mod networking;
+mod patch;
+mod pod;
+mod proxies;
+mod selection;
+mod waypoint;
+
+pub use self::extension::{
+    EnvoyFilter, Extension, RequestAuthentication, TrafficExtension, WasmPlugin, network_type_span,
+};
+pub use self::networking::{
+    DestinationRule, IstioGateway, VirtualMatch, VirtualRoute, VirtualService, parse_outbound_cluster,
+};
+pub use self::patch::{ConfigPatch, Context, Operation};
+pub use self::pod::NoSidecar;
+pub use self::proxies::{Proxies, Proxy, gateway_name};
+pub use self::selection::{Mode, Selection, reaches};
+pub use self::waypoint::{REFERENCED_SERVICES, WAYPOINT_FOR, ingress_uses_waypoint};

@@ -1,0 +1,140 @@
+//! The resources with which Istio routes requests, and the names of its clusters.
+
+use std::num::NonZeroU16;
+use std::time::Duration;
+
+use idempotency_manifest::{Node, Span};
+
+use crate::model::gateway::is_path_only;
+use crate::model::kubernetes::{ISTIO_GATEWAY, Id, Kind, Location, Resource, parse_duration, view};
+
+view!(VirtualService(Resource) = "VirtualService");
+view!(DestinationRule(Resource) = "DestinationRule");
+view!(
+    /// Istio's own `Gateway`, not that of the Gateway API.
+    IstioGateway(Resource) = ISTIO_GATEWAY
+);
+
+impl DestinationRule<'_> {
+    pub fn has_consistent_hash(self) -> bool {
+        self.node().any(&|node| node.get("consistentHash").is_some())
+    }
+}
+
+impl<'m> VirtualService<'m> {
+    /// Empty for a delegate.
+    pub fn hosts(self) -> Vec<&'m str> {
+        self.spec_texts("hosts")
+    }
+
+    pub fn hosts_location(self) -> Location<'m> {
+        self.spec_location("hosts")
+    }
+
+    /// The namespace, if it is given, and the name of each. The name `mesh` stands for all sidecars and waypoints.
+    pub fn gateways(self) -> impl Iterator<Item = (Option<&'m str>, &'m str)> {
+        let names = self.spec_texts("gateways").into_iter();
+        names.map(|name| {
+            name.split_once('/').map_or((None, name), |(namespace, name)| (Some(namespace), name))
+        })
+    }
+
+    pub fn routes(self) -> impl Iterator<Item = VirtualRoute<'m>> {
+        self.spec_list("http").iter().map(VirtualRoute)
+    }
+
+    pub fn route_path(self, number: usize) -> String {
+        format!("{}spec.http[{number}]", self.path())
+    }
+
+    /// The other `VirtualService`s to which its routes hand requests.
+    pub fn delegates(self) -> impl Iterator<Item = Id<'m>> {
+        self.routes().filter_map(move |route| {
+            let delegate = route.0.get("delegate")?;
+            let namespace = delegate.text_of("namespace").unwrap_or(self.namespace());
+            Some((Self::KIND, delegate.text_of("name")?, namespace))
+        })
+    }
+}
+
+/// An entry of `http`.
+#[derive(Clone, Copy)]
+pub struct VirtualRoute<'m>(&'m Node);
+
+impl<'m> VirtualRoute<'m> {
+    pub fn new(node: &'m Node) -> Self {
+        Self(node)
+    }
+
+    pub fn conditions(self) -> impl Iterator<Item = VirtualMatch<'m>> {
+        self.0.list("match").iter().map(VirtualMatch)
+    }
+
+    /// Whether it sends requests to a service, and doesn't answer or delegate them.
+    pub fn forwards(self) -> bool {
+        self.0.get("route").is_some()
+    }
+
+    pub fn timeout(self) -> Option<Duration> {
+        parse_duration(self.0.get("timeout")?)
+    }
+
+    /// Istio retries by default.
+    pub fn retries(self) -> bool {
+        let policy = self.0.get("retries").filter(|policy| !policy.is_null());
+        self.forwards() && policy.is_none_or(|it| it.get("attempts").and_then(Node::integer).unwrap_or(0) > 0)
+    }
+
+    /// The conditions, separated by commas; `None` for Istio's default.
+    pub fn retry_on(self) -> Option<String> {
+        let list = self.0.at(&["retries", "retryOn"])?;
+        // A single status code is a number in YAML.
+        let list = list.text().map(str::to_owned).or_else(|| Some(list.integer()?.to_string()));
+        list.filter(|list| !list.is_empty())
+    }
+
+    pub fn retry_on_span(self) -> Span {
+        self.0.span_at(&["retries", "retryOn"])
+    }
+
+    pub fn mirror_spans(self) -> impl Iterator<Item = Span> {
+        ["mirror", "mirrors"].into_iter().filter_map(move |name| self.0.get(name)).map(Node::span)
+    }
+}
+
+/// An entry of `match`.
+#[derive(Clone, Copy)]
+pub struct VirtualMatch<'m>(&'m Node);
+
+impl<'m> VirtualMatch<'m> {
+    pub fn exact_path(self) -> Option<&'m str> {
+        self.0.at(&["uri", "exact"])?.text()
+    }
+
+    pub fn path_prefix(self) -> Option<&'m str> {
+        self.0.at(&["uri", "prefix"])?.text()
+    }
+
+    pub fn path_regex(self) -> Option<&'m str> {
+        self.0.at(&["uri", "regex"])?.text()
+    }
+
+    pub fn ignores_case(self) -> bool {
+        self.0.flag("ignoreUriCase")
+    }
+
+    pub fn method(self) -> Option<&'m str> {
+        self.0.at(&["method", "exact"])?.text()
+    }
+
+    pub fn is_path_only(self) -> bool {
+        is_path_only(self.0)
+    }
+}
+
+/// The port and the host in the name of one of Istio's outbound clusters. The host of a Service is its full name.
+pub fn parse_outbound_cluster(cluster: &str) -> Option<(u64, &str)> {
+    let ["outbound", port, _subset, host] = *cluster.split('|').collect::<Vec<_>>() else { return None };
+    let port = port.parse::<NonZeroU16>().ok()?;
+    host.rsplit_once('.').filter(|(_, last)| !["", "svc"].contains(last)).map(|_| (port.get().into(), host))
+}

@@ -1,0 +1,117 @@
+//! The patches of an `EnvoyFilter`.
+
+use idempotency_manifest::{Node, Span};
+
+use crate::model::kubernetes::{Location, Resource};
+
+const CONTEXT: &[&str] = &["match", "context"];
+const OPERATION: &[&str] = &["patch", "operation"];
+/// What limits a patch to some of a workload's chains.
+const LIMITS: [&[&str]; 5] = [
+    CONTEXT,
+    &["match", "listener", "portNumber"],
+    &["match", "listener", "name"],
+    &["match", "listener", "filterChain", "name"],
+    &["match", "listener", "filterChain", "sni"],
+];
+
+/// The listeners that a patch is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Context {
+    Gateway,
+    SidecarInbound,
+    SidecarOutbound,
+    Waypoint,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Operation<'m> {
+    Add,
+    InsertFirst,
+    InsertBefore,
+    InsertAfter,
+    Other(&'m str),
+}
+
+/// An entry of `configPatches`.
+#[derive(Clone, Copy)]
+pub struct ConfigPatch<'m> {
+    resource: Resource<'m>,
+    index: usize,
+    node: &'m Node,
+}
+
+impl<'m> ConfigPatch<'m> {
+    pub(super) fn new(resource: Resource<'m>, index: usize, node: &'m Node) -> Self {
+        Self { resource, index, node }
+    }
+
+    pub fn node(self) -> &'m Node {
+        self.node
+    }
+
+    pub fn path(self) -> String {
+        format!("{}spec.configPatches[{}]", self.resource.path(), self.index)
+    }
+
+    pub fn applies_to_http_filter(self) -> bool {
+        self.node.text_of("applyTo") == Some("HTTP_FILTER")
+    }
+
+    /// `None` for any.
+    pub fn context(self) -> Option<Context> {
+        match self.node.at(CONTEXT)?.text()? {
+            "GATEWAY" => Some(Context::Gateway),
+            "SIDECAR_INBOUND" => Some(Context::SidecarInbound),
+            "SIDECAR_OUTBOUND" => Some(Context::SidecarOutbound),
+            "WAYPOINT" => Some(Context::Waypoint),
+            _ => None,
+        }
+    }
+
+    pub fn context_location(self) -> Location<'m> {
+        (self.resource.path(), self.node.span_at(CONTEXT))
+    }
+
+    pub fn operation(self) -> Option<Operation<'m>> {
+        Some(match self.node.at(OPERATION)?.text()? {
+            "ADD" => Operation::Add,
+            "INSERT_FIRST" => Operation::InsertFirst,
+            "INSERT_BEFORE" => Operation::InsertBefore,
+            "INSERT_AFTER" => Operation::InsertAfter,
+            other => Operation::Other(other),
+        })
+    }
+
+    pub fn operation_location(self) -> Location<'m> {
+        (self.resource.path(), self.node.span_at(OPERATION))
+    }
+
+    /// The name of the HTTP filter beside which it inserts.
+    pub fn anchor(self) -> Option<&'m str> {
+        self.node.at(&["match", "listener", "filterChain", "filter", "subFilter", "name"])?.text()
+    }
+
+    /// The piece of Envoy's configuration that it inserts or merges.
+    pub fn value(self) -> Option<&'m Node> {
+        self.node.at(&["patch", "value"])
+    }
+
+    pub fn filter_name(self) -> Option<&'m str> {
+        self.value()?.text_of("name")
+    }
+
+    /// The name of the filter that it inserts, if Envoy discovers that filter's configuration.
+    pub fn discovered_filter(self) -> Option<&'m str> {
+        self.value()?.get("config_discovery").and(self.filter_name())
+    }
+
+    /// The setting by which this patch misses chains that `other` reaches.
+    pub fn lacks(self, other: Self) -> Option<(&'static str, Span)> {
+        LIMITS.iter().find_map(|path| {
+            let own = self.node.at(path).filter(|own| own.text() != Some("ANY"))?;
+            (other.node.at(path).map(Node::to_json) != Some(own.to_json()))
+                .then_some((*path.last()?, own.span()))
+        })
+    }
+}

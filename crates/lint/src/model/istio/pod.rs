@@ -1,0 +1,72 @@
+//! What the labels, annotations and containers of a pod mean to Istio.
+
+use idempotency_manifest::Node;
+
+use crate::model::kubernetes::{Index, Workload};
+
+const CONTAINER: &str = "istio-proxy";
+const INJECT: &str = "sidecar.istio.io/inject";
+const REVISION: &str = "istio.io/rev";
+/// Annotations of a pod by which requests can miss its sidecar.
+const INTERCEPTION: [&str; 3] = [
+    "traffic.sidecar.istio.io/includeInboundPorts",
+    "traffic.sidecar.istio.io/excludeInboundPorts",
+    "sidecar.istio.io/interceptionMode",
+];
+
+/// Why a pod has no sidecar.
+#[derive(Clone, Copy)]
+pub enum NoSidecar {
+    NoContainer,
+    PodOptsOut,
+    NamespaceOptsOut,
+    Ambient,
+    NotRequested,
+}
+
+impl<'m> Workload<'m> {
+    /// `None` if the pods have a sidecar, or the files don't show it.
+    pub fn missing_sidecar(&self, index: &Index<'m>) -> Option<NoSidecar> {
+        if self.is_admitted() {
+            return self.container(CONTAINER).is_none().then_some(NoSidecar::NoContainer);
+        }
+        let namespace = index.namespace(self.resource);
+        let injection = namespace.and_then(|it| it.label("istio-injection"));
+        let wish = self.label(INJECT).or_else(|| self.annotation(INJECT)?.text());
+        let is_requested = self.label(INJECT) == Some("true")
+            || injection == Some("enabled")
+            || self.label(REVISION).or_else(|| namespace?.label(REVISION)).is_some();
+        if self.runs_as("sidecar") {
+            None
+        } else if wish == Some("false") {
+            Some(NoSidecar::PodOptsOut)
+        } else if injection == Some("disabled") {
+            Some(NoSidecar::NamespaceOptsOut)
+        } else if is_requested {
+            None
+        } else if namespace?.label("istio.io/dataplane-mode") == Some("ambient") {
+            Some(NoSidecar::Ambient)
+        } else {
+            Some(NoSidecar::NotRequested)
+        }
+    }
+
+    pub fn interception_annotations(&self) -> impl Iterator<Item = &'static str> {
+        INTERCEPTION.into_iter().filter(|name| self.annotation(name).is_some())
+    }
+
+    pub(super) fn runs_waypoint(&self) -> bool {
+        self.runs_as("waypoint")
+    }
+
+    pub(super) fn runs_gateway(&self) -> bool {
+        let templates = self.annotation("inject.istio.io/templates").and_then(Node::text);
+        self.runs_as("router") || templates.is_some_and(|names| names.contains("gateway"))
+    }
+
+    /// Whether Istio's agent is started with this argument.
+    fn runs_as(&self, mode: &str) -> bool {
+        self.container(CONTAINER)
+            .is_some_and(|proxy| proxy.list("args").iter().any(|it| it.text() == Some(mode)))
+    }
+}

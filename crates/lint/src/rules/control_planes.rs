@@ -1,0 +1,28 @@
+//! Has the resource that loads a filter checked by the rules of its control plane.
+//!
+//! `docs/dev/control-planes.md` has the behaviour of those, and its sources. A check is silent if the set lacks the neighbour that
+//! it needs, and `unread` names the fields that no check reads.
+
+use idempotency::config::Config;
+use idempotency_manifest::{Filter, Host, Manifest};
+
+use super::{envoy_gateway, istio, mesh};
+use crate::model::istio::Extension;
+use crate::model::kubernetes::Index;
+use crate::model::reach::Reach;
+use crate::report::Report;
+
+pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
+    let index = Index::new(manifest);
+    istio::check_instances(&index, report);
+    for (filter, config) in loaded.iter().filter(|(filter, _)| filter.chain.is_none()) {
+        let (own, loader) = ((*filter, config), index.loader(filter));
+        if let Some(extension) = loader.and_then(|it| Extension::from_loader(filter, it)) {
+            istio::check_filter(&index, extension, own, report);
+        } else if let Some(policy) = loader.filter(|_| filter.host == Host::EnvoyGateway) {
+            envoy_gateway::check_filter(&index, policy.into(), own, report);
+        } else {
+            mesh::routes::check(&index, &Reach::Unknown, config, report);
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Names what may matter in Envoy Gateway's resources, and no check reads.
+
+use crate::model::gateway::known_fields::ENVOY_GATEWAY;
+use crate::model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy};
+use crate::model::kubernetes::{Index, Kind};
+use crate::report::Report;
+use crate::rules::mesh::unread::{note, note_all, note_api};
+
+const DOMAIN: &str = "gateway.envoyproxy.io";
+
+pub fn check(index: &Index<'_>, own: EnvoyExtensionPolicy<'_>, report: &mut Report) {
+    note_all(index, ENVOY_GATEWAY, (DOMAIN, EnvoyProxy::KIND), report);
+    note_api(**own, DOMAIN, report);
+    for policy in index.all::<EnvoyPatchPolicy>() {
+        if !policy.operations().all(|it| it.adds_or_replaces()) {
+            note(*policy, "operations other than add and replace", report);
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Finds Services whose ports Istio gives no HTTP filters, because they are declared as another protocol.
+
+use crate::codes::Code;
+use crate::model::kubernetes::Service;
+use crate::report::Report;
+
+pub const NEVER: &str = "its requests never meet the filter";
+const OPAQUE: [&str; 3] = ["tcp", "tls", "https"];
+
+pub fn check(services: &[Service<'_>], report: &mut Report) {
+    let mut ports = services.iter().flat_map(|service| service.port_protocols()).peekable();
+    if let Some(service) = services.first().filter(|_| ports.peek().is_some() && ports.all(is_opaque)) {
+        report.error(
+            Code::Bypassed,
+            service.ports_location(),
+            format!("Istio treats every port of {} as TCP or TLS, so {NEVER}", service.title()),
+            "serve plain HTTP inside the mesh, and set appProtocol: http",
+        );
+    }
+}
+
+fn is_opaque(protocol: Option<&str>) -> bool {
+    protocol.is_some_and(|protocol| OPAQUE.iter().any(|it| it.eq_ignore_ascii_case(protocol)))
+}

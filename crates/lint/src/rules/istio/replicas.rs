@@ -1,0 +1,21 @@
+//! Finds the embedded store on proxies of Istio that have several pods.
+
+use idempotency::config::Config;
+use idempotency_manifest::Filter;
+
+use crate::model::istio::{DestinationRule, Proxies, Proxy};
+use crate::model::kubernetes::Index;
+use crate::report::Report;
+use crate::rules::mesh::replicas::{self, SeveralPods};
+
+pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, own: (&Filter, &Config), report: &mut Report) {
+    let doubt = if proxies.selects_all_pods() {
+        Some("the resource selects every pod, and these may get no covered requests")
+    } else if proxies.kind == Proxy::Sidecar && index.all().any(DestinationRule::has_consistent_hash) {
+        Some("consistentHash of a DestinationRule may keep a retry on its pod, until the pods change")
+    } else {
+        None
+    };
+    let several = SeveralPods::from_workloads(index, &proxies.workloads);
+    replicas::check(several.map(|it| it.or_doubt(doubt)), own, report);
+}

@@ -1,0 +1,49 @@
+//! Checks that the pods of a selector have a sidecar that reads their requests as HTTP.
+
+use super::ports;
+use crate::codes::Code;
+use crate::model::istio::{NoSidecar, Proxies, Proxy};
+use crate::model::kubernetes::{Index, Service};
+use crate::report::Report;
+use crate::rules::mesh::targets::UNPROTECTED;
+use crate::rules::mesh::verdict::judge;
+
+const CODE: Code = Code::NotInserted;
+
+/// A selector also matches pods that have no proxy.
+pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
+    const ADVICE: &str =
+        "give the pods a sidecar, narrow the selector, or name a waypoint's Services in targetRefs";
+    let candidates = proxies.workloads.iter().filter(|it| Proxy::from_workload(index, it) == Proxy::Sidecar);
+    let mut without = candidates.filter_map(|it| Some((it, explain(it.missing_sidecar(index)?))));
+    let Some((workload, (cause, doubt))) = without.next() else {
+        return check_services(index, proxies, report);
+    };
+    // A resource without a selector may be meant for any pod that has a proxy.
+    if proxies.selects_all_pods() && without.count() + 1 < proxies.workloads.len() {
+        return;
+    }
+    let doubt = doubt.or(proxies
+        .selects_all_pods()
+        .then_some("the resource may be meant for pods that are not in these files"));
+    let message =
+        format!("{} has no sidecar, because {cause}: there, {UNPROTECTED}", workload.resource.title());
+    judge(report, doubt, CODE, proxies.resource.selector_location(), message, ADVICE);
+}
+
+/// The cause, and a doubt about it.
+fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
+    match missing {
+        NoSidecar::NoContainer => ("it has no container istio-proxy", None),
+        NoSidecar::PodOptsOut => ("its pods have sidecar.istio.io/inject: \"false\"", None),
+        NoSidecar::NamespaceOptsOut => ("its namespace has istio-injection: disabled", None),
+        NoSidecar::Ambient => ("its namespace is in ambient mode", None),
+        NoSidecar::NotRequested => ("no label asks for one", Some("the mesh may inject sidecars by default")),
+    }
+}
+
+/// A sidecar takes the protocol of a port from the Services of its pod.
+fn check_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
+    let Some(workload) = proxies.workloads.first().filter(|_| proxies.kind == Proxy::Sidecar) else { return };
+    ports::check(&index.all::<Service>().filter(|it| it.selects(workload)).collect::<Vec<_>>(), report);
+}

@@ -1,0 +1,80 @@
+//! Turns the conditions of a mesh's routes into sets of requests, and compares those with the filter's rules.
+
+use idempotency_manifest::Node;
+
+use crate::model::gateway::{HttpRoute, PathType, RouteRule, RuleMatch, Target};
+use crate::model::istio::{VirtualMatch, VirtualRoute};
+use crate::model::kubernetes::{Index, Resource};
+use crate::model::reach::Usage;
+use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+
+impl From<Usage> for Overlap {
+    fn from(usage: Usage) -> Self {
+        match usage {
+            Usage::No => Self::No,
+            Usage::Maybe(why) => Self::Maybe(why),
+            Usage::Yes => Self::Yes,
+        }
+    }
+}
+
+impl<'m> From<VirtualMatch<'m>> for RouteMatch<'m> {
+    fn from(condition: VirtualMatch<'m>) -> Self {
+        let path = (condition.exact_path().map(RoutePath::Exact))
+            .or_else(|| condition.path_prefix().map(RoutePath::Prefix))
+            .or_else(|| condition.path_regex().map(RoutePath::Regex));
+        Self {
+            path: path.unwrap_or_default(),
+            ignores_case: condition.ignores_case(),
+            methods: Vec::from_iter(condition.method()),
+            hosts: Vec::new(),
+        }
+    }
+}
+
+impl<'m> From<RuleMatch<'m>> for RouteMatch<'m> {
+    fn from(condition: RuleMatch<'m>) -> Self {
+        let path = match condition.path_type() {
+            PathType::Prefix => RoutePath::Segments(condition.path()),
+            PathType::Exact => RoutePath::Exact(condition.path()),
+            PathType::Regex => RoutePath::Regex(condition.path()),
+            PathType::Other(name) => RoutePath::Unknown(name),
+        };
+        Self { path, methods: Vec::from_iter(condition.method()), ..Self::default() }
+    }
+}
+
+/// One for each condition. A route without conditions takes every request of its hosts.
+pub fn matches<'m>(
+    conditions: impl Iterator<Item: Into<RouteMatch<'m>>>,
+    hosts: &[&'m str],
+) -> Vec<RouteMatch<'m>> {
+    let mut all: Vec<RouteMatch<'m>> = conditions.map(Into::into).collect();
+    if all.is_empty() {
+        all.push(RouteMatch::default());
+    }
+    all.into_iter().map(|it| RouteMatch { hosts: hosts.to_vec(), ..it }).collect()
+}
+
+pub fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
+    matches.iter().map(|it| rules.overlap(it)).max().unwrap_or(Overlap::No)
+}
+
+/// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known `HTTPRoute` may take any.
+pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target<'m>) -> Overlap {
+    let route = index.find(target.id).and_then(Resource::cast::<HttpRoute>);
+    let Some(route) = route.filter(|it| it.rules().next().is_some()) else { return Overlap::Yes };
+    let hosts = route.hostnames();
+    let named = route.rules().filter(|rule| target.section.is_none() || target.section == rule.name());
+    named.map(|rule| overlap(rules, &matches(rule.conditions(), &hosts))).max().unwrap_or(Overlap::No)
+}
+
+/// Whether a route of a `VirtualService` may take requests of the rules, on any host.
+pub fn istio_route_may_take(rules: &RuleSet<'_>, route: &Node) -> bool {
+    overlap(rules, &matches(VirtualRoute::new(route).conditions(), &[])) != Overlap::No
+}
+
+/// The same for a rule of an `HTTPRoute`.
+pub fn http_rule_may_take(rules: &RuleSet<'_>, rule: &Node) -> bool {
+    overlap(rules, &matches(RouteRule::new(rule).conditions(), &[])) != Overlap::No
+}

@@ -1,0 +1,51 @@
+//! Checks that the target of a policy or a plugin exists, in the right namespace.
+
+use crate::codes::Code;
+use crate::model::kubernetes::{Index, Resource};
+use crate::model::lookup::did_you_mean;
+use crate::report::Report;
+
+pub const UNPROTECTED: &str = "requests run unprotected";
+
+/// A policy or a plugin attaches only to a target in its own namespace.
+pub fn check_target<'m>(
+    index: &Index<'m>,
+    resource: Resource<'m>,
+    (kind, name): (&'m str, &'m str),
+    report: &mut Report,
+) {
+    let own = resource.namespace();
+    if index.find((kind, name, own)).is_some() {
+        return;
+    }
+    if let Some(elsewhere) = index.find((kind, name, "")) {
+        return report_namespace(resource, elsewhere, report);
+    }
+    let others = index.with_kind(kind).filter(|it| !it.selects_store());
+    let mut names = others.map(Resource::name).peekable();
+    if names.peek().is_some() {
+        report.warn(
+            Code::NoTarget,
+            resource.targets_location(),
+            format!(
+                "these files have other resources of the kind {kind}, but not {name}{}: unless it is elsewhere, {UNPROTECTED}",
+                did_you_mean(name, names)
+            ),
+            format!("correct the name, or validate the {kind} too"),
+        );
+    }
+}
+
+pub fn report_namespace(resource: Resource<'_>, target: Resource<'_>, report: &mut Report) {
+    let (own, namespace) = (resource.namespace(), target.namespace());
+    report.error(
+        Code::Namespace,
+        resource.namespace_location(),
+        format!(
+            "the {} is in {own}, and {} in {namespace}: it is attached to nothing",
+            resource.kind(),
+            target.title()
+        ),
+        format!("set namespace: {namespace}"),
+    );
+}
