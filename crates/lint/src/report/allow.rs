@@ -7,7 +7,7 @@ use idempotency_manifest::{File, Plugin};
 
 use super::{Finding, Severity};
 use crate::codes::Code;
-use crate::model::lookup::did_you_mean;
+use crate::spelling::did_you_mean;
 
 /// Begins a comment that allows warnings of its file.
 const COMMENT: &str = "# validate --allow ";

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::print::Styles;
 use crate::codes::Code;
-use crate::model::lookup::did_you_mean;
+use crate::spelling::did_you_mean;
 
 /// A code's entry in the table, for a reader without a Markdown viewer.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use idempotency_manifest::{Filter, Host, Manifest};
 use super::buffers;
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
-use crate::model::lookup::did_you_mean;
+use crate::spelling::did_you_mean;
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {

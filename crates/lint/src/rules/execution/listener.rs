@@ -7,7 +7,7 @@ use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener, RouteTable};
-use crate::model::lookup::did_you_mean;
+use crate::spelling::did_you_mean;
 use crate::paths::overlap::RuleSet;
 use crate::paths::route_table;
 use crate::report::Report;

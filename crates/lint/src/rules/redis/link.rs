@@ -7,7 +7,7 @@ use crate::codes::Code;
 use crate::model::envoy::{
     Address, Cluster, ConnectionManager, HttpFilter, Listener, RedisProxy, RouteTable, VirtualHost,
 };
-use crate::model::lookup::did_you_mean;
+use crate::spelling::did_you_mean;
 use crate::report::Report;
 
 const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";

@@ -1,4 +1,4 @@
-//! Finds the name that a misspelt one was meant to be.
+//! Suggests the name that was probably meant.
 
 /// Suggests a similar name, if there is one: ` (did you mean redis-link?)`.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
