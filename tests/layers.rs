@@ -1,13 +1,16 @@
-//! The modules of `src/` form layers, and no modules import each other in a circle.
+//! The modules of `src/` form layers, and so do the crates. No modules import each other in a circle.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
 
 use regex::Regex;
-use testkit::files::{files, read};
+use serde_json::Value;
+use testkit::files::{files, project, read};
+use testkit::process;
 
 /// From the bottom up. A layer may import only those before it.
 const LAYERS: &[&str] = &[
@@ -15,10 +18,26 @@ const LAYERS: &[&str] = &[
     "store", "exchange", "worker", "host",
 ];
 
+/// The folders of `crates/`, from the bottom up. A crate may depend only on the core, and on those before it.
+const CRATES: &[&str] = &[
+    "envoy-config",
+    "manifest",
+    "redis-client",
+    "native-store",
+    "native",
+    "store-service",
+    "records",
+    "console",
+    "lint",
+    "verify",
+    "runner",
+    "cli",
+];
+
 /// A path from the crate's root, such as `["store", "redis"]`.
 type ModulePath = Vec<String>;
 
-/// A file of the library.
+/// A file of a crate.
 struct Module {
     file: PathBuf,
     path: ModulePath,
@@ -27,7 +46,7 @@ struct Module {
 
 #[test]
 fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
-    let modules = modules();
+    let modules = modules("src");
     let found: BTreeSet<&str> = modules.iter().map(|module| module.path[0].as_str()).collect();
     assert_eq!(found, LAYERS.iter().copied().collect());
 
@@ -51,10 +70,69 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
 /// the other files and holds what they share.
 #[test]
 fn no_modules_of_a_folder_import_each_other_in_a_circle() {
-    let modules = modules();
+    let modules = modules("src");
     assert!(modules.len() > 80, "only {} files were found", modules.len());
-    let mut edges = BTreeMap::new();
+    let circles = imports_in_circles(&modules);
+    assert!(circles.is_empty(), "circles:\n{}", circles.join("\n"));
+}
+
+#[test]
+fn no_modules_of_a_crate_import_each_other_in_a_circle() {
+    let mut circles = Vec::new();
+    for name in CRATES {
+        let modules = modules(&format!("crates/{name}/src"));
+        assert!(!modules.is_empty(), "{name} has no module");
+        circles.extend(imports_in_circles(&modules));
+    }
+    assert!(circles.is_empty(), "circles:\n{}", circles.join("\n"));
+}
+
+#[test]
+fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
+    let modules = modules("crates/cli/src");
+    let subcommand = |path: &ModulePath| path.get(1).filter(|_| path[0] == "commands").cloned();
+    assert_eq!(
+        modules.iter().filter_map(|module| subcommand(&module.path)).collect::<BTreeSet<_>>().len(),
+        16
+    );
     for module in &modules {
+        for imported in module.imports.iter().filter_map(subcommand) {
+            assert_eq!(subcommand(&module.path), Some(imported), "{}", module.file.display());
+        }
+    }
+}
+
+#[test]
+fn every_crate_ships_and_depends_only_on_those_below_it() {
+    let arguments = ["metadata", "--format-version", "1", "--no-deps", "--offline"];
+    let printed = process::run(Command::new(env!("CARGO")).args(arguments).current_dir(project("")));
+    let metadata: Value = serde_json::from_str(&printed).unwrap();
+    let root = Path::new(metadata["workspace_root"].as_str().unwrap());
+    let folder = |path: &Value| Some(Path::new(path.as_str()?).strip_prefix(root).unwrap().to_owned());
+    let height = |folder: &Path| CRATES.iter().position(|name| folder == Path::new("crates").join(name));
+    let (mut found, mut used) = (0, BTreeSet::from(["cli", "native"]));
+    for package in metadata["packages"].as_array().unwrap() {
+        let own = folder(&package["manifest_path"]).unwrap().parent().unwrap().to_owned();
+        if !own.starts_with("crates") {
+            continue;
+        }
+        let own_height = height(&own).unwrap_or_else(|| panic!("{} is in no layer", own.display()));
+        found += 1;
+        let dependencies =
+            package["dependencies"].as_array().unwrap().iter().filter(|it| it["kind"] != "dev");
+        for other in dependencies.filter_map(|it| folder(&it["path"])).filter(|it| it != Path::new("")) {
+            let lower = height(&other).filter(|height| *height < own_height);
+            used.insert(
+                CRATES[lower.unwrap_or_else(|| panic!("{} needs {}", own.display(), other.display()))],
+            );
+        }
+    }
+    assert_eq!((found, used), (CRATES.len(), CRATES.iter().copied().collect()));
+}
+
+fn imports_in_circles(modules: &[Module]) -> Vec<String> {
+    let mut edges = BTreeMap::new();
+    for module in modules {
         for import in &module.imports {
             let shared = module.path.iter().zip(import).take_while(|(own, other)| own == other).count();
             if let (Some(from), Some(to)) = (module.path.get(..=shared), import.get(..=shared)) {
@@ -71,7 +149,7 @@ fn no_modules_of_a_folder_import_each_other_in_a_circle() {
             break;
         }
     }
-    assert!(edges.is_empty(), "circles:\n{}", Vec::from_iter(edges.into_values()).join("\n"));
+    edges.into_values().collect()
 }
 
 #[test]
@@ -91,13 +169,13 @@ mod tests { use crate::test; }";
     assert_eq!(found, ["x::y::z::i::*", "x::y::a", "x::y::a::B", "x::y::c", "x::e", "g::h"]);
 }
 
-/// All files of `src/`, except for the facade and the unit tests.
-fn modules() -> Vec<Module> {
-    let mut files = files("src", "rs");
-    files.retain(|file| file != Path::new("src/lib.rs") && !file.ends_with("tests.rs"));
+/// All files of a crate's `src/`, except for its root and the unit tests.
+fn modules(src: &str) -> Vec<Module> {
+    let mut files = files(src, "rs");
+    files.retain(|file| !["lib.rs", "main.rs", "tests.rs"].iter().any(|name| file.ends_with(name)));
     let module = |file: PathBuf| {
-        let stem = file.with_extension("");
-        let names = stem.iter().skip(1).map(|name| name.to_str().unwrap().to_owned());
+        let stem = file.strip_prefix(src).unwrap().with_extension("");
+        let names = stem.iter().map(|name| name.to_str().unwrap().to_owned());
         let path: ModulePath = names.filter(|name| name != "mod").collect();
         Module { imports: imports(&read(&file), &path), file, path }
     };

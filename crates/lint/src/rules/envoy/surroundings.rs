@@ -6,8 +6,8 @@ use idempotency_manifest::{Filter, Host, Manifest};
 use super::buffers;
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
-use crate::spelling::did_you_mean;
 use crate::report::Report;
+use crate::spelling::did_you_mean;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if filter.host == Host::None {

@@ -7,11 +7,11 @@ use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener, RouteTable};
-use crate::spelling::did_you_mean;
 use crate::paths::overlap::RuleSet;
 use crate::paths::route_table;
 use crate::report::Report;
 use crate::rules::redis::link;
+use crate::spelling::did_you_mean;
 
 const SEE: &str = "compare with envoy/detached.yaml, or print it with `idempotency envoy-snippet`";
 const REPORTED: [&str; 3] = [

@@ -2,8 +2,8 @@
 
 use crate::codes::Code;
 use crate::model::kubernetes::{Index, Resource};
-use crate::spelling::did_you_mean;
 use crate::report::Report;
+use crate::spelling::did_you_mean;
 
 pub const UNPROTECTED: &str = "requests run unprotected";
 

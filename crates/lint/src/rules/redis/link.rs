@@ -7,8 +7,8 @@ use crate::codes::Code;
 use crate::model::envoy::{
     Address, Cluster, ConnectionManager, HttpFilter, Listener, RedisProxy, RouteTable, VirtualHost,
 };
-use crate::spelling::did_you_mean;
 use crate::report::Report;
+use crate::spelling::did_you_mean;
 
 const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";
 
