@@ -20,7 +20,7 @@ pub fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
         }
         Err(errors) => {
             for error in errors.0 {
-                let span = plugin.span_of(&error.path, &error.message);
+                let span = plugin.message_span(&error.path, &error.message);
                 let advice = plugin.advice(&error.message);
                 report.error(Code::Config, (&setting_path(filter, &error.path), span), error.message, advice);
             }

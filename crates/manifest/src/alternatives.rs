@@ -31,7 +31,7 @@ impl Footprint {
         manifest.instances().next()?;
         let mut footprint = Self::default();
         for instance in manifest.instances() {
-            let Some(resource) = manifest.resource_of(instance) else { continue };
+            let Some(resource) = manifest.owning_resource(instance) else { continue };
             let proxy = match (instance.host, resource.kind()) {
                 (Host::None, _) => None,
                 (Host::Istio, _) | (_, "EnvoyFilter") => Some(Proxy::Istio),
@@ -43,7 +43,9 @@ impl Footprint {
             let kind = if proxy.is_some() { "" } else { resource.kind() };
             footprint.names.insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
         }
-        for patch in manifest.of_kind("EnvoyFilter").chain(manifest.of_kind("EnvoyPatchPolicy")) {
+        for patch in
+            manifest.resources_by_kind("EnvoyFilter").chain(manifest.resources_by_kind("EnvoyPatchPolicy"))
+        {
             footprint.names.insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
         }
         Some(footprint)

@@ -55,7 +55,7 @@ pub fn is_bootstrap(document: &Node) -> bool {
 
 /// Whether a document is a Kubernetes resource, or a list of them.
 pub fn is_resource(document: &Node) -> bool {
-    document.text_of("kind").is_some()
+    document.text_field("kind").is_some()
         && ["apiVersion", "metadata", "spec", "items"].iter().any(|name| document.get(name).is_some())
 }
 

@@ -112,7 +112,7 @@ impl File {
     /// The loader's messages about a configuration in this file, each with its line.
     pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
         let line = |error: &config::ConfigError| {
-            let line = plugin.span_of(&error.path, &error.message).line;
+            let line = plugin.message_span(&error.path, &error.message).line;
             let advice = plugin.advice(&error.message);
             let between = if advice.is_empty() { "" } else { ": " };
             format!("{}: line {line}: {error}{between}{advice}", self.name)

@@ -73,6 +73,6 @@ pub fn names_us(settings: &Node) -> bool {
         settings.at(&["code", "image", "url"]).and_then(Node::text),
         settings.at(&["code", "http", "url"]).and_then(Node::text),
     ];
-    let names = names.map(|name| settings.text_of(name));
+    let names = names.map(|name| settings.text_field(name));
     names.iter().chain(&sources).flatten().any(|name| name.contains("idempotency"))
 }

@@ -57,19 +57,6 @@ impl Chain {
     pub fn is_manager(&self) -> bool {
         self.manager.get("stat_prefix").is_some() || self.manager.get("@type").is_some()
     }
-
-    /// Returns each filter's configuration type (or its name as a fallback) and line, in order.
-    pub fn kinds(&self) -> Vec<(String, Span)> {
-        self.manager
-            .list("http_filters")
-            .iter()
-            .map(|filter| {
-                let typed = filter.get("typed_config").and_then(Node::typed).map(|(kind, _)| kind);
-                let kind = typed.or_else(|| filter.text_of("name")).unwrap_or_default();
-                (kind.to_owned(), filter.span())
-            })
-            .collect()
-    }
 }
 
 #[derive(Debug)]
@@ -111,7 +98,7 @@ impl Manifest {
         self.filters.iter().chain(&self.readers).chain(&self.link_filters)
     }
 
-    pub fn of_kind(&self, kind: &str) -> impl Iterator<Item = &Placed> {
+    pub fn resources_by_kind(&self, kind: &str) -> impl Iterator<Item = &Placed> {
         self.resources.iter().filter(move |resource| resource.kind() == kind)
     }
 
@@ -124,13 +111,13 @@ impl Manifest {
     }
 
     /// Returns the listener's filter chain.
-    pub fn chain_of(&self, listener: &Placed) -> Option<&Chain> {
+    pub fn listener_chain(&self, listener: &Placed) -> Option<&Chain> {
         let is_its = |chain: &&Chain| chain.listener.as_ref().is_some_and(|own| own.path == listener.path);
         self.chains.iter().find(is_its)
     }
 
     /// Returns the chain's route table, inline or referenced by name.
-    pub fn routes_of(&self, chain: &Chain) -> Option<Placed> {
+    pub fn route_table(&self, chain: &Chain) -> Option<Placed> {
         if let Some(table) = chain.manager.get("route_config") {
             return Some(Placed { path: format!("{}.route_config", chain.path), node: table.clone() });
         }
@@ -143,7 +130,7 @@ impl Manifest {
 
     fn document(&mut self, document: &Node, path: &str) {
         let placed = || Placed { path: path.to_owned(), node: document.clone() };
-        let kind = document.text_of("kind");
+        let kind = document.text_field("kind");
         if let Some(item_kind) = kind.and_then(|kind| kind.strip_suffix("List"))
             && let Some(items) = document.get("items")
         {

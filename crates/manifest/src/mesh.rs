@@ -17,7 +17,7 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
             found.push(Filter::new(name, host, path, settings, plugin));
         }
     };
-    match document.text_of("kind") {
+    match document.text_field("kind") {
         Some("WasmPlugin") => {
             take(spec.clone(), spec.get("pluginConfig"), Host::Istio, format!("{path}spec"));
         }
@@ -75,8 +75,8 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
             for operation in
                 resources.iter().filter(|patch| patch.kind() == "EnvoyPatchPolicy").flat_map(operations)
             {
-                let is_its = operation.text_of("jsonPath").is_some_and(|path| path.contains(&name));
-                let member = operation.text_of("path").and_then(|path| path.strip_prefix('/'));
+                let is_its = operation.text_field("jsonPath").is_some_and(|path| path.contains(&name));
+                let member = operation.text_field("path").and_then(|path| path.strip_prefix('/'));
                 if let (true, Some(member), Some(value)) = (is_its, member, operation.get("value")) {
                     let Span { file, line } = operation.span_at(&["path"]);
                     filter.settings.set(member, Node { file, line, ..value.clone() });

@@ -155,7 +155,7 @@ impl Node {
         if let Value::Text(text) = &self.value { Some(text) } else { None }
     }
 
-    pub fn text_of(&self, name: &str) -> Option<&str> {
+    pub fn text_field(&self, name: &str) -> Option<&str> {
         self.get(name).and_then(Self::text)
     }
 
@@ -200,16 +200,16 @@ impl Node {
         fn short(url: &str) -> &str {
             url.rsplit('.').next().unwrap_or(url)
         }
-        let kind = short(self.text_of("@type")?);
+        let kind = short(self.text_field("@type")?);
         if kind == "TypedStruct" {
-            return Some((short(self.text_of("type_url")?), self.get("value")?));
+            return Some((short(self.text_field("type_url")?), self.get("value")?));
         }
         Some((kind, self))
     }
 
     /// Whether this is an extension whose type, or that of its `TypedStruct`, ends with `suffix`.
     pub fn has_type(&self, suffix: &str) -> bool {
-        ["@type", "type_url"].iter().filter_map(|name| self.text_of(name)).any(|url| url.ends_with(suffix))
+        ["@type", "type_url"].iter().filter_map(|name| self.text_field(name)).any(|url| url.ends_with(suffix))
     }
 
     /// Whether this node, or one at any depth below it, passes the test.

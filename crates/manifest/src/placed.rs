@@ -11,11 +11,11 @@ pub struct Placed {
 
 impl Placed {
     pub fn name(&self) -> &str {
-        self.node.text_of("name").unwrap_or_default()
+        self.node.text_field("name").unwrap_or_default()
     }
 
     pub fn kind(&self) -> &str {
-        self.node.text_of("kind").unwrap_or_default()
+        self.node.text_field("kind").unwrap_or_default()
     }
 
     /// Name and namespace of a resource; the namespace is empty where the file leaves it to `kubectl`.
@@ -29,7 +29,7 @@ impl Placed {
         let targets =
             self.node.list_at(&["spec", "targetRefs"]).iter().chain(self.node.at(&["spec", "targetRef"]));
         targets.map(|target| {
-            (target.text_of("kind").unwrap_or_default(), target.text_of("name").unwrap_or_default())
+            (target.text_field("kind").unwrap_or_default(), target.text_field("name").unwrap_or_default())
         })
     }
 

@@ -9,7 +9,7 @@ impl Manifest {
     /// The index of each chain that has the instance, and its position there. Several chains can discover one instance.
     pub fn places(&self, instance: &Filter) -> Vec<(usize, usize)> {
         let discovers = |entry: &Node| {
-            entry.get("config_discovery").is_some() && entry.text_of("name") == Some(&instance.name)
+            entry.get("config_discovery").is_some() && entry.text_field("name") == Some(&instance.name)
         };
         let entry_at = |(chain, place): (usize, usize)| {
             self.chains.get(chain).and_then(|chain| chain.manager.list("http_filters").get(place))
@@ -27,7 +27,7 @@ impl Manifest {
     }
 
     /// The innermost Kubernetes resource that contains the instance.
-    pub fn resource_of(&self, instance: &Filter) -> Option<&Placed> {
+    pub fn owning_resource(&self, instance: &Filter) -> Option<&Placed> {
         self.resources.iter().rfind(|resource| instance.path.starts_with(&resource.path))
     }
 }

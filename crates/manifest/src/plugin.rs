@@ -116,7 +116,7 @@ impl Plugin {
     }
 
     /// Returns the span that a loader message refers to.
-    pub fn span_of(&self, path: &str, message: &str) -> Span {
+    pub fn message_span(&self, path: &str, message: &str) -> Span {
         Span { file: self.file, line: self.message_line(path, message) }
     }
 
@@ -176,7 +176,7 @@ impl Plugin {
 
     /// The span of a member, or of its closest ancestor that exists.
     pub fn span_at(&self, path: &str) -> Span {
-        self.span_of(path, "")
+        self.message_span(path, "")
     }
 }
 

@@ -125,7 +125,7 @@ const FREE_FORM: &[&str] = &[
 ];
 
 pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
-    let own = match document.text_of("kind") {
+    let own = match document.text_field("kind") {
         Some("WasmPlugin" | "TrafficExtension") => OF_PLUGINS,
         Some("EnvoyFilter") => OF_PATCHES,
         Some(kind) if kind.ends_with("List") => {
@@ -138,7 +138,7 @@ pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
         None if reader != Reader::Envoy => return Ok(()),
         Some(_) | None => &[],
     };
-    let is_policy = document.text_of("kind") == Some("EnvoyExtensionPolicy");
+    let is_policy = document.text_field("kind") == Some("EnvoyExtensionPolicy");
     Messages { own, is_policy, is_for_envoy: reader == Reader::Envoy }.message("", document)
 }
 
@@ -157,7 +157,7 @@ impl Messages {
             return Ok(());
         }
         // The value of a JSON patch belongs to the field that its path ends with.
-        let patched = node.text_of("path").filter(|_| field == "operation");
+        let patched = node.text_field("path").filter(|_| field == "operation");
         let patched = patched.and_then(|path| path.rsplit('/').next()).map(str::to_owned);
         let Value::Map(members) = &mut node.value else {
             return node.children_mut().try_for_each(|item| self.message("", item));

@@ -86,7 +86,7 @@ impl Set {
                     set.groups.push(Group::alone(index, Manifest::from_plugin(plugin)))
                 }
                 Content::Documents(mut documents) if is_joined => {
-                    documents.mark(index, set.name_of(index));
+                    documents.mark(index, set.file_name(index));
                     neighbours.insert(index, documents);
                 }
                 Content::Documents(documents) => set.groups.push(Group::new(&[(index, &documents)], &known)),
@@ -117,13 +117,13 @@ impl Set {
             group.manifest.filters.iter().filter_map(move |filter| {
                 let file = group.holder(&filter.path, Span::NONE);
                 let member =
-                    Member { file: self.name_of(file), group: index, manifest: &group.manifest, filter };
+                    Member { file: self.file_name(file), group: index, manifest: &group.manifest, filter };
                 self.is_home(index, file).then_some(member)
             })
         })
     }
 
-    pub fn name_of(&self, file: usize) -> &str {
+    pub fn file_name(&self, file: usize) -> &str {
         self.files.get(file).map_or("", |file| &file.name)
     }
 
@@ -230,7 +230,7 @@ impl Group {
     }
 
     /// The path that stands for a whole file.
-    pub fn prefix_of(&self, file: usize) -> &str {
+    pub fn path_prefix(&self, file: usize) -> &str {
         self.prefixes.iter().find(|(_, own)| **own == file).map_or("", |(prefix, _)| prefix)
     }
 

@@ -20,7 +20,7 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
         .any(|line| line.split_once("{{").is_some_and(|(before, _)| !before.contains(['"', '\'', '#'])));
     match content {
         Some(Content::Documents(documents)) => {
-            let is_kustomization = |document: &Node| document.text_of("kind") == Some("Kustomization");
+            let is_kustomization = |document: &Node| document.text_field("kind") == Some("Kustomization");
             if name == "kustomization" && documents.own.iter().all(is_kustomization) {
                 return Some("its patches are not applied: check the output of `kubectl kustomize`");
             }

@@ -31,7 +31,7 @@ const HARMLESS: [&str; 14] = [
     "x-idempotency-refusal",
     "idempotency-protection",
     "te",
-    "grpc-status",
+    idempotency::http::grpc::STATUS,
 ];
 const SENSITIVE: [&str; 9] =
     ["secret", "token", "pass", "key", "auth", "cookie", "session", "signature", "card"];

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::Node;
 
 use super::automaton::TooComplex;
 use super::outline::Outline;
@@ -11,9 +10,7 @@ use super::overlap::{Overlap, Precedence, Requests, RuleSet};
 use super::path_set::{PathSet, Shared};
 use super::route_match::MatchReader;
 use super::trie::{Hosts, Trie};
-use crate::model::envoy::{HttpFilter, Route, RouteLevel, RouteTable, VirtualHost};
-
-pub use crate::model::envoy::Levels;
+use crate::model::envoy::{HttpFilter, Levels, Route, RouteLevel, RouteTable, VirtualHost};
 
 /// A route in its table.
 pub struct VisitedRoute<'w, 'm> {
@@ -199,12 +196,4 @@ impl<'m> Destinations<'m> {
         Ok(self.named.contains(rule.name.as_str())
             || self.index.find(hosts, &paths.outlines, |at| self.routes.get(at).is_some_and(takes))?)
     }
-}
-
-pub fn setting_for<'m>(entry: &Node, levels: &Levels<'m>) -> Option<&'m Node> {
-    HttpFilter::from(entry).route_setting(levels)
-}
-
-pub fn is_enabled(entry: &Node, levels: &Levels<'_>) -> bool {
-    HttpFilter::from(entry).is_enabled(levels)
 }

@@ -19,14 +19,15 @@ impl Manifest {
                     self.listeners.push(placed());
                     ancestors.listener = Some(Rc::new(placed()));
                 } else if is_cluster(node) {
-                    let name = node.text_of("name").unwrap_or_default().to_owned();
+                    let name = node.text_field("name").unwrap_or_default().to_owned();
                     self.cluster_names.entry(name).or_insert(self.clusters.len());
                     self.clusters.push(placed());
                 }
                 if let Some(operation) = node.at(&["patch", "operation"]) {
                     ancestors.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
                 }
-                if node.get("virtual_hosts").is_some() || node.text_of("applyTo").is_some_and(is_route_patch)
+                if node.get("virtual_hosts").is_some()
+                    || node.text_field("applyTo").is_some_and(is_route_patch)
                 {
                     self.routes.push(placed());
                 }
@@ -34,7 +35,7 @@ impl Manifest {
                 if let Some(bootstrap) = node.get("bootstrap") {
                     self.bootstrap(bootstrap, &join(path, "bootstrap"));
                 }
-                if node.text_of("applyTo") == Some("BOOTSTRAP")
+                if node.text_field("applyTo") == Some("BOOTSTRAP")
                     && let Some(patch) = node.at(&["patch", "value"])
                 {
                     self.bootstrap(patch, &join(&join(path, "patch"), "value"));
@@ -51,7 +52,7 @@ impl Manifest {
                         listener: ancestors.listener.clone(),
                     });
                 }
-                if let (Some(name), Some(_)) = (node.text_of("name"), node.get("config_discovery")) {
+                if let (Some(name), Some(_)) = (node.text_field("name"), node.get("config_discovery")) {
                     self.discoveries.entry(name.to_owned()).or_insert(Discovery {
                         chain: ancestors.chain.zip(ancestors.place),
                         insertion: ancestors.insertion(),
@@ -138,7 +139,7 @@ fn filter(filter: &Node, settings: Option<&Node>, path: &str, ancestors: &Ancest
         return None;
     }
     Some(Filter {
-        name: filter.text_of("name").or(settings.text_of("name")).unwrap_or("wasm").to_owned(),
+        name: filter.text_field("name").or(settings.text_field("name")).unwrap_or("wasm").to_owned(),
         host: Host::Envoy,
         is_native: settings.get("dynamic_module_config").is_some(),
         path: path.to_owned(),

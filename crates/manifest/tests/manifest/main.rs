@@ -75,7 +75,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
     let routes = &group.manifest.routes[0];
     let retries = routes.node.find("spec.http[0].retries").unwrap().span();
     assert_eq!(retries, Span { file: Some(1), line: 7 });
-    let path = format!("{}spec.http[0]", group.prefix_of(1));
+    let path = format!("{}spec.http[0]", group.path_prefix(1));
     let origin = group.origin(&path, retries);
     assert_eq!((origin.file, origin.path, origin.line), (1, "spec.http[0]", 7));
 }

@@ -190,7 +190,9 @@ fn some_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
     let head = ResponseEncoder::begin(200, [(&b"content-type"[..], grpc::CONTENT_TYPE.as_bytes())], None);
     (
         "completed (with OK, say)",
-        head.and_then(|head| head.finish_with_trailers([(&b"grpc-status"[..], &b"0"[..])])),
+        head.and_then(|head| {
+            head.finish_with_trailers([(idempotency::http::grpc::STATUS.as_bytes(), &b"0"[..])])
+        }),
     )
 }
 

@@ -47,7 +47,7 @@ impl<'m> Address<'m> {
 
 /// A `SocketAddress` as `HOST:PORT`.
 pub(super) fn host_and_port(socket: &Node) -> Option<String> {
-    Some(format!("{}:{}", socket.text_of("address")?, port(socket)?.integer()?))
+    Some(format!("{}:{}", socket.text_field("address")?, port(socket)?.integer()?))
 }
 
 fn port(socket: &Node) -> Option<&Node> {

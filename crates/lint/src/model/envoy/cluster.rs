@@ -65,7 +65,7 @@ impl<'m> Cluster<'m> {
 
     /// The first internal listener that any part of the cluster names.
     pub fn any_internal_target(self) -> Option<&'m str> {
-        find_all([&self.0.node], |node| node.text_of("server_listener_name")).first().copied()
+        find_all([&self.0.node], |node| node.text_field("server_listener_name")).first().copied()
     }
 
     /// The extension by which the cluster takes its host from the request, and its line.
@@ -158,7 +158,7 @@ impl<'m> Cluster<'m> {
             Some(_) => self.has_http_option(&[EXPLICIT, "http_protocol_options"]),
             None => {
                 !self.has_legacy_http2()
-                    && self.0.node.text_of("protocol_selection") != Some("USE_DOWNSTREAM_PROTOCOL")
+                    && self.0.node.text_field("protocol_selection") != Some("USE_DOWNSTREAM_PROTOCOL")
             }
         }
     }

@@ -25,7 +25,7 @@ impl<'m> ConnectionManager<'m> {
     }
 
     pub fn from_listener(manifest: &'m Manifest, listener: Listener<'_>) -> Option<Self> {
-        manifest.chain_of(listener.placed()).map(Self)
+        manifest.listener_chain(listener.placed()).map(Self)
     }
 
     /// The manager that has the filter, and the filter's position among its HTTP filters.
@@ -67,7 +67,7 @@ impl<'m> ConnectionManager<'m> {
 
     /// The route table, whether it is inline or referenced by name.
     pub fn routes(self, manifest: &Manifest) -> Option<Placed> {
-        manifest.routes_of(self.0)
+        manifest.route_table(self.0)
     }
 
     pub fn inline_routes(self) -> Option<RouteTable<'m>> {
@@ -79,7 +79,7 @@ impl<'m> ConnectionManager<'m> {
     }
 
     pub fn accepts_only_http1(self) -> bool {
-        self.0.manager.text_of("codec_type") == Some("HTTP1")
+        self.0.manager.text_field("codec_type") == Some("HTTP1")
     }
 
     /// The window of an HTTP/2 stream, in bytes.
@@ -117,6 +117,6 @@ impl<'m> Upgrade<'m> {
     }
 }
 
-pub(super) fn stream_window(manager: &Node) -> Field<Option<&Node>> {
+pub fn stream_window(manager: &Node) -> Field<Option<&Node>> {
     Field::new(manager, &["http2_protocol_options", WINDOW])
 }

@@ -42,7 +42,7 @@ impl<'m> HttpFilter<'m> {
     }
 
     pub fn name(self) -> Option<&'m str> {
-        self.0.text_of("name")
+        self.0.text_field("name")
     }
 
     /// The last segment of its configuration's type, such as `Router`, or else its name.
@@ -52,7 +52,7 @@ impl<'m> HttpFilter<'m> {
 
     /// Whether its type, or else its name, is that of one of Envoy's extensions, such as `grpc_web`.
     pub fn is_extension(self, extension: &str) -> bool {
-        let kind = self.raw_config().and_then(|config| config.text_of("@type")).or(self.name());
+        let kind = self.raw_config().and_then(|config| config.text_field("@type")).or(self.name());
         kind.is_some_and(|kind| kind.contains(&format!("filters.http.{extension}")))
     }
 
@@ -113,14 +113,14 @@ impl<'m> HttpFilter<'m> {
     /// The metadata keys under which `jwt_authn` puts verified claims.
     pub fn jwt_payload_keys(self) -> impl Iterator<Item = &'m str> {
         let providers = members(self.config().and_then(|config| config.get(PROVIDERS)));
-        providers.iter().filter_map(|(_, provider)| provider.text_of("payload_in_metadata"))
+        providers.iter().filter_map(|(_, provider)| provider.text_field("payload_in_metadata"))
     }
 
     /// The formats that `set_filter_state` writes under a key.
     pub fn filter_state_formats(self, key: &str) -> impl Iterator<Item = &'m str> {
         let states = self.raw_config().into_iter().flat_map(|config| config.list("on_request_headers"));
         states
-            .filter(move |state| state.text_of("object_key") == Some(key))
+            .filter(move |state| state.text_field("object_key") == Some(key))
             .filter_map(|state| state.at(&["format_string", "text_format_source", "inline_string"])?.text())
     }
 
@@ -129,7 +129,7 @@ impl<'m> HttpFilter<'m> {
     }
 
     pub fn removed_request_headers(self) -> impl Iterator<Item = &'m str> {
-        self.mutations("request_mutations").filter_map(|mutation| mutation.text_of("remove"))
+        self.mutations("request_mutations").filter_map(|mutation| mutation.text_field("remove"))
     }
 
     pub fn added_response_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
@@ -154,6 +154,51 @@ impl<'m> HttpFilter<'m> {
         })
     }
 
+    /// The filter inside an `ExtensionWithMatcher`, or else this one.
+    pub fn without_matcher(self) -> Self {
+        self.setting(&["extension_config"]).map_or(self, Self)
+    }
+
+    /// Its package below `envoy.extensions.filters.http`, by its type or else its name.
+    pub fn package(self) -> Option<&'m str> {
+        let url = self
+            .raw_config()
+            .and_then(|config| config.text_field("type_url").or_else(|| config.text_field("@type")));
+        url.or(self.name())?.split_once("filters.http.")?.1.split('.').next()
+    }
+
+    /// For `compressor`.
+    pub fn compresses_requests(self) -> bool {
+        self.setting(&["request_direction_config"]).is_some()
+    }
+
+    /// For `decompressor`.
+    pub fn decompresses_requests(self) -> bool {
+        let enabled = self.setting(&["request_direction_config", "common_config", "enabled"]);
+        enabled.is_none_or(|enabled| enabled.flag("default_value"))
+    }
+
+    /// For `bandwidth_limit`.
+    pub fn limits_request_bandwidth(self) -> bool {
+        self.setting(&["enable_mode"]).and_then(Node::text).is_some_and(|mode| mode.starts_with("REQUEST"))
+    }
+
+    /// For `ext_proc`.
+    pub fn sends_request_body(self) -> bool {
+        self.setting(&["processing_mode", "request_body_mode"])
+            .and_then(Node::text)
+            .is_some_and(|mode| mode != "NONE")
+    }
+
+    /// For `jwt_authn`.
+    pub fn has_remote_jwks(self) -> bool {
+        self.config().is_some_and(|config| config.any(&|node| node.get("remote_jwks").is_some()))
+    }
+
+    fn setting(self, path: &[&str]) -> Option<&'m Node> {
+        self.config()?.at(path)
+    }
+
     /// The fields of its configuration, also from inside a `TypedStruct`.
     fn config(self) -> Option<&'m Node> {
         typed_config(self.0).map(|(_, config)| config)
@@ -170,6 +215,6 @@ impl<'m> AddedHeader<'m> {
     }
 
     pub fn overwrites(self) -> bool {
-        self.0.text_of("append_action") == Some("OVERWRITE_IF_EXISTS_OR_ADD")
+        self.0.text_field("append_action") == Some("OVERWRITE_IF_EXISTS_OR_ADD")
     }
 }

@@ -166,7 +166,7 @@ impl<'m> StringMatcher<'m> {
     }
 
     pub fn exact(self) -> Option<&'m str> {
-        self.0.text_of("exact")
+        self.0.text_field("exact")
     }
 
     pub fn to_regex(self) -> Option<String> {
@@ -179,7 +179,7 @@ impl<'m> StringMatcher<'m> {
     }
 
     fn escaped(self, name: &str) -> Option<String> {
-        self.0.text_of(name).map(escape)
+        self.0.text_field(name).map(escape)
     }
 }
 
@@ -192,7 +192,7 @@ fn value_match(test: &Node) -> Option<StringMatcher<'_>> {
 }
 
 fn header_name(input: &Node) -> Option<&str> {
-    input.text_of("header_name")
+    input.text_field("header_name")
 }
 
 fn tree_entries(tree: &Node) -> impl Iterator<Item = TreeEntry<'_>> {

@@ -45,11 +45,11 @@ macro_rules! view {
 mod address;
 mod cluster;
 mod connection_manager;
+mod grpc_lua;
 mod http_filter;
 mod listener;
 mod matcher;
 mod module;
-mod patch;
 mod redis;
 mod route;
 mod route_condition;
@@ -59,11 +59,12 @@ use idempotency_manifest::{Node, Span};
 pub use self::address::Address;
 pub use self::cluster::Cluster;
 pub use self::connection_manager::ConnectionManager;
+pub(super) use self::connection_manager::stream_window;
+pub use self::grpc_lua::contains_grpc_lua;
 pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
 pub use self::matcher::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
 pub use self::module::{ModuleLocation, ModuleSettings};
-pub use self::patch::ConfigPatch;
 pub use self::redis::{DataSource, RedisProxy};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, VirtualHost,

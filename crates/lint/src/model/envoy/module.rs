@@ -42,7 +42,7 @@ impl<'m> ModuleSettings<'m> {
     }
 
     pub fn name(self) -> Option<&'m str> {
-        self.node.text_of("name")
+        self.node.text_field("name")
     }
 
     pub fn vm_id(self) -> Option<&'m str> {
@@ -50,7 +50,7 @@ impl<'m> ModuleSettings<'m> {
     }
 
     pub fn root_id(self) -> Option<&'m str> {
-        self.node.text_of(match self.host {
+        self.node.text_field(match self.host {
             Host::None | Host::Envoy => "root_id",
             Host::Istio => "pluginName",
             Host::EnvoyGateway => "rootID",
@@ -59,7 +59,7 @@ impl<'m> ModuleSettings<'m> {
 
     /// The name of the filter within a native module.
     pub fn native_filter_name(self) -> Option<&'m str> {
-        self.node.text_of("filter_name")
+        self.node.text_field("filter_name")
     }
 
     /// The line of an Istio phase that puts the filter in front of authentication or authorization.
@@ -106,7 +106,7 @@ impl<'m> ModuleSettings<'m> {
             let from_host = listed.list("host_env_keys").iter().chain(listed.list("hostKeys"));
             (from_host.filter_map(Node::text))
                 .chain(members(listed.get(VALUES)).iter().map(|(name, _)| name.as_str()))
-                .chain(listed.items().iter().filter_map(|variable| variable.text_of("name")))
+                .chain(listed.items().iter().filter_map(|variable| variable.text_field("name")))
                 .collect()
         })
     }
@@ -116,14 +116,14 @@ impl<'m> ModuleSettings<'m> {
         let envoy = members(self.envoy_values()).iter();
         let envoy = envoy.filter_map(|(name, value)| Some((name.as_str(), value.text()?)));
         let istio = self.node.list_at(&ISTIO_VARIABLES).iter();
-        let istio = istio.filter_map(|entry| Some((entry.text_of("name")?, entry.text_of("value")?)));
+        let istio = istio.filter_map(|entry| Some((entry.text_field("name")?, entry.text_field("value")?)));
         envoy.chain(istio).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
     /// The line of a variable's value, if the file has it rather than Envoy's own environment.
     pub fn inline_variable_span(self, name: &str) -> Option<Span> {
         let istio = self.node.list_at(&ISTIO_VARIABLES).iter().find(|variable| {
-            variable.text_of("name") == Some(name) && variable.text_of("valueFrom") != Some("HOST")
+            variable.text_field("name") == Some(name) && variable.text_field("valueFrom") != Some("HOST")
         });
         Some(istio.or_else(|| self.envoy_values()?.get(name))?.span_at(&["value"]))
     }
@@ -164,9 +164,9 @@ impl<'m> ModuleSettings<'m> {
 
     /// Envoy Gateway's policy only names a native module, and an `EnvoyProxy` says where it is.
     fn gateway_modules(self, manifest: &'m Manifest) -> impl Iterator<Item = (&'m str, &'m Node)> {
-        manifest.of_kind("EnvoyProxy").flat_map(move |proxy| {
+        manifest.resources_by_kind("EnvoyProxy").flat_map(move |proxy| {
             let modules = proxy.node.list_at(&["spec", "dynamicModules"]).iter();
-            modules.filter(move |it| it.text_of("name") == self.name()).map(|it| (proxy.path.as_str(), it))
+            modules.filter(move |it| it.text_field("name") == self.name()).map(|it| (proxy.path.as_str(), it))
         })
     }
 

@@ -44,16 +44,16 @@ impl<'m> RedisProxy<'m> {
 
 impl<'m> DataSource<'m> {
     pub fn filename(self) -> Option<&'m str> {
-        self.0.text_of("filename")
+        self.0.text_field("filename")
     }
 
     pub fn environment_variable(self) -> Option<&'m str> {
-        self.0.text_of("environment_variable")
+        self.0.text_field("environment_variable")
     }
 
     pub fn inline_content(self) -> Option<Vec<u8>> {
-        let text = self.0.text_of("inline_string").map(|text| text.as_bytes().to_vec());
-        text.or_else(|| BASE64_STANDARD.decode(self.0.text_of("inline_bytes")?).ok())
+        let text = self.0.text_field("inline_string").map(|text| text.as_bytes().to_vec());
+        text.or_else(|| BASE64_STANDARD.decode(self.0.text_field("inline_bytes")?).ok())
     }
 }
 

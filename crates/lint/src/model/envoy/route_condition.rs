@@ -23,16 +23,16 @@ view! {
 
 impl<'m> RouteCondition<'m> {
     pub fn exact_path(self) -> Option<&'m str> {
-        self.0.text_of("path")
+        self.0.text_field("path")
     }
 
     pub fn prefix(self) -> Option<&'m str> {
-        self.0.text_of("prefix")
+        self.0.text_field("prefix")
     }
 
     /// A prefix of whole segments.
     pub fn segment_prefix(self) -> Option<&'m str> {
-        self.0.text_of("path_separated_prefix")
+        self.0.text_field("path_separated_prefix")
     }
 
     pub fn regex(self) -> Option<&'m str> {
@@ -41,7 +41,7 @@ impl<'m> RouteCondition<'m> {
 
     /// A URI template such as `/orders/{id}/{file=**}`.
     pub fn path_template(self) -> Option<&'m str> {
-        typed_config(self.0.get("path_match_policy")?)?.1.text_of("path_template")
+        typed_config(self.0.get("path_match_policy")?)?.1.text_field("path_template")
     }
 
     pub fn ignores_case(self) -> bool {
@@ -76,7 +76,7 @@ impl<'m> RouteCondition<'m> {
 
 impl<'m> HeaderCondition<'m> {
     pub fn name(self) -> &'m str {
-        self.0.text_of("name").unwrap_or_default()
+        self.0.text_field("name").unwrap_or_default()
     }
 
     pub fn is_inverted(self) -> bool {
@@ -99,6 +99,6 @@ impl<'m> HeaderCondition<'m> {
     }
 
     fn legacy_exact(self) -> Option<&'m str> {
-        self.0.text_of("exact_match")
+        self.0.text_field("exact_match")
     }
 }

@@ -28,7 +28,7 @@ impl<'m> Backend<'m> {
         for policy in own.filter(|resource| resource.is::<EnvoyExtensionPolicy>()) {
             let gateways: BTreeSet<String> = others.iter().cloned().chain(gateway_names(policy)).collect();
             for node in policy.spec_list("backends") {
-                let prefix = backend_prefix(policy.placed(), node.text_of("name").unwrap_or_default());
+                let prefix = backend_prefix(policy.placed(), node.text_field("name").unwrap_or_default());
                 found.push(Self { node, prefix, gateways: gateways.clone() });
             }
         }
@@ -36,7 +36,7 @@ impl<'m> Backend<'m> {
     }
 
     pub fn alias(&self) -> Option<&'m str> {
-        self.node.text_of("name")
+        self.node.text_field("name")
     }
 
     pub fn clusters(&self) -> Vec<String> {
@@ -68,6 +68,6 @@ pub fn backend_service<'m>(manifest: &'m Manifest, cluster: &str) -> Option<(&'m
     let target = backend
         .node
         .get("backendRef")
-        .filter(|it| it.text_of("kind").is_none_or(|kind| kind == "Service"))?;
-    Some((target.text_of("name")?, target.get("port")?.integer()?))
+        .filter(|it| it.text_field("kind").is_none_or(|kind| kind == "Service"))?;
+    Some((target.text_field("name")?, target.get("port")?.integer()?))
 }

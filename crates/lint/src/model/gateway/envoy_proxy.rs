@@ -36,7 +36,7 @@ impl<'m> EnvoyProxy<'m> {
 
     /// Whether it names this variable, or has a source of variables that the files don't show.
     pub fn may_set_variable(self, name: &str) -> bool {
-        self.node().any(&|node| node.text_of("name") == Some(name) || node.get("envFrom").is_some())
+        self.node().any(&|node| node.text_field("name") == Some(name) || node.get("envFrom").is_some())
     }
 
     pub fn provider_location(self) -> Location<'m> {
@@ -84,7 +84,7 @@ impl FilterOrder<'_> {
         let mut chain: Vec<&str> = ORDER.split(' ').filter(|kind| is_there(kind)).collect();
         for entry in self.entries {
             let place = |field| {
-                let kind = entry.text_of(field)?.strip_prefix("envoy.filters.http.")?;
+                let kind = entry.text_field(field)?.strip_prefix("envoy.filters.http.")?;
                 chain.iter().position(|it| *it == kind)
             };
             if let Some((from, to)) = place("name").zip(place("before").or_else(|| Some(place("after")? + 1)))

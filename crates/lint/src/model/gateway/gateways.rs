@@ -52,15 +52,15 @@ pub struct ParametersRef<'m>(&'m Node);
 
 impl<'m> ParametersRef<'m> {
     pub fn kind(self) -> Option<&'m str> {
-        self.0.text_of("kind")
+        self.0.text_field("kind")
     }
 
     pub fn name(self) -> Option<&'m str> {
-        self.0.text_of("name")
+        self.0.text_field("name")
     }
 
     pub fn namespace(self) -> Option<&'m str> {
-        self.0.text_of("namespace")
+        self.0.text_field("namespace")
     }
 
     pub fn span(self) -> Span {

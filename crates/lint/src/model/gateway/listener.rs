@@ -17,7 +17,7 @@ pub struct Listener<'m> {
 impl<'m> Listener<'m> {
     pub fn from_gateway(gateway: Gateway<'m>) -> impl Iterator<Item = Self> {
         let all = gateway.spec_list("listeners").iter();
-        all.filter(|it| matches!(it.text_of("protocol"), Some("HTTP" | "HTTPS") | None))
+        all.filter(|it| matches!(it.text_field("protocol"), Some("HTTP" | "HTTPS") | None))
             .map(move |node| Self { gateway, node })
     }
 
@@ -39,7 +39,7 @@ impl<'m> Listener<'m> {
     }
 
     pub fn name(self) -> &'m str {
-        self.node.text_of("name").unwrap_or_default()
+        self.node.text_field("name").unwrap_or_default()
     }
 
     pub fn location(self) -> Location<'m> {
@@ -67,7 +67,7 @@ impl<'m> Listener<'m> {
     }
 
     fn hostname(self) -> &'m str {
-        self.node.text_of("hostname").unwrap_or("*")
+        self.node.text_field("hostname").unwrap_or("*")
     }
 
     fn shares(self, host: &str) -> bool {

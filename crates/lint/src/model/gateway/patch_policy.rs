@@ -9,7 +9,7 @@ view!(EnvoyPatchPolicy(Resource) = "EnvoyPatchPolicy");
 
 impl<'m> EnvoyPatchPolicy<'m> {
     pub fn target_name(self) -> Option<&'m str> {
-        self.spec("targetRef")?.text_of("name")
+        self.spec("targetRef")?.text_field("name")
     }
 
     pub fn target_location(self) -> Location<'m> {
@@ -45,11 +45,15 @@ pub struct PatchOperation<'m>(&'m Node);
 
 impl<'m> PatchOperation<'m> {
     pub fn adds_or_replaces(self) -> bool {
-        matches!(self.0.text_of("op"), Some("add" | "replace") | None)
+        matches!(self.0.text_field("op"), Some("add" | "replace") | None)
     }
 
     pub fn path(self) -> &'m str {
-        self.0.text_of("path").unwrap_or_default()
+        self.0.text_field("path").unwrap_or_default()
+    }
+
+    pub fn value(self) -> Option<&'m Node> {
+        self.0.get("value")
     }
 
     pub fn json_path(self) -> Option<&'m str> {

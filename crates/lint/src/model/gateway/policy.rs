@@ -14,6 +14,17 @@ view!(SecurityPolicy(Policy) = "SecurityPolicy");
 view!(BackendTrafficPolicy(Policy) = "BackendTrafficPolicy");
 view!(ClientTrafficPolicy(Policy) = "ClientTrafficPolicy");
 
+impl<'m> ClientTrafficPolicy<'m> {
+    pub const BUFFER: &'static str = "bufferLimit";
+    pub const WINDOW: &'static str = "initialStreamWindowSize";
+
+    /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
+    pub fn buffer_limits(self) -> impl Iterator<Item = (&'m str, &'m Node)> {
+        let limits = [("connection", Self::BUFFER), ("http2", Self::WINDOW)];
+        limits.into_iter().filter_map(move |(group, name)| Some((name, self.spec(group)?.get(name)?)))
+    }
+}
+
 /// A condition `Accepted: False` in the status of a policy.
 pub struct Rejection<'m> {
     pub reason: Option<&'m str>,
@@ -61,8 +72,10 @@ impl<'m> Policy<'m> {
         let ancestors = self.node().list_at(&["status", "ancestors"]).iter();
         ancestors
             .flat_map(|ancestor| ancestor.list("conditions"))
-            .filter(|it| (it.text_of("type"), it.text_of("status")) == (Some("Accepted"), Some("False")))
-            .map(move |it| Rejection { reason: it.text_of("reason"), location: (self.path(), it.span()) })
+            .filter(|it| {
+                (it.text_field("type"), it.text_field("status")) == (Some("Accepted"), Some("False"))
+            })
+            .map(move |it| Rejection { reason: it.text_field("reason"), location: (self.path(), it.span()) })
     }
 }
 
@@ -122,7 +135,7 @@ pub struct ExtensionEntry<'m>(&'m Node);
 
 impl<'m> ExtensionEntry<'m> {
     pub fn name(self) -> Option<&'m str> {
-        self.0.text_of("name")
+        self.0.text_field("name")
     }
 
     pub fn node(self) -> &'m Node {
@@ -169,7 +182,7 @@ impl<'m> SecurityPolicy<'m> {
     }
 
     pub fn jwt_providers(self) -> impl Iterator<Item = &'m str> {
-        self.node().list_at(&["spec", "jwt", "providers"]).iter().filter_map(|it| it.text_of("name"))
+        self.node().list_at(&["spec", "jwt", "providers"]).iter().filter_map(|it| it.text_field("name"))
     }
 }
 

@@ -47,12 +47,8 @@ impl<'m> Route<'m> {
 pub struct RouteRule<'m>(&'m Node);
 
 impl<'m> RouteRule<'m> {
-    pub fn new(node: &'m Node) -> Self {
-        Self(node)
-    }
-
     pub fn name(self) -> Option<&'m str> {
-        self.0.text_of("name")
+        self.0.text_field("name")
     }
 
     pub fn span(self) -> Span {
@@ -81,8 +77,17 @@ impl<'m> RouteRule<'m> {
         (retry.get("attempts").and_then(Node::integer) != Some(0)).then(|| retry.span())
     }
 
+    /// The types of the filters by which it or one of its backends changes a request or a response.
+    pub fn changes(self) -> Vec<(&'m str, Span)> {
+        const CHANGING: [&str; 4] =
+            ["URLRewrite", "RequestHeaderModifier", "ResponseHeaderModifier", "ExtensionRef"];
+        let filters = self.0.list("backendRefs").iter().chain([self.0]).flat_map(|node| node.list("filters"));
+        let typed = filters.filter_map(|filter| Some((filter.text_field("type")?, filter.span())));
+        typed.filter(|(kind, _)| CHANGING.contains(kind)).collect()
+    }
+
     fn filter(self, kind: &str) -> Option<&'m Node> {
-        self.0.list("filters").iter().find(|filter| filter.text_of("type") == Some(kind))
+        self.0.list("filters").iter().find(|filter| filter.text_field("type") == Some(kind))
     }
 }
 
@@ -112,7 +117,7 @@ impl<'m> RuleMatch<'m> {
     }
 
     pub fn method(self) -> Option<&'m str> {
-        self.0.text_of("method")
+        self.0.text_field("method")
     }
 
     pub fn is_path_only(self) -> bool {
@@ -121,8 +126,8 @@ impl<'m> RuleMatch<'m> {
 
     /// How the paths of the gRPC calls begin; `None` for any service.
     pub fn call_prefix(self) -> Option<String> {
-        let call = self.0.get("method").filter(|it| it.text_of("type") != Some("RegularExpression"))?;
-        Some(format!("/{}/{}", call.text_of("service")?, call.text_of("method").unwrap_or_default()))
+        let call = self.0.get("method").filter(|it| it.text_field("type") != Some("RegularExpression"))?;
+        Some(format!("/{}/{}", call.text_field("service")?, call.text_field("method").unwrap_or_default()))
     }
 }
 

@@ -23,7 +23,7 @@ impl<'m> Target<'m> {
     /// The name of each listener or rule of the resource that this target names.
     pub fn sections_in(self, resource: Resource<'m>) -> Vec<Option<&'m str>> {
         let sections = resource.spec_list(if self.is_gateway() { "listeners" } else { "rules" });
-        sections.iter().map(|section| section.text_of("name")).collect()
+        sections.iter().map(|section| section.text_field("name")).collect()
     }
 }
 
@@ -33,7 +33,7 @@ pub struct TargetRef<'m>(pub(super) &'m Node);
 
 impl<'m> TargetRef<'m> {
     pub fn kind(self) -> &'m str {
-        self.0.text_of("kind").unwrap_or(GATEWAY)
+        self.0.text_field("kind").unwrap_or(GATEWAY)
     }
 
     pub fn port(self) -> Option<u64> {
@@ -42,9 +42,9 @@ impl<'m> TargetRef<'m> {
 
     /// `namespace` is that of the resource with the reference.
     pub fn resolve(self, namespace: &'m str) -> Target<'m> {
-        let name = self.0.text_of("name").unwrap_or_default();
-        let id = (self.kind(), name, self.0.text_of("namespace").unwrap_or(namespace));
-        Target { id, section: self.0.text_of("sectionName"), doubt: None }
+        let name = self.0.text_field("name").unwrap_or_default();
+        let id = (self.kind(), name, self.0.text_field("namespace").unwrap_or(namespace));
+        Target { id, section: self.0.text_field("sectionName"), doubt: None }
     }
 }
 
@@ -54,7 +54,7 @@ pub struct TargetSelector<'m>(pub(super) &'m Node);
 
 impl<'m> TargetSelector<'m> {
     pub fn kind(self) -> Option<&'m str> {
-        self.0.text_of("kind")
+        self.0.text_field("kind")
     }
 
     /// `namespace` is that of the policy.
@@ -76,9 +76,9 @@ impl<'m> TargetSelector<'m> {
 }
 
 fn meets(resource: Resource<'_>, expression: &Node) -> bool {
-    let value = label_value(&resource.labels(), expression.text_of("key").unwrap_or_default());
+    let value = label_value(&resource.labels(), expression.text_field("key").unwrap_or_default());
     let is_listed = value.is_some() && expression.list("values").iter().any(|it| it.text() == value);
-    match expression.text_of("operator") {
+    match expression.text_field("operator") {
         Some("In") => is_listed,
         Some("NotIn") => !is_listed,
         Some("DoesNotExist") => value.is_none(),

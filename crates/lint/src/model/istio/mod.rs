@@ -17,6 +17,7 @@ mod extension;
 pub mod known_fields;
 mod networking;
 mod patch;
+mod patch_content;
 mod pod;
 mod proxies;
 mod selection;
@@ -29,6 +30,7 @@ pub use self::networking::{
     DestinationRule, IstioGateway, VirtualMatch, VirtualRoute, VirtualService, parse_outbound_cluster,
 };
 pub use self::patch::{ConfigPatch, Context, Operation};
+pub use self::patch_content::PatchContent;
 pub use self::pod::NoSidecar;
 pub use self::proxies::{Proxies, Proxy, gateway_name};
 pub use self::selection::{Mode, Selection, reaches};

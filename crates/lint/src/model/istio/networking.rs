@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use idempotency_manifest::{Node, Span};
 
+use crate::model::envoy::enabled_settings;
 use crate::model::gateway::is_path_only;
 use crate::model::kubernetes::{ISTIO_GATEWAY, Id, Kind, Location, Resource, parse_duration, view};
 
@@ -18,6 +19,10 @@ view!(
 impl DestinationRule<'_> {
     pub fn has_consistent_hash(self) -> bool {
         self.node().any(&|node| node.get("consistentHash").is_some())
+    }
+
+    pub fn upgrades_to_http2(self) -> bool {
+        self.node().any(&|node| node.text_field("h2UpgradePolicy") == Some("UPGRADE"))
     }
 }
 
@@ -51,8 +56,8 @@ impl<'m> VirtualService<'m> {
     pub fn delegates(self) -> impl Iterator<Item = Id<'m>> {
         self.routes().filter_map(move |route| {
             let delegate = route.0.get("delegate")?;
-            let namespace = delegate.text_of("namespace").unwrap_or(self.namespace());
-            Some((Self::KIND, delegate.text_of("name")?, namespace))
+            let namespace = delegate.text_field("namespace").unwrap_or(self.namespace());
+            Some((Self::KIND, delegate.text_field("name")?, namespace))
         })
     }
 }
@@ -62,10 +67,6 @@ impl<'m> VirtualService<'m> {
 pub struct VirtualRoute<'m>(&'m Node);
 
 impl<'m> VirtualRoute<'m> {
-    pub fn new(node: &'m Node) -> Self {
-        Self(node)
-    }
-
     pub fn conditions(self) -> impl Iterator<Item = VirtualMatch<'m>> {
         self.0.list("match").iter().map(VirtualMatch)
     }
@@ -95,6 +96,12 @@ impl<'m> VirtualRoute<'m> {
 
     pub fn retry_on_span(self) -> Span {
         self.0.span_at(&["retries", "retryOn"])
+    }
+
+    /// The settings by which it or one of its destinations changes a request or a response.
+    pub fn changes(self) -> Vec<(&'static str, Span)> {
+        let places = self.0.list("route").iter().chain([self.0]);
+        places.flat_map(|node| enabled_settings(node, &["rewrite", "headers"])).collect()
     }
 
     pub fn mirror_spans(self) -> impl Iterator<Item = Span> {

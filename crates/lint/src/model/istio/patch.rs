@@ -2,6 +2,7 @@
 
 use idempotency_manifest::{Node, Span};
 
+use super::patch_content::PatchContent;
 use crate::model::kubernetes::{Location, Resource};
 
 const CONTEXT: &[&str] = &["match", "context"];
@@ -55,7 +56,7 @@ impl<'m> ConfigPatch<'m> {
     }
 
     pub fn applies_to_http_filter(self) -> bool {
-        self.node.text_of("applyTo") == Some("HTTP_FILTER")
+        self.node.text_field("applyTo") == Some("HTTP_FILTER")
     }
 
     /// `None` for any.
@@ -94,11 +95,15 @@ impl<'m> ConfigPatch<'m> {
 
     /// The piece of Envoy's configuration that it inserts or merges.
     pub fn value(self) -> Option<&'m Node> {
-        self.node.at(&["patch", "value"])
+        self.content().value()
+    }
+
+    pub fn content(self) -> PatchContent<'m> {
+        PatchContent::new(self.node)
     }
 
     pub fn filter_name(self) -> Option<&'m str> {
-        self.value()?.text_of("name")
+        self.value()?.text_field("name")
     }
 
     /// The name of the filter that it inserts, if Envoy discovers that filter's configuration.

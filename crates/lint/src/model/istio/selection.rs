@@ -33,7 +33,7 @@ impl<'m> Selection<'m> {
         let labels = labels.or_else(|| node.at(&["spec", "workloadSelector", "labels"]));
         let mut listeners = Vec::new();
         for entry in node.list_at(&["spec", "match"]) {
-            let mode = match entry.text_of("mode") {
+            let mode = match entry.text_field("mode") {
                 Some("CLIENT") => Some(Mode::Client),
                 Some("SERVER") => Some(Mode::Server),
                 Some(_) | None => None,

@@ -68,5 +68,5 @@ fn names_host(node: &Node, host: &str) -> bool {
     node.text()
         .is_some_and(|text| text == host || (text.contains("extensionProviders") && text.contains(host)))
         || node.at(&["destination", "host"]).is_some_and(|it| it.text() == short)
-        || node.list("backendRefs").iter().any(|it| it.text_of("name") == short)
+        || node.list("backendRefs").iter().any(|it| it.text_field("name") == short)
 }

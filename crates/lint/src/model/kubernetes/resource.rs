@@ -5,6 +5,7 @@ use std::time::Duration;
 use idempotency_manifest::{Filter, Manifest, Node, Placed, Span};
 
 use super::labels::{Labels, is_store, parse_labels};
+use crate::model::envoy::find_all;
 
 /// Istio's own `Gateway`, which only shares the name of its kind with that of the Gateway API.
 pub const ISTIO_GATEWAY: &str = "Gateway of networking.istio.io";
@@ -61,7 +62,7 @@ impl<'m> Resource<'m> {
 
     /// The resource that loads an instance of the module.
     pub fn from_instance(manifest: &'m Manifest, instance: &Filter) -> Option<Self> {
-        manifest.resource_of(instance).map(Self)
+        manifest.owning_resource(instance).map(Self)
     }
 
     /// The view of a kind, if the resource is of that kind.
@@ -82,7 +83,7 @@ impl<'m> Resource<'m> {
     }
 
     pub fn api_version(self) -> Option<&'m str> {
-        self.node().text_of("apiVersion")
+        self.node().text_field("apiVersion")
     }
 
     pub fn kind(self) -> &'m str {
@@ -133,6 +134,15 @@ impl<'m> Resource<'m> {
         is_store(&self.pod_selector())
     }
 
+    /// Every text in those of its containers whose command or arguments have this word.
+    pub fn texts_in_containers_with(self, word: &str) -> Vec<&'m str> {
+        let containers = find_all([self.node()], |node| {
+            let mut words = node.list("command").iter().chain(node.list("args"));
+            words.any(|own| own.text() == Some(word)).then_some(node)
+        });
+        find_all(containers, Node::text)
+    }
+
     /// What the path of each finding in this resource begins with.
     pub fn path(self) -> &'m str {
         &self.0.path
@@ -140,6 +150,14 @@ impl<'m> Resource<'m> {
 
     pub fn location(self) -> Location<'m> {
         (self.path(), self.node().span())
+    }
+
+    pub fn kind_location(self) -> Location<'m> {
+        (self.path(), self.node().span_at(&["kind"]))
+    }
+
+    pub fn name_location(self) -> Location<'m> {
+        (self.path(), self.node().span_at(&["metadata", "name"]))
     }
 
     pub fn namespace_location(self) -> Location<'m> {

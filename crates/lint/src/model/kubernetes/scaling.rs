@@ -9,7 +9,7 @@ view!(Autoscaler(Resource) = "HorizontalPodAutoscaler");
 impl<'m> Autoscaler<'m> {
     pub fn scale_target(self) -> Option<Id<'m>> {
         let target = self.spec("scaleTargetRef")?;
-        Some((target.text_of("kind")?, target.text_of("name")?, self.namespace()))
+        Some((target.text_field("kind")?, target.text_field("name")?, self.namespace()))
     }
 }
 

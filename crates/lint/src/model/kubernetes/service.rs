@@ -1,6 +1,6 @@
 //! A `Service` and its ports.
 
-use idempotency_manifest::Node;
+use idempotency_manifest::{Node, Span};
 
 use super::resource::{Location, Resource, view};
 use super::workload::Workload;
@@ -14,8 +14,11 @@ impl<'m> Service<'m> {
 
     /// For each port, its `appProtocol`, or else the beginning of its name: `http` for `http-api`.
     pub fn port_protocols(self) -> impl Iterator<Item = Option<&'m str>> {
-        let ports = self.spec_list("ports").iter();
-        ports.map(|port| port.text_of("appProtocol").or_else(|| port.text_of("name")?.split('-').next()))
+        self.ports().map(|port| port.app_protocol().or_else(|| port.protocol_in_name()))
+    }
+
+    pub fn ports(self) -> impl Iterator<Item = ServicePort<'m>> {
+        self.spec_list("ports").iter().map(ServicePort)
     }
 
     pub fn selects(self, workload: &Workload<'m>) -> bool {
@@ -33,5 +36,27 @@ impl<'m> Service<'m> {
 
     pub fn selector_location(self) -> Location<'m> {
         self.spec_location("selector")
+    }
+}
+
+/// An entry of `ports`.
+#[derive(Clone, Copy)]
+pub struct ServicePort<'m>(&'m Node);
+
+impl<'m> ServicePort<'m> {
+    pub fn number(self) -> Option<u64> {
+        self.0.get("port")?.integer()
+    }
+
+    pub fn app_protocol(self) -> Option<&'m str> {
+        self.0.text_field("appProtocol")
+    }
+
+    pub fn app_protocol_span(self) -> Span {
+        self.0.span_at(&["appProtocol"])
+    }
+
+    pub fn protocol_in_name(self) -> Option<&'m str> {
+        self.0.text_field("name")?.split('-').next()
     }
 }

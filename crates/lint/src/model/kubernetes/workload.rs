@@ -37,7 +37,7 @@ impl<'m> Workload<'m> {
     /// For a single pod, the name of the resource that made it.
     pub fn pod_owner(&self) -> Option<&'m str> {
         let owners = self.resource.node().list_at(&["metadata", "ownerReferences"]);
-        owners.first().filter(|_| self.resource.kind() == "Pod")?.text_of("name")
+        owners.first().filter(|_| self.resource.kind() == "Pod")?.text_field("name")
     }
 
     /// Whether this is a pod as the cluster has it, after any injection.
@@ -55,7 +55,7 @@ impl<'m> Workload<'m> {
 
     pub(in crate::model) fn container(&self, name: &str) -> Option<&'m Node> {
         let lists = ["containers", "initContainers"].map(|list| self.pod.list_at(&["spec", list]));
-        lists.into_iter().flatten().find(|container| container.text_of("name") == Some(name))
+        lists.into_iter().flatten().find(|container| container.text_field("name") == Some(name))
     }
 }
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
+use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
-use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable, find_all};
+use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
+use crate::model::kubernetes::Resource;
 
 /// What a file doesn't show is empty.
 #[derive(Default)]
@@ -172,11 +173,9 @@ fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
 
 /// The Redis of the containers that run `serve-store`.
 fn behind_service(manifest: &Manifest) -> Option<Server> {
-    let containers = find_all(manifest.resources.iter().map(|resource| &resource.node), |node| {
-        let mut words = node.list("command").iter().chain(node.list("args"));
-        words.any(|word| word.text() == Some("serve-store")).then_some(node)
-    });
-    let words = find_all(containers, Node::text);
+    let resources = manifest.resources.iter().map(Resource::new);
+    let words: Vec<&str> =
+        resources.flat_map(|resource| resource.texts_in_containers_with("serve-store")).collect();
     let sentinel = words.iter().find_map(|word| word.strip_prefix("--sentinel="));
     let urls =
         words.iter().map(|word| word.trim_start_matches("--redis=")).filter(|word| word.starts_with("redis"));

@@ -6,6 +6,7 @@ use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
 
 use crate::codes::Code;
 use crate::model::envoy::ConnectionManager;
+use crate::model::kubernetes::Resource;
 use crate::report::Report;
 
 /// The kinds whose absence no other check would notice.
@@ -27,7 +28,7 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
         return;
     }
     for file in &group.files {
-        let path = group.prefix_of(*file);
+        let path = group.path_prefix(*file);
         if is_elsewhere {
             let message = "none of the filters applies to this file, so what it serves may be unprotected";
             report.warn(Code::NoFilter, (path, Span::NONE), message, ADVICE);
@@ -52,14 +53,14 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
         };
         // The Gateway API puts an X in front of its experimental kinds.
         let meant = KINDS.split(' ').find(is_meant).filter(|known| *known != kind.trim_start_matches('X'));
-        let is_of_mesh = resource.node.text_of("apiVersion").is_none_or(|api| {
+        let is_of_mesh = Resource::new(resource).api_version().is_none_or(|api| {
             ["istio.io/", "envoyproxy.io/", "gateway.networking."].iter().any(|group| api.contains(group))
         });
         let is_malformed = !kind.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if is_of_mesh && (meant.is_some() || is_malformed) {
             report.error(
                 Code::UnknownKind,
-                (&resource.path, resource.node.span_at(&["kind"])),
+                Resource::new(resource).kind_location(),
                 format!("there is no kind {kind}: Kubernetes refuses the resource, and it is not checked"),
                 meant
                     .map_or_else(|| "write it in ASCII letters".to_owned(), |it| format!("write kind: {it}")),
@@ -78,18 +79,18 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
                 continue;
             }
             // Istio and the Gateway API both have a Gateway.
-            let api = resource.node.text_of("apiVersion").and_then(|version| version.split_once('/'));
+            let api = Resource::new(resource).api_version().and_then(|version| version.split_once('/'));
             let identity = (api.map(|(api, _)| api), resource.kind(), namespace(resource), name);
             let Some((other_group, other_file)) = first.get(&identity).copied() else {
                 first.insert(identity, (index, file));
                 continue;
             };
-            let other = set.name_of(other_file);
+            let other = set.file_name(other_file);
             let how =
                 if other_group == index { "both are checked" } else { "each is checked with its own filter" };
             report.note(
                 Code::Duplicate,
-                (&resource.path, resource.node.span_at(&["metadata", "name"])),
+                Resource::new(resource).name_location(),
                 format!(
                     "the {} {name} is also in {other}, and a cluster keeps only one: {how}",
                     resource.kind()

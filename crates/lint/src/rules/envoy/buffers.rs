@@ -1,16 +1,16 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, Span, operations};
+use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, Span};
 
 use crate::codes::Code;
-use crate::model::envoy::{ConfigPatch, ConnectionManager, RouteLevel, RouteTable};
+use crate::model::envoy::{BUFFER, ConnectionManager, RouteLevel, RouteTable, WINDOW};
+use crate::model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
+use crate::model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
+use crate::model::kubernetes::{Kind as _, Resource};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::report::Report;
-use crate::rules::istio::Selection;
-
-pub use crate::model::envoy::{BUFFER, WINDOW};
 
 /// Envoy Gateway's default for the listener's buffer.
 const GATEWAYS_BUFFER: u64 = 32 * 1024;
@@ -69,8 +69,8 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
         }
     }
     let defaults = [
-        ("the listener's buffer", [BUFFER, "bufferLimit"], GATEWAYS_BUFFER),
-        ("the window of an HTTP/2 stream", [WINDOW, "initialStreamWindowSize"], GATEWAYS_WINDOW),
+        ("the listener's buffer", [BUFFER, ClientTrafficPolicy::BUFFER], GATEWAYS_BUFFER),
+        ("the window of an HTTP/2 stream", [WINDOW, ClientTrafficPolicy::WINDOW], GATEWAYS_WINDOW),
     ];
     let too_low = defaults
         .into_iter()
@@ -90,18 +90,19 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
 
 /// Like [`limits`], for the `EnvoyFilter`s that may reach the filter. A later patch of the same listeners replaces an earlier one.
 fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<(&'m str, &'m Node, &'m str)> {
-    let own = manifest.resource_of(filter).map(Selection::of);
-    let is_apart = |resource| own.as_ref().is_some_and(|own| own.is_apart(&Selection::of(resource)));
-    let mut resources: Vec<&Placed> = manifest.of_kind("EnvoyFilter").filter(|it| !is_apart(it)).collect();
+    let own = manifest.owning_resource(filter).map(Selection::new);
+    let is_apart = |resource| own.as_ref().is_some_and(|own| own.is_apart(&Selection::new(resource)));
+    let mut resources: Vec<&Placed> =
+        manifest.resources_by_kind(EnvoyFilter::KIND).filter(|it| !is_apart(it)).collect();
     resources.sort_by_key(|resource| resource.priority().unwrap_or(0));
-    let mut found: Vec<(&str, &Node, &Placed, ConfigPatch<'_>)> = Vec::new();
+    let mut found: Vec<(&str, &Node, &Placed, PatchContent<'_>)> = Vec::new();
     for resource in resources {
-        let selection = Selection::of(resource);
+        let selection = Selection::new(resource);
         let replaces = |earlier| {
-            selection.lacks(&Selection::of(earlier)).is_none()
+            selection.lacks(&Selection::new(earlier)).is_none()
                 || own.as_ref().is_some_and(|own| selection.lacks(own).is_none())
         };
-        for patch in ConfigPatch::all(resource) {
+        for patch in EnvoyFilter::from(Resource::new(resource)).patches().map(ConfigPatch::content) {
             for (name, limit) in patch.buffer_limits() {
                 found.retain(|&(earlier_name, _, earlier, earlier_patch)| {
                     !(earlier_name == name && replaces(earlier) && earlier_patch.has_same_match(patch))
@@ -115,21 +116,18 @@ fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<(&'m str, 
 
 /// Returns the name, value and resource path of each limit in a resource of Envoy Gateway.
 fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
-    let Some(spec) = resource.node.get("spec") else { return Vec::new() };
-    let found: Vec<(&str, Option<&Node>)> = match resource.kind() {
-        "EnvoyPatchPolicy" => operations(resource)
-            .filter_map(|operation| {
-                let name = operation.text_of("path")?.strip_prefix('/')?;
-                [BUFFER, WINDOW].contains(&name).then(|| (name, operation.get("value")))
-            })
-            .collect(),
-        "ClientTrafficPolicy" => vec![
-            ("bufferLimit", spec.at(&["connection", "bufferLimit"])),
-            ("initialStreamWindowSize", spec.at(&["http2", "initialStreamWindowSize"])),
-        ],
-        _ => Vec::new(),
-    };
-    found.into_iter().filter_map(|(name, value)| Some((name, value?, resource.path.as_str()))).collect()
+    let resource = Resource::new(resource);
+    let patched = resource
+        .cast::<EnvoyPatchPolicy>()
+        .into_iter()
+        .flat_map(EnvoyPatchPolicy::operations)
+        .filter_map(|operation| {
+            let name = operation.path().strip_prefix('/').filter(|name| [BUFFER, WINDOW].contains(name))?;
+            Some((name, operation.value()?))
+        });
+    let for_clients =
+        resource.cast::<ClientTrafficPolicy>().into_iter().flat_map(ClientTrafficPolicy::buffer_limits);
+    patched.chain(for_clients).map(|(name, limit)| (name, limit, resource.path())).collect()
 }
 
 /// A number, or a quantity of Kubernetes such as `64Ki`.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Node, Span};
+use idempotency_manifest::{Filter, Span};
 use regex_automata::util::primitives::StateID;
 
 use crate::codes::Code;
@@ -47,11 +47,6 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
         };
         report.error(Code::MatcherSkips, at, message, ADVICE);
     }
-}
-
-/// The matcher of an `ExtensionWithMatcher`.
-pub fn conditions(extension: &Node) -> Option<&Node> {
-    Matcher::from_extension(extension).map(Matcher::node)
 }
 
 /// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.

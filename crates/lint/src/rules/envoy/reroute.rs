@@ -4,10 +4,9 @@ use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
 
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable, contains_grpc_lua};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
-use crate::rules::grpc;
 
 pub const REMEDY: &str =
     "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";
@@ -47,7 +46,7 @@ impl<'m> Rerouting<'m> {
     fn exit(&self, visited: &VisitedRoute<'_, '_>, config: &Config) -> Option<HttpFilter<'m>> {
         let first = self.first_unprotected(visited, config)?;
         let mut others = self.rerouters(first).map(|(_, entry)| entry);
-        others.find(|entry| entry.is_enabled(&visited.levels) && !grpc::is_own_lua(entry.node()))
+        others.find(|entry| entry.is_enabled(&visited.levels) && !contains_grpc_lua(entry.node()))
     }
 
     /// The position from which a change of this route leaves a request unprotected. `None` if the route is protected.

@@ -5,12 +5,13 @@ use idempotency_manifest::{Filter, Manifest, Placed};
 
 use crate::codes::Code;
 use crate::model::envoy::{
-    Cluster, ConfigPatch, ConnectionManager, HttpFilter, RetryPolicy, Route, RouteLevel, RouteTable,
+    Cluster, ConnectionManager, HttpFilter, RetryPolicy, Route, RouteLevel, RouteTable,
 };
+use crate::model::istio::PatchContent;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
-use crate::rules::mesh::retries::{SAFE_RETRIES, mirrored};
+use crate::rules::resending::{SAFE_RETRIES, mirrored};
 
 const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                     trust_route_retries: true";
@@ -55,7 +56,7 @@ struct Check<'a> {
 impl Check<'_> {
     /// Checks a table or a patch that is not tied to a chain.
     fn separate(&self, placed: &Placed, report: &mut Report) {
-        let patch = ConfigPatch::from(&placed.node);
+        let patch = PatchContent::new(&placed.node);
         let value = patch.value().unwrap_or(&placed.node);
         self.table(value.into(), &placed.path, report);
         if !RouteTable::from(value).has_routes() {

@@ -6,6 +6,8 @@ use idempotency_manifest::{Filter, Host, Manifest};
 use super::buffers;
 use crate::codes::Code;
 use crate::model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings};
+use crate::model::gateway::EnvoyPatchPolicy;
+use crate::model::kubernetes::resources;
 use crate::report::Report;
 use crate::spelling::did_you_mean;
 
@@ -124,7 +126,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     let at = (filter.path.as_str(), span);
     let is_policy = filter.host == Host::EnvoyGateway;
     // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
-    let can_reload = !(is_policy && is_pair) || manifest.of_kind("EnvoyPatchPolicy").next().is_some();
+    let can_reload = !(is_policy && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
     if policy == Some("FAIL_OPEN") {
         let is_reader = manifest.readers.iter().any(|reader| std::ptr::eq(reader, filter));
         report.error(

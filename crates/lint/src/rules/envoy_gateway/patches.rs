@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
+use crate::model::envoy::{BUFFER, WINDOW};
 use crate::model::gateway::{
     Attachment, ClientTrafficPolicy, EnvoyPatchPolicy, Gateway, GatewayClass, Listener, Merging,
 };
 use crate::model::kubernetes::{Index, Kind};
 use crate::report::Report;
-use crate::rules::envoy::buffers::{BUFFER, WINDOW};
 use crate::rules::mesh::verdict::judge;
 
 const CODE: Code = Code::PatchTarget;

@@ -8,7 +8,7 @@ use crate::model::gateway::{Attachment, EnvoyExtensionPolicy, ExtensionList, Lev
 use crate::model::kubernetes::Index;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::report::Report;
-use crate::rules::mesh::routes::target_overlap;
+use crate::rules::mesh::matches::target_overlap;
 use crate::rules::mesh::targets::check_target;
 use crate::rules::mesh::verdict::judge;
 

@@ -1,18 +1,20 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Host, Manifest, Node, Span};
+use idempotency_manifest::{Filter, Host, Manifest, Span};
 
 use crate::codes::Code;
 use crate::model::envoy::{
-    Cluster, ConfigPatch, ConnectionManager, Destination, Field, HttpFilter, Route, RouteAction, RouteTable,
-    enabled_settings,
+    Cluster, ConnectionManager, Destination, Field, HttpFilter, Route, RouteAction, RouteTable,
 };
+use crate::model::gateway::HttpRoute;
+use crate::model::istio::{PatchContent, VirtualService};
+use crate::model::kubernetes::{Kind as _, Resource};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::report::Report;
 use crate::rules::envoy::reroute::{self, Rerouting};
-use crate::rules::mesh::routes::{http_rule_may_take, istio_route_may_take};
+use crate::rules::mesh::matches::{http_rule_may_take, istio_route_may_take};
 
 const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
 const REMOVE_INTERNAL: &str =
@@ -232,10 +234,10 @@ impl Check<'_> {
         for table in &manifest.routes {
             let (node, path) = (&table.node, &table.path);
             match table.kind() {
-                "VirtualService" => self.virtual_service(node, path),
-                "HTTPRoute" => self.http_route(node, path),
+                VirtualService::KIND => self.virtual_service(Resource::new(table).into()),
+                HttpRoute::KIND => self.http_route(Resource::new(table).into()),
                 _ if manifest.chains.iter().any(|chain| path.starts_with(&chain.path)) => {}
-                _ => match ConfigPatch::from(node).value() {
+                _ => match PatchContent::new(node).value() {
                     Some(value) => {
                         self.table(value.into(), path);
                         let route = Route::from(value);
@@ -250,32 +252,18 @@ impl Check<'_> {
         }
     }
 
-    fn virtual_service(&mut self, document: &Node, path: &str) {
-        for (index, route) in document.list_at(&["spec", "http"]).iter().enumerate() {
-            if !istio_route_may_take(self.rules, route) {
-                continue;
-            }
-            let path = format!("{path}spec.http[{index}]");
-            for node in route.list("route").iter().chain([route]) {
-                self.skipped(enabled_settings(node, &["rewrite", "headers"]), &path);
+    fn virtual_service(&mut self, service: VirtualService<'_>) {
+        for (index, route) in service.routes().enumerate() {
+            if istio_route_may_take(self.rules, route) {
+                self.skipped(route.changes(), &service.route_path(index));
             }
         }
     }
 
-    fn http_route(&mut self, document: &Node, path: &str) {
-        for (index, rule) in document.list_at(&["spec", "rules"]).iter().enumerate() {
-            if !http_rule_may_take(self.rules, rule) {
-                continue;
-            }
-            let path = format!("{path}spec.rules[{index}]");
-            for filter in rule.list("backendRefs").iter().chain([rule]).flat_map(|node| node.list("filters"))
-            {
-                let kind = filter.text_of("type").unwrap_or_default();
-                if ["URLRewrite", "RequestHeaderModifier", "ResponseHeaderModifier", "ExtensionRef"]
-                    .contains(&kind)
-                {
-                    self.skip(kind, (&path, filter.span()));
-                }
+    fn http_route(&mut self, route: HttpRoute<'_>) {
+        for (index, rule) in route.rules().enumerate() {
+            if http_rule_may_take(self.rules, rule) {
+                self.skipped(rule.changes(), &route.rule_path(index));
             }
         }
     }

@@ -4,7 +4,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Manifest;
 
 use super::lua::{self, Fault, Rules};
-use crate::model::envoy::{ConnectionManager, HttpFilter};
+use crate::model::envoy::{ConnectionManager, HttpFilter, contains_grpc_lua};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::rules::envoy::matcher;
@@ -22,9 +22,10 @@ pub fn fault(
     let entries = manager.http_filters();
     let (before, rest) = entries.split_at_checked(own)?;
     let (filter, behind) = rest.split_first()?;
-    let Some((distance, entry)) = behind.iter().enumerate().find(|(_, entry)| lua::is_in(entry.node()))
+    let Some((distance, entry)) =
+        behind.iter().enumerate().find(|(_, entry)| contains_grpc_lua(entry.node()))
     else {
-        let fault = match before.iter().find(|entry| lua::is_in(entry.node())) {
+        let fault = match before.iter().find(|entry| contains_grpc_lua(entry.node())) {
             Some(entry) => Fault::in_front((manager.path(), entry.span())),
             None => Fault::missing((manager.path(), filter.span())),
         };
@@ -58,7 +59,7 @@ fn hiding_place(
         Some("Envoy discovers a filter behind it later")
     } else if behind.iter().any(|entry| entry.has_unreadable_lua()) {
         Some("the code of a Lua filter behind it is not written here")
-    } else if has_lua && manager.routes(manifest).is_none_or(|table| lua::is_in(&table.node)) {
+    } else if has_lua && manager.routes(manifest).is_none_or(|table| contains_grpc_lua(&table.node)) {
         Some("routes may give a Lua filter behind it that code")
     } else {
         None

@@ -1,15 +1,12 @@
-//! Recognises the Lua filter that the Wasm module needs for the replay of a gRPC call, and reports its lack.
+//! Reports the lack of the Lua filter that the Wasm module needs for the replay of a gRPC call.
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
-use idempotency_manifest::{Filter, Node, Span};
+use idempotency_manifest::{Filter, Span};
 
 use crate::codes::Code;
 use crate::model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
 use crate::report::Report;
-
-/// What its code has, however it is laid out.
-const MARKS: [&str; 3] = ["envoy_on_response", NEEDS_BODY, ":body(true)"];
 
 /// Selects the rules that a search is about.
 pub type Rules<'a> = &'a dyn Fn(&Rule) -> bool;
@@ -49,12 +46,6 @@ impl Fault {
     }
 }
 
-/// Whether the code is anywhere in this node.
-pub fn is_in(node: &Node) -> bool {
-    let has_marks = |code: &str| MARKS.iter().all(|mark| code.contains(mark));
-    node.any(&|node| node.text().is_some_and(|code| has_marks(code) && has_marks(&without_comments(code))))
-}
-
 /// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
 pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
     let entries: Vec<_> = matcher.list().collect();
@@ -64,19 +55,6 @@ pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
     input.and_then(MatchInput::response_header) == Some(NEEDS_BODY)
         && value.exact() == Some("1")
         && matcher.on_no_match().is_none()
-}
-
-/// A comment begins with `--` and ends with its line, or it is in long brackets: `--[[ … ]]`, `--[=[ … ]=]`.
-fn without_comments(mut rest: &str) -> String {
-    let mut code = String::new();
-    while let Some((before, comment)) = rest.split_once("--") {
-        code.push_str(before);
-        let level = comment.strip_prefix('[').and_then(|it| it.split_once('[')).map(|(level, _)| level);
-        let level = level.filter(|level| level.bytes().all(|byte| byte == b'='));
-        let end = level.map_or_else(|| "\n".to_owned(), |level| format!("]{level}]"));
-        rest = comment.split_once(&end).map_or("", |(_, after)| after);
-    }
-    code + rest
 }
 
 /// Reports the fault that `find` has for the detached rules, or else that for the inline ones.

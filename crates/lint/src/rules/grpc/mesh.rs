@@ -6,6 +6,7 @@ use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
 
 use super::lua::{self, Fault};
+use crate::model::envoy::contains_grpc_lua;
 use crate::model::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
 use crate::model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
 use crate::model::kubernetes::{Resource, resources};
@@ -21,11 +22,11 @@ pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
         let selection = own.selection();
         let extensions =
             resources::<TrafficExtension>(manifest).filter(|it| !it.selection().is_apart(&selection));
-        for extension in extensions.filter(|it| lua::is_in(&it.placed().node)) {
+        for extension in extensions.filter(|it| contains_grpc_lua(&it.placed().node)) {
             faults.push(extension_fault(extension, own, filter)?);
         }
         for resource in resources::<EnvoyFilter>(manifest).filter(|it| !it.selection().is_apart(&selection)) {
-            for patch in resource.patches().filter(|it| lua::is_in(it.node())) {
+            for patch in resource.patches().filter(|it| contains_grpc_lua(it.node())) {
                 faults.push(patch_fault(patch, own, filter)?);
             }
         }
@@ -43,8 +44,9 @@ pub fn check_envoy_gateway(
     report: &mut Report,
 ) {
     lua::check((filter, config), report, |_| {
-        let Some(entry) = policy.entries(ExtensionList::Lua).find(|entry| lua::is_in(entry.node())) else {
-            let doubt = match manifest.resources.iter().any(|resource| lua::is_in(&resource.node)) {
+        let Some(entry) = policy.entries(ExtensionList::Lua).find(|entry| contains_grpc_lua(entry.node()))
+        else {
+            let doubt = match manifest.resources.iter().any(|resource| contains_grpc_lua(&resource.node)) {
                 true => "another resource has its code",
                 false => ELSEWHERE,
             };

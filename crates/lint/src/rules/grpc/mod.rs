@@ -13,7 +13,6 @@ use crate::codes::Code;
 use crate::model::envoy::ConnectionManager;
 use crate::report::Report;
 
-pub use self::lua::is_in as is_own_lua;
 pub use self::mesh::check_envoy_gateway;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {

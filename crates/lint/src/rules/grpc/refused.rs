@@ -32,14 +32,14 @@ fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
     let route = |path| RouteMatch { path: RoutePath::Regex(path), ..RouteMatch::default() };
     let has_capital =
         |rule: &Rule| rule.matcher.path.beginning().as_bytes().get(1).is_some_and(u8::is_ascii_uppercase);
-    rule_of(&rules(config), &route(ANY_METHOD)).or_else(|| {
+    refusing_rule(&rules(config), &route(ANY_METHOD)).or_else(|| {
         let named = RuleSet::filtered(config, |rule| refuses(rule) && has_capital(rule));
-        rule_of(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
+        refusing_rule(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
     })
 }
 
 /// One of those [`rules`] that gets calls of a route.
-pub fn rule_of<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c Rule> {
+pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c Rule> {
     let calls = RouteMatch { methods: vec!["POST"], ..route.clone() };
     let (overlap, rule) = refusing.overlap_with(&calls, |_| true);
     rule.filter(|_| overlap == Overlap::Yes)

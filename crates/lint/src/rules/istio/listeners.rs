@@ -89,7 +89,7 @@ pub fn check_waypoint_context(manifest: &Manifest, report: &mut Report) {
 fn envoy_filters(manifest: &Manifest) -> impl Iterator<Item = EnvoyFilter<'_>> {
     let instances = || manifest.filters.iter().chain(&manifest.readers);
     let paths: BTreeSet<&str> =
-        instances().filter_map(|it| Some(manifest.resource_of(it)?.path.as_str())).collect();
+        instances().filter_map(|it| Some(manifest.owning_resource(it)?.path.as_str())).collect();
     let names: BTreeSet<&str> = instances().map(|it| it.name.as_str()).collect();
     resources::<EnvoyFilter>(manifest).filter(move |resource| {
         let mut discovered = resource.patches().filter_map(ConfigPatch::discovered_filter);

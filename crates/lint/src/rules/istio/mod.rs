@@ -14,7 +14,7 @@ mod unread;
 mod waypoint;
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Placed};
+use idempotency_manifest::Filter;
 
 use super::mesh::{drain, hosts, routes};
 use crate::model::istio::{Extension, Proxies};
@@ -23,13 +23,6 @@ use crate::model::reach::Reach;
 use crate::report::Report;
 
 pub use self::listeners::check_waypoint_context;
-pub use crate::model::istio::Selection;
-
-impl<'m> Selection<'m> {
-    pub fn of(resource: &'m Placed) -> Self {
-        Self::new(resource)
-    }
-}
 
 const DRAIN: drain::Texts = drain::Texts {
     default: "Istio stops Envoy 5 s after the drain begins",

@@ -1,7 +1,5 @@
 //! Turns the conditions of a mesh's routes into sets of requests, and compares those with the filter's rules.
 
-use idempotency_manifest::Node;
-
 use crate::model::gateway::{HttpRoute, PathType, RouteRule, RuleMatch, Target};
 use crate::model::istio::{VirtualMatch, VirtualRoute};
 use crate::model::kubernetes::{Index, Resource};
@@ -70,11 +68,11 @@ pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target
 }
 
 /// Whether a route of a `VirtualService` may take requests of the rules, on any host.
-pub fn istio_route_may_take(rules: &RuleSet<'_>, route: &Node) -> bool {
-    overlap(rules, &matches(VirtualRoute::new(route).conditions(), &[])) != Overlap::No
+pub fn istio_route_may_take(rules: &RuleSet<'_>, route: VirtualRoute<'_>) -> bool {
+    overlap(rules, &matches(route.conditions(), &[])) != Overlap::No
 }
 
 /// The same for a rule of an `HTTPRoute`.
-pub fn http_rule_may_take(rules: &RuleSet<'_>, rule: &Node) -> bool {
-    overlap(rules, &matches(RouteRule::new(rule).conditions(), &[])) != Overlap::No
+pub fn http_rule_may_take(rules: &RuleSet<'_>, rule: RouteRule<'_>) -> bool {
+    overlap(rules, &matches(rule.conditions(), &[])) != Overlap::No
 }

@@ -6,7 +6,7 @@
 pub mod drain;
 pub mod hosts;
 pub mod jwt;
-mod matches;
+pub mod matches;
 pub mod names;
 pub mod replicas;
 pub mod retries;

@@ -5,12 +5,9 @@ use idempotency_manifest::{Filter, Host, Manifest, Span};
 
 use crate::codes::Code;
 use crate::model::gateway::Backend;
-use crate::model::istio::EnvoyFilter;
+use crate::model::istio::{EnvoyFilter, parse_outbound_cluster};
 use crate::model::kubernetes::Resource;
 use crate::report::Report;
-
-pub use crate::model::gateway::backend_service;
-pub use crate::model::istio::parse_outbound_cluster as outbound;
 
 pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/store-service.md) or store.redis.gateway; only a patch can add the link";
 
@@ -28,7 +25,7 @@ pub fn check_cluster(
         return check_backend(manifest, redis, at, report);
     }
     let named = &redis.cluster;
-    if outbound(named).is_some() {
+    if parse_outbound_cluster(named).is_some() {
         // An EnvoyFilter in another file can make a link of the cluster.
         return redis.service.is_some() || redis.gateway.is_some();
     }

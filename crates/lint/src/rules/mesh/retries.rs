@@ -5,9 +5,7 @@ use idempotency_manifest::Span;
 use crate::codes::Code;
 use crate::model::gateway::{BackendTrafficPolicy, RouteRule};
 use crate::model::istio::VirtualRoute;
-use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};
-
-pub use crate::rules::resending::{SAFE_RETRIES, mirrored};
+use crate::rules::resending::{MIRROR_ADVICE, MIRRORED, SAFE_RETRIES};
 
 const CODE: Code = Code::RouteRetries;
 const MAY_HAVE_RUN: &str = "these retries may send a request again that the service has executed";

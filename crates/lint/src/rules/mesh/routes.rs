@@ -6,7 +6,7 @@ use std::time::Duration;
 use idempotency::config::{Config, PathMatcher};
 
 use super::hosts;
-use super::matches::{matches, overlap};
+use super::matches::{matches, overlap, target_overlap};
 use super::retries::{self, Fault};
 use super::verdict::judge;
 use crate::codes::Code;
@@ -19,8 +19,6 @@ use crate::model::reach::{Reach, Usage};
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::report::Report;
 use crate::rules::grpc::refused;
-
-pub use super::matches::{http_rule_may_take, istio_route_may_take, target_overlap};
 
 const SHADOWED: &str =
     "another route takes the rules' paths, and this one only gets other spellings or longer names";
@@ -182,7 +180,7 @@ impl<'m> Walk<'_, 'm> {
             });
             let matches: Vec<_> = matches.collect();
             self.check_hosts(&list, &matches, report);
-            if let Some(refusing) = matches.iter().find_map(|it| refused::rule_of(refusing, it)) {
+            if let Some(refusing) = matches.iter().find_map(|it| refused::refusing_rule(refusing, it)) {
                 let message = format!("rule {} refuses the gRPC calls of {}", refusing.name, route.title());
                 report.warn(Code::GrpcRefused, (route.path(), rule.span()), message, refused::ADVICE);
             }

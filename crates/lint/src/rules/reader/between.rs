@@ -1,8 +1,9 @@
 //! Knows what each kind of filter does to a request on its way from the reader to the idempotency filter.
 
-use idempotency_manifest::{Node, Span};
+use idempotency_manifest::Span;
 
 use crate::codes::Code;
+use crate::model::envoy::HttpFilter;
 use crate::report::Report;
 
 /// A filter between the reader and the idempotency filter.
@@ -99,24 +100,16 @@ const EFFECTS: [(Effect, &[&str]); 4] = [
 const ISTIO_FILTERS: [&str; 3] = ["istio.metadata_exchange", "istio.stats", "istio.alpn"];
 
 impl Between {
-    /// An entry of `http_filters`.
-    pub fn from_entry(entry: &Node, path: &str) -> Self {
-        let wrapped =
-            entry.get("typed_config").and_then(Node::typed).and_then(|(_, it)| it.get("extension_config"));
-        let own = wrapped.unwrap_or(entry);
-        let typed = own.get("typed_config");
-        let name = own.text_of("name").unwrap_or("a filter");
-        let url = typed.and_then(|typed| typed.text_of("type_url").or_else(|| typed.text_of("@type")));
-        let package =
-            url.unwrap_or(name).split_once("filters.http.").and_then(|(_, rest)| rest.split('.').next());
-        let settings = typed.and_then(Node::typed).map_or(&Node::NULL, |(_, settings)| settings);
+    pub fn from_entry(entry: HttpFilter<'_>, path: &str) -> Self {
+        let own = entry.without_matcher();
+        let (name, package) = (own.name().unwrap_or("a filter"), own.package());
         let effect = match package {
             _ if ISTIO_FILTERS.contains(&name) => Effect::None,
-            Some("compressor") if settings.get("request_direction_config").is_some() => Effect::ChangesBody,
-            Some("decompressor") if spares_requests(settings) => Effect::None,
-            Some("bandwidth_limit") if limits_requests(settings) => Effect::DelaysBody,
-            Some("ext_proc") if sends_request_body(settings) => Effect::DelaysBody,
-            Some("jwt_authn") if settings.any(&|node| node.get("remote_jwks").is_some()) => Effect::MayHold,
+            Some("compressor") if own.compresses_requests() => Effect::ChangesBody,
+            Some("decompressor") if !own.decompresses_requests() => Effect::None,
+            Some("bandwidth_limit") if own.limits_request_bandwidth() => Effect::DelaysBody,
+            Some("ext_proc") if own.sends_request_body() => Effect::DelaysBody,
+            Some("jwt_authn") if own.has_remote_jwks() => Effect::MayHold,
             Some(package) => EFFECTS
                 .iter()
                 .find(|(_, packages)| packages.contains(&package))
@@ -167,18 +160,4 @@ impl Between {
             Effect::None => {}
         }
     }
-}
-
-fn limits_requests(bandwidth_limit: &Node) -> bool {
-    bandwidth_limit.text_of("enable_mode").is_some_and(|mode| mode.starts_with("REQUEST"))
-}
-
-fn sends_request_body(ext_proc: &Node) -> bool {
-    let mode = ext_proc.at(&["processing_mode", "request_body_mode"]);
-    mode.and_then(Node::text).is_some_and(|mode| mode != "NONE")
-}
-
-fn spares_requests(decompressor: &Node) -> bool {
-    let enabled = decompressor.at(&["request_direction_config", "common_config", "enabled"]);
-    enabled.is_some_and(|enabled| !enabled.flag("default_value"))
 }

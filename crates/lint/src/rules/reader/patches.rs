@@ -73,7 +73,7 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
             let between = chain.iter().take(last).skip(first + 1);
             let between = between.filter(|patch| !manifest.readers.iter().any(|it| patch.inserts(it)));
             let judge = |patch: &&Patch<'_>| {
-                let between = Between::from_entry(patch.entry, &patch.path);
+                let between = Between::from_entry(patch.entry.into(), &patch.path);
                 if patch.resource.selection().is_nested(&selection) {
                     between
                 } else {

@@ -27,7 +27,7 @@ pub fn istio_position(manifest: &Manifest, reader: Extension<'_>, filter: Extens
             let readers: BTreeSet<&str> = manifest
                 .readers
                 .iter()
-                .filter_map(|it| Some(manifest.resource_of(it)?.path.as_str()))
+                .filter_map(|it| Some(manifest.owning_resource(it)?.path.as_str()))
                 .collect();
             let others = resources::<WasmPlugin>(manifest)
                 .map(|it| *it)

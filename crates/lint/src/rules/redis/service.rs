@@ -1,11 +1,14 @@
 //! Checks the way to the store service, and its token.
 
 use idempotency::config::{RedisConfig, ServiceConfig};
-use idempotency_manifest::{Filter, Host, Manifest, Node, Placed};
+use idempotency_manifest::{Filter, Host, Manifest};
 
 use super::link;
 use crate::codes::Code;
 use crate::model::envoy::{Cluster, ModuleSettings};
+use crate::model::gateway::backend_service;
+use crate::model::istio::{DestinationRule, parse_outbound_cluster};
+use crate::model::kubernetes::{Service, resources};
 use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
@@ -42,38 +45,33 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
 
 /// A mesh takes the protocol of a cluster from the port of its Service.
 fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
-    let outbound = mesh::outbound(cluster);
+    let outbound = parse_outbound_cluster(cluster);
     let in_istio = outbound.and_then(|(port, host)| Some((host.split('.').next()?, port)));
-    let Some((name, number)) = in_istio.or_else(|| mesh::backend_service(manifest, cluster)) else { return };
-    let is_its_rule =
-        |rule: &Placed| rule.node.any(&|node| node.text_of("h2UpgradePolicy") == Some("UPGRADE"));
+    let Some((name, number)) = in_istio.or_else(|| backend_service(manifest, cluster)) else { return };
     let namespace = outbound.and_then(|(_, host)| host.split('.').nth(1));
-    let is_it = |service: &&Placed| {
-        let (own_name, own) = service.identity();
-        own_name == name && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
+    let is_it = |service: &Service<'_>| {
+        let own = service.namespace();
+        service.name() == name && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
     };
-    for service in manifest.of_kind("Service").filter(is_it) {
-        let ports = service.node.list_at(&["spec", "ports"]);
-        let Some(port) = ports.iter().find(|port| port.get("port").and_then(Node::integer) == Some(number))
-        else {
-            let at = (service.path.as_str(), service.node.span_at(&["spec", "ports"]));
+    for service in resources::<Service>(manifest).filter(is_it) {
+        let Some(port) = service.ports().find(|port| port.number() == Some(number)) else {
+            let at = service.ports_location();
             let message =
                 format!("the Service {name} has no port {number}, so there is no cluster {cluster}");
             report.error(Code::RedisCluster, at, message, "give both the port of the store service");
             continue;
         };
-        let by_name =
-            port.text_of("name").filter(|_| outbound.is_some()).and_then(|name| name.split('-').next());
-        let protocol = port.text_of("appProtocol").or(by_name).unwrap_or_default().to_ascii_lowercase();
+        let by_name = port.protocol_in_name().filter(|_| outbound.is_some());
+        let protocol = port.app_protocol().or(by_name).unwrap_or_default().to_ascii_lowercase();
         let is_http2 = match protocol.as_str() {
             "kubernetes.io/h2c" | "grpc" => true,
             "http2" => outbound.is_some(),
-            _ => outbound.is_some() && manifest.of_kind("DestinationRule").any(is_its_rule),
+            _ => outbound.is_some() && resources(manifest).any(DestinationRule::upgrades_to_http2),
         };
         if !is_http2 {
             report.error(
                 HTTP2,
-                (&service.path, port.span_at(&["appProtocol"])),
+                (service.path(), port.app_protocol_span()),
                 format!("port {number} of the Service {name} is not marked as HTTP/2, which the store service needs"),
                 "set appProtocol: kubernetes.io/h2c",
             );
@@ -84,7 +82,7 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
 /// Whoever may read a resource, or the configuration of one of its proxies, could change every record.
 fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, report: &mut Report) {
     let Some(name) = service.token_env.as_deref() else { return };
-    let is_in_resource = manifest.resource_of(filter).is_some_and(|resource| resource.kind() != "Secret");
+    let is_in_resource = manifest.owning_resource(filter).is_some_and(|resource| resource.kind() != "Secret");
     if let Some(span) = ModuleSettings::new(filter).inline_variable_span(name).filter(|_| is_in_resource) {
         report.error(
             Code::StoreServiceToken,

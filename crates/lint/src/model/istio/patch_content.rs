@@ -1,18 +1,16 @@
 //! The parts of Envoy's configuration that Istio's `EnvoyFilter` has in its patches.
 
-use idempotency_manifest::{Node, Placed};
+use idempotency_manifest::Node;
 
-use super::connection_manager::stream_window;
-use super::{BUFFER, WINDOW};
+use crate::model::envoy::{BUFFER, WINDOW, stream_window};
 
-view! {
-    /// An entry of `configPatches`.
-    ConfigPatch
-}
+/// An entry of `configPatches`, without the resource that has it.
+#[derive(Clone, Copy)]
+pub struct PatchContent<'m>(&'m Node);
 
-impl<'m> ConfigPatch<'m> {
-    pub fn all(envoy_filter: &'m Placed) -> impl Iterator<Item = Self> {
-        envoy_filter.node.list_at(&["spec", "configPatches"]).iter().map(Self)
+impl<'m> PatchContent<'m> {
+    pub fn new(node: &'m Node) -> Self {
+        Self(node)
     }
 
     /// The fragment of Envoy's configuration.
