@@ -134,7 +134,7 @@ impl<'m> ExtensionEntry<'m> {
     }
 
     /// An entry without a name is known by its content.
-    pub fn is_copy_of(self, original: Self) -> bool {
+    pub fn repeats(self, original: Self) -> bool {
         match original.name() {
             Some(name) => self.name() == Some(name),
             None => self.0.to_json() == original.0.to_json(),

@@ -129,7 +129,7 @@ fn check_wider(attachment: &Attachment<'_>, other: &OtherPolicy<'_>, report: &mu
     let own = attachment.policy;
     let merges = own.merges() && other.target.is_gateway();
     for list in ExtensionList::ALL.into_iter().filter(|list| own.has_list(*list) || !merges) {
-        if !other.policy.entries(list).all(|entry| own.entries(list).any(|it| it.is_copy_of(entry))) {
+        if !other.policy.entries(list).all(|entry| own.entries(list).any(|it| it.repeats(entry))) {
             let field = list.field();
             let advice = if own.has_list(list) {
                 format!("copy those entries to the front of {field}")

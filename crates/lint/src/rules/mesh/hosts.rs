@@ -20,7 +20,7 @@ pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, repor
         if rule.mode == Mode::Off
             || has_all_hosts(rule)
             || !(accepts_any_host || with_port.is_some())
-            || for_all.iter().any(|other| has_paths_of(other, rule))
+            || for_all.iter().any(|other| covers_paths(other, rule))
         {
             continue;
         }
@@ -46,7 +46,7 @@ pub fn is_wider(config: &Config, rules: &RuleSet<'_>, route: &RouteMatch<'_>, wi
         |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
     let is_wide = |rule: &Rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers);
     let wide: Vec<&Rule> = config.active_rules().filter(|rule| is_wide(rule)).collect();
-    let can_be_left = |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| has_paths_of(other, rule));
+    let can_be_left = |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| covers_paths(other, rule));
     rules.overlap_with(route, can_be_left).0 == Overlap::Yes
 }
 
@@ -59,7 +59,7 @@ fn has_all_hosts(rule: &Rule) -> bool {
     rule.matcher.hosts.is_empty() || rule.matcher.hosts.contains(&HostPattern::Any)
 }
 
-fn has_paths_of(wide: &Rule, narrow: &Rule) -> bool {
+fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
     let has_methods = narrow.matcher.methods.iter().all(|method| wide.matcher.methods.contains(method));
     has_methods
         && match (&wide.matcher.path, &narrow.matcher.path) {
