@@ -53,7 +53,7 @@ pub(super) fn check_detached(
     }
     for rule in rules.iter().filter(|rule| is_detached(&rule.shared)) {
         if rule.shared.execute_timeout.is_absent() {
-            problems.refuse(
+            problems.refuse_missing(
                 &format!("{}.execute_timeout", rule.path),
                 "missing here and in defaults, expected how long a detached execution may take, such as \"60s\": \
                  above the route's own timeout",
