@@ -70,7 +70,7 @@ impl RedisArgs {
     /// For a subcommand in which Envoy connects too, and Redis is optional. It refuses what Envoy can't reach.
     pub fn for_envoy(&self) -> Result<Option<RedisOptions>, Failure> {
         let option = if is_in_arguments() { "--redis" } else { URL };
-        let mut address = match (self.redis.as_slice(), &self.sentinel) {
+        let address = match (self.redis.as_slice(), &self.sentinel) {
             (_, Some(_)) => {
                 return Err(Failure::usage("--sentinel: Envoy's Redis client can't ask Sentinels"));
             }
@@ -81,6 +81,16 @@ impl RedisArgs {
             ([text], _) => envoy_address(option, text)?,
             _ => return Err(Failure::usage("--redis: give one address; for a cluster, that of any node")),
         };
+        let address = self.with_login(address)?;
+        let servers = servers(&[address.to_string()], address.user.as_deref(), address.password.as_deref())?;
+        // Envoy keeps the password with which it starts, so the command does too.
+        let access = Access { password_file: None, ..self.access_to(servers)? };
+        let store = Store { access, timeout: DEFAULT_TIMEOUT, cluster_option: "--cluster" };
+        Ok(Some(RedisOptions { address, store }))
+    }
+
+    /// Completes the user and the password with which Envoy logs in.
+    fn with_login(&self, mut address: Address) -> Result<Address, Failure> {
         if address.password.is_some() && is_in_arguments() {
             return Err(Failure::usage(format!(
                 "--redis has a password, which every user can read in the list of processes: put it into {PASSWORD}, \
@@ -101,11 +111,7 @@ impl RedisArgs {
                 "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
             )));
         }
-        let servers = servers(&[address.to_string()], address.user.as_deref(), address.password.as_deref())?;
-        // Envoy keeps the password with which it starts, so the command does too.
-        let access = Access { password_file: None, ..self.access_to(servers)? };
-        let store = Store { access, timeout: DEFAULT_TIMEOUT, cluster_option: "--cluster" };
-        Ok(Some(RedisOptions { address, store }))
+        Ok(address)
     }
 
     fn refuse_other_options(&self) -> Result<(), Failure> {
@@ -118,8 +124,8 @@ impl RedisArgs {
 
     /// Checks the options, and reads the files that they name.
     fn access(&self) -> Result<Access, Failure> {
-        let urls = self.redis.iter().flat_map(|list| RedisUrl::parse_list(list)).flatten();
-        if is_in_arguments() && { urls }.any(|url| url.password().is_some()) {
+        let mut urls = self.redis.iter().flat_map(|list| RedisUrl::parse_list(list)).flatten();
+        if is_in_arguments() && urls.any(|url| url.password().is_some()) {
             eprintln!(
                 "warning: --redis has a password, which every user can read in the list of processes: use {PASSWORD} or \
                  --redis-password-file"

@@ -120,9 +120,9 @@ impl Args {
         let key = parse_key([key.as_bytes()], &rule.key)
             .map_err(|error| Failure::usage(format!("--key: {error}")))?
             .ok_or_else(|| Failure::usage("--key: the key is empty"))?;
-        let given = self.given(rule)?;
-        let headers = HeaderBlock::from_pairs(given.headers.iter().map(|(name, value)| (name, value)));
-        let head = RequestHead { headers: &headers, attributes: &given };
+        let caller = self.caller_values(rule)?;
+        let headers = HeaderBlock::from_pairs(caller.headers.iter().map(|(name, value)| (name, value)));
+        let head = RequestHead { headers: &headers, attributes: &caller };
         let scope = resolve_scope(rule, &head).map_err(|error| {
             Failure::usage(format!("--scope: {error}; needed: {}", needed(rule).join(", ")))
         })?;
@@ -161,19 +161,19 @@ impl Args {
     }
 
     /// The values that the original request had.
-    fn given(&self, rule: &Rule) -> Result<Given, Failure> {
+    fn caller_values(&self, rule: &Rule) -> Result<CallerValues, Failure> {
         let parts = match &rule.scope {
             Scope::Shared => &[],
             Scope::Parts(parts) => parts.as_slice(),
         };
         let mut open: Vec<&ScopePart> =
             parts.iter().filter(|part| !matches!(part, ScopePart::Constant(_))).collect();
-        let mut given = Given::default();
+        let mut caller = CallerValues::default();
         let values = self.scope.iter().map(|argument| ("--scope", argument));
         let files = self.scope_file.iter().map(|argument| ("--scope-file", argument));
         for (option, argument) in values.chain(files) {
             let found = open.iter().enumerate().find_map(|(at, part)| {
-                let (kind, value) = value_of(&name_of(part), argument)?;
+                let (kind, value) = parse_scope_argument(&part_name(part), argument)?;
                 Some((at, kind, value))
             });
             let Some((at, kind, value)) = found else {
@@ -190,9 +190,9 @@ impl Args {
             } else {
                 value.as_bytes().to_vec()
             };
-            given.put(open.remove(at), kind, value)?;
+            caller.put(open.remove(at), kind, value)?;
         }
-        Ok(given)
+        Ok(caller)
     }
 }
 
@@ -223,7 +223,7 @@ fn complete(
     }
 }
 
-fn name_of(part: &ScopePart) -> String {
+fn part_name(part: &ScopePart) -> String {
     match part {
         ScopePart::Header(name) => name.clone(),
         ScopePart::Authorization => "authorization".to_owned(),
@@ -241,7 +241,7 @@ fn needed(rule: &Rule) -> Vec<String> {
     let Scope::Parts(parts) = &rule.scope else { return vec!["nothing: the scope is shared".to_owned()] };
     let named = parts.iter().filter(|part| !matches!(part, ScopePart::Constant(_)));
     let needed: Vec<String> =
-        named.map(|part| format!("{}=VALUE ({})", name_of(part), label(part))).collect();
+        named.map(|part| format!("{}=VALUE ({})", part_name(part), label(part))).collect();
     if needed.is_empty() { vec!["nothing: the scope is constant".to_owned()] } else { needed }
 }
 
@@ -254,7 +254,7 @@ enum Kind {
     Boolean,
 }
 
-fn value_of<'a>(name: &str, argument: &'a str) -> Option<(Kind, &'a str)> {
+fn parse_scope_argument<'a>(name: &str, argument: &'a str) -> Option<(Kind, &'a str)> {
     let (begin, rest) = argument.split_at_checked(name.len())?;
     if !begin.eq_ignore_ascii_case(name) {
         return None;
@@ -270,7 +270,7 @@ fn value_of<'a>(name: &str, argument: &'a str) -> Option<(Kind, &'a str)> {
 }
 
 #[derive(Default)]
-struct Given {
+struct CallerValues {
     headers: Vec<(String, Vec<u8>)>,
     attributes: Vec<(Vec<String>, Vec<u8>)>,
     metadata: Metadata,
@@ -299,14 +299,14 @@ impl Metadata {
     }
 }
 
-impl Given {
+impl CallerValues {
     fn put(&mut self, part: &ScopePart, kind: Kind, value: Vec<u8>) -> Result<(), Failure> {
         let path = attribute_path(part);
         if path.is_empty() {
             if kind != Kind::Text {
                 return Err(Failure::usage(format!("--scope: {} is text", label(part))));
             }
-            self.headers.push((name_of(part), value));
+            self.headers.push((part_name(part), value));
             return Ok(());
         }
         let text = || std::str::from_utf8(&value).ok();
@@ -334,7 +334,7 @@ impl Given {
     }
 }
 
-impl Attributes for Given {
+impl Attributes for CallerValues {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
         if path == ["metadata"] {
             return Some(self.metadata.encode_to_vec());

@@ -200,7 +200,7 @@ fn what_happens(rule: &Rule, done: &Done) -> String {
     let line = |wanted| done.lines.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
     let (attempt, is_protected) = (line("x-idempotency-attempt"), line("idempotency-protection").is_none());
     match (&done.reply, done.execution, attempt) {
-        (Some(reply), ..) => Refusal::of(reply).to_string(),
+        (Some(reply), ..) => Refusal::from_reply(reply).to_string(),
         (None, Some(timeout), attempt) => format!(
             "executed detached as attempt {}{}, for at most {}",
             attempt.unwrap_or("1"),

@@ -30,7 +30,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    pub fn of(reply: &LocalReply) -> Self {
+    pub fn from_reply(reply: &LocalReply) -> Self {
         let headers = HeaderBlock::parse(reply.headers.clone())
             .unwrap_or_else(|_| HeaderBlock::from_pairs([("", ""); 0]));
         let line = |name: &str| headers.first(name).map(|value| String::from_utf8_lossy(value).into_owned());
@@ -52,7 +52,7 @@ impl Refusal {
     pub fn explained_by(reply: &LocalReply, problem: &LocalReply) -> Self {
         let body =
             (reply.body() != problem.body()).then(|| String::from_utf8_lossy(reply.body()).into_owned());
-        Self { detail: Self::of(problem).detail, body, ..Self::of(reply) }
+        Self { detail: Self::from_reply(problem).detail, body, ..Self::from_reply(reply) }
     }
 }
 

@@ -52,7 +52,7 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut rules = Rules::named(&args.recipe);
-    let (size, yaml) = if args.recipe.is_empty() { plain(args) } else { of_recipes(args, &mut rules)? };
+    let (size, yaml) = if args.recipe.is_empty() { plain(args) } else { from_recipes(args, &mut rules)? };
     if size.max_records > MOST_RECORDS {
         let remedy = if args.recipe.is_empty() { "shorten --record-ttl" } else { "lower it" };
         return Err(Failure::usage(format!(
@@ -92,7 +92,7 @@ fn plain(args: &Args) -> (Size, String) {
     (size, starter::yaml(&scope, &args.execution, size, record_ttl))
 }
 
-fn of_recipes(args: &Args, rules: &mut Rules) -> Result<(Size, String), Failure> {
+fn from_recipes(args: &Args, rules: &mut Rules) -> Result<(Size, String), Failure> {
     if let Some(scope) = &args.scope {
         rules.set_scope(scope)?;
     }

@@ -56,10 +56,10 @@ impl Sample {
     /// One for each source of the key that a client can fill.
     fn all(rule: &Rule) -> impl Iterator<Item = Self> {
         let usual = rule.key_from.is_empty().then(|| KeySource(vec![KeyPart::Header(rule.header.clone())]));
-        rule.key_from.iter().cloned().chain(usual).filter_map(|source| Self::of(rule, &source))
+        rule.key_from.iter().cloned().chain(usual).filter_map(|source| Self::new(rule, &source))
     }
 
-    fn of(rule: &Rule, KeySource(parts): &KeySource) -> Option<Self> {
+    fn new(rule: &Rule, KeySource(parts): &KeySource) -> Option<Self> {
         let is_uuid = rule.key.format == KeyFormat::Uuid;
         let key = if is_uuid { "8e03978e-40d5-43e8-bc93-6894a57f9324" } else { "order-1" };
         let quote = if rule.key.syntax == KeySyntax::Strict { "\"" } else { "" };
