@@ -42,7 +42,7 @@ impl RedisUrl {
 
     /// `None` for a Unix socket. An IPv6 address has no brackets.
     pub fn host_and_port(&self) -> Option<(String, u16)> {
-        let host = match self.0.host().filter(|_| !self.0.scheme().ends_with("unix"))? {
+        let host = match self.0.host().filter(|_| !self.is_unix_socket())? {
             Host::Ipv6(address) => address.to_string(),
             name @ (Host::Domain(_) | Host::Ipv4(_)) => name.to_string(),
         };
@@ -58,7 +58,18 @@ impl RedisUrl {
     }
 
     pub fn password(&self) -> Option<String> {
+        if self.is_unix_socket() {
+            return self
+                .0
+                .query_pairs()
+                .find(|(name, _)| name == "pass")
+                .map(|(_, value)| value.into_owned());
+        }
         self.0.password().and_then(decode)
+    }
+
+    fn is_unix_socket(&self) -> bool {
+        self.0.scheme().ends_with("unix")
     }
 
     pub fn has_default_database(&self) -> bool {
@@ -124,6 +135,16 @@ mod tests {
             assert_eq!(split_list(one), [one]);
         }
         assert_eq!(split_list("a:1, [::1]:2"), ["a:1", "[::1]:2"]);
+    }
+
+    #[test]
+    fn a_password_is_found_where_the_client_finds_it() {
+        for text in
+            ["redis://:s%40cret@a", "unix:///redis.sock?db=1&pass=s%40cret", "redis://a?pass=s", "unix:///a"]
+        {
+            let url = RedisUrl::parse(text).unwrap();
+            assert_eq!(url.password().as_deref(), url.connection_info().unwrap().redis_settings().password());
+        }
     }
 
     #[test]
