@@ -88,6 +88,7 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     assert!(last.ends_with("install Envoy 1.36 or newer, and put it on PATH or in ENVOY_PATH"), "{said}");
     assert!(!old.with_extension("started").exists());
 
+    assert_eq!(complaint(&[("ALL_PROXY", "socks5://127.0.0.1:1")]), said, "the index is asked directly");
     assert!(complaint(&[("PIP_INDEX_URL", "ann:secret@127.0.0.1")]).contains("PIP_INDEX_URL is not an http"));
     assert!(complaint(&[("ENVOY_PATH", ".")]).contains("ENVOY_PATH is ., which is not an executable file"));
 }

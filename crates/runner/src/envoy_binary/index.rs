@@ -39,7 +39,7 @@ impl Index {
         });
         // Only a URL without a host refuses these.
         let _ = (url.set_username(""), url.set_password(None));
-        Ok(Self { url, authorization, client: client()? })
+        Ok(Self { client: client(url.scheme())?, url, authorization })
     }
 
     /// What a message may say of the index. Some indexes have a token in their path.
@@ -52,12 +52,13 @@ impl Index {
         let mut listing = self.url.clone();
         listing.set_path(&format!("{}/{package}/", self.url.path().trim_end_matches('/')));
         let response = self.get(&listing)?;
-        let (redirected, mut page) = (response.url().clone(), String::new());
+        let (redirected, mut page) = (response.url().clone(), Vec::new());
         response
             .take(MAX_PAGE_BYTES)
-            .read_to_string(&mut page)
+            .read_to_end(&mut page)
             .map_err(|error| http::innermost_cause(&error))?;
-        let link = link_to(file, &page, &redirected).ok_or_else(|| format!("it doesn't list {file}"))?;
+        let link = link_to(file, &String::from_utf8_lossy(&page), &redirected)
+            .ok_or_else(|| format!("it doesn't list {file}"))?;
         self.get(&link)
     }
 
@@ -72,13 +73,22 @@ impl Index {
 }
 
 /// Trusts the system's authorities, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-fn client() -> Result<Client, String> {
+fn client(scheme: &str) -> Result<Client, String> {
     let roots = rustls_native_certs::load_native_certs().certs;
     // One that can't be used must not spoil the others.
     let usable = roots.iter().filter(|root| RootCertStore::empty().add((*root).clone()).is_ok());
     let builder = http::client().tls_certs_only(usable.filter_map(|root| Certificate::from_der(root).ok()));
+    let builder = if has_socks_proxy(scheme) { builder.no_proxy() } else { builder };
     // The referrer of a redirect would tell another host the path of the index.
     builder.referer(false).timeout(READ_TIMEOUT).build().map_err(describe)
+}
+
+/// The client doesn't speak SOCKS, and the index can often be reached without it.
+fn has_socks_proxy(scheme: &str) -> bool {
+    let names = [format!("{scheme}_proxy"), "all_proxy".to_owned()];
+    let names = names.into_iter().flat_map(|name| [name.to_ascii_uppercase(), name]);
+    let mut proxies = names.filter_map(|name| std::env::var(name).ok().filter(|proxy| !proxy.is_empty()));
+    proxies.next().is_some_and(|proxy| proxy.starts_with("socks"))
 }
 
 /// The checksum decides whether the file is the right one, so any attribute of the page that names it will do.

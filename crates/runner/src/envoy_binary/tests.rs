@@ -33,13 +33,15 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = Self { address: listener.local_addr().unwrap().to_string(), requests: Arc::default() };
         let page = format!("<a href=\"other.whl\">other</a><a href=\"{link}#sha256=0\">{FILE}</a>");
+        // An index may have another encoding than UTF-8.
+        let page = [page.as_bytes(), b"caf\xe9"].concat();
         let (body, requests) = (body.to_vec(), Arc::clone(&server.requests));
         thread::spawn(move || {
             for mut stream in listener.incoming().map(Result::unwrap) {
                 let lines = BufReader::new(&stream).lines().map(Result::unwrap);
                 let head = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n");
                 let (body, length) =
-                    if head.contains(FILE) { (&body[..], length) } else { (page.as_bytes(), page.len()) };
+                    if head.contains(FILE) { (&body[..], length) } else { (&page[..], page.len()) };
                 requests.lock().unwrap().push(head);
                 let head =
                     format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n");
