@@ -43,8 +43,9 @@ pub struct Args {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = parse_local)]
     listen: SocketAddr,
     /// Envoy's admin interface, for a chart of executions, replays and refusals.
-    #[arg(long, value_name = "URL", value_parser = parse_admin)]
-    admin: Option<Url>,
+    // No parser of clap's, whose error would repeat a password.
+    #[arg(long, value_name = "URL")]
+    admin: Option<String>,
     /// The address of a trace, in which {trace_id} stands for its id. Otherwise the id is appended.
     #[arg(long, value_name = "URL", value_parser = parse_trace_url)]
     trace_url: Option<String>,
@@ -62,6 +63,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let stats = args.admin.as_deref().map(stats_reader).transpose()?;
     let is_pipe =
         |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
     if args.config.as_deref().is_some_and(is_pipe) {
@@ -81,7 +83,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         config: load.map(|load| {
             Box::new(move || load().map(|(config, _)| config).map_err(|failure| failure.message)) as _
         }),
-        stats: args.admin.as_ref().map(stats_reader).transpose()?,
+        stats: stats,
         trace_url: args.trace_url.clone(),
         audit: audit(args.audit_log.as_deref())?,
     };
@@ -151,8 +153,9 @@ fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
     }))
 }
 
-fn stats_reader(url: &Url) -> Result<ReadStats, Failure> {
-    let admin = Admin::from_url(url).map_err(|why| Failure::usage(format!("--admin: {why}")))?;
+fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
+    let admin = parse_admin(url).map_err(str::to_owned).and_then(|url| Admin::from_url(&url));
+    let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;
     Ok(Box::new(move || admin.stats_text("idempotency")))
 }
 

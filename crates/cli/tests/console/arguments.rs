@@ -25,6 +25,7 @@ fn a_wrong_argument_is_named() {
         (&["--config", &file, "--key-prefix", "a:"], "cannot be used with"),
         (&["--filter", "a"], "--config"),
         (&["--admin", &format!("https://{taken}")], "expected http://HOST:PORT"),
+        (&["--admin", &format!("http://ann:s3cret@{taken}")], "expected http://HOST:PORT"),
         (&["--trace-url", "javascript:{trace_id}"], "expected http:// or https://"),
         (&["--allow-host", "console.internal:8080"], "without a port"),
         (&["--audit-log", &missing], "--audit-log"),
