@@ -83,7 +83,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         config: load.map(|load| {
             Box::new(move || load().map(|(config, _)| config).map_err(|failure| failure.message)) as _
         }),
-        stats: stats,
+        stats,
         trace_url: args.trace_url.clone(),
         audit: audit(args.audit_log.as_deref())?,
     };
