@@ -148,6 +148,8 @@ pub struct Rule {
     /// The body pointers of `key_from`, in order.
     pub key_pointers: Vec<Pointer>,
     pub missing_key: MissingKey,
+    /// Whether a request without a valid scope is unauthenticated.
+    pub require_caller: bool,
     /// `Reject` for `"protect"`: it applies to what `grpc_calls` can't protect.
     pub grpc: Unprotectable,
     /// Set for `"grpc": "protect"`.

@@ -55,7 +55,7 @@ pub use self::{
     load::load_with_warnings,
     reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,
-    reader::quantity::{duration_pattern, parse_duration, size_pattern},
+    reader::quantity::{duration_pattern, parse_duration, parse_size, size_pattern},
     reader::text::in_any_case,
     reader::value::{Kind, Members, Setting, shown},
     settings::{DEFAULT_KEY_PREFIX, settings},

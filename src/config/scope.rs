@@ -36,6 +36,8 @@ pub enum ScopePart {
     Property(Vec<String>),
     /// The same for all callers of this rule.
     Constant(String),
+    /// A cookie that must occur once, by its name.
+    Cookie(String),
 }
 
 words! {
@@ -72,6 +74,8 @@ settings! {
         header: String [SCOPE_HEADER];
         /// A hash of the `Authorization` header.
         authorization: True;
+        /// A hash of this cookie, which must occur once in all `cookie` lines. The case of its name counts.
+        cookie: String [Text::Cookie];
         /// A claim that Envoy's `jwt_authn` filter verified. It must be a string, a boolean or an integer below 2^53.
         jwt_claim: String [Text::Printable(1, 256)];
         /// Goes with `jwt_claim`: the name that `payload_in_metadata` of the `jwt_authn` filter gives.
@@ -116,7 +120,7 @@ const PARTS: Items<ScopePart> = Items {
 };
 
 const SOURCES: &str =
-    "exactly one of: header, authorization, jwt_claim, peer_certificate, property, constant";
+    "exactly one of: header, authorization, cookie, jwt_claim, peer_certificate, property, constant";
 
 impl Value for Scope {
     type Allowed = ();
@@ -179,6 +183,7 @@ impl Value for ScopePart {
         let header = source.header.value().map(Self::Header);
         header
             .or_else(|| source.authorization.get().map(|_| Self::Authorization))
+            .or_else(|| source.cookie.value().map(Self::Cookie))
             .or_else(claim)
             .or_else(|| source.peer_certificate.value().map(Self::PeerCertificate))
             .or_else(|| source.property.value().map(Self::Property))

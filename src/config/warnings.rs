@@ -179,6 +179,11 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
                 "the authorization header changes when the credential does, and a retry then runs again: \
                  prefer a stable claim, such as {\"jwt_claim\": \"sub\", \"metadata_key\": \"…\"}",
             ),
+            ScopePart::Cookie(_) => problems.warn(
+                at,
+                "a new or rewritten session cookie is a new caller, whose retry runs again; and a replay outlives a logout, \
+                 because the service doesn't see the retry",
+            ),
             ScopePart::PeerCertificate(CertificateField::Sha256) => problems.warn(
                 at,
                 "the certificate's digest changes when it is renewed, and a retry then runs again: \

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::{Effect, StepContext, Warning};
-use crate::config::{MissingKey, Rule, Unprotectable};
+use crate::config::{HostPattern, MissingKey, Rule, Unprotectable};
 use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::request::fingerprint::{FingerprintHasher, Found};
@@ -65,6 +65,7 @@ pub(super) fn identify(
     is_call: bool,
     cx: &mut StepContext<'_>,
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
+    let required = rule.require_caller.then(|| caller(rule, head, cx)).transpose()?;
     check_protocol(rule, head, is_call, cx)?;
     let mut values = None;
     let client_key = if rule.key_from.is_empty() {
@@ -78,19 +79,7 @@ pub(super) fn identify(
             require(rule, read.key(rule, &[]))?
         }
     };
-    let mut scope = resolve_scope(rule, head).map_err(|error| {
-        let warnings = [
-            (ScopeFault::NotAScalar, Warning::ScopeNotAScalar),
-            (ScopeFault::Missing, Warning::ScopeMissing),
-        ];
-        let warning =
-            warnings.into_iter().find(|(fault, _)| *fault == error.fault).map(|(_, warning)| warning);
-        if let Some(warning) = warning {
-            cx.push(Effect::WarnOfRule(warning, format!("rule {}, {error}", rule.name)));
-        }
-        let problem = Problem::InvalidScope { why: error.to_string() };
-        Unclaimed::Refused(problem, Counter::RejectedInvalidScope)
-    })?;
+    let mut scope = required.map_or_else(|| caller(rule, head, cx), Ok)?;
     if cx.env.has_one_caller {
         scope.mark_as_only_one();
     }
@@ -99,6 +88,26 @@ pub(super) fn identify(
     }
     let key = StoreKey::under(rule, &scope, &client_key);
     Ok((Identity { client_key, key }, values.map(|head| Unread { scope, head })))
+}
+
+/// Returns the request's scope.
+fn caller(rule: &Rule, head: &RequestHead<'_>, cx: &mut StepContext<'_>) -> Result<ScopeValues, Unclaimed> {
+    resolve_scope(rule, head).map_err(|error| {
+        // A client that isn't authenticated is no sign of a mistake in the configuration.
+        let is_missing = error.fault == ScopeFault::Missing && !rule.require_caller;
+        let is_no_scalar = error.fault == ScopeFault::NotAScalar;
+        let warning = is_missing.then_some(Warning::ScopeMissing);
+        if let Some(warning) = warning.or(is_no_scalar.then_some(Warning::ScopeNotAScalar)) {
+            cx.push(Effect::WarnOfRule(warning, format!("rule {}, {error}", rule.name)));
+        }
+        let why = error.to_string();
+        let problem = if rule.require_caller {
+            Problem::Unauthenticated { why }
+        } else {
+            Problem::InvalidScope { why }
+        };
+        Unclaimed::Refused(problem, Counter::RejectedInvalidScope)
+    })
 }
 
 /// Handles a request with a missing or invalid key.
@@ -143,7 +152,7 @@ fn check_protocol(
     }
     let why = if let Some(method) = misspelt_method(rule, head.method()) {
         format!("Methods are case-sensitive: write {method}")
-    } else if head.authority().is_ambiguous {
+    } else if has_unclear_host(&cx.env.config.rules, head) {
         "The host must consist of a name and an optional port".to_owned()
     } else if is_between_rules(&cx.env.config.rules, head) {
         "The path is ambiguous: remove its dot segments".to_owned()
@@ -151,6 +160,13 @@ fn check_protocol(
         return Ok(());
     };
     Err(Unclaimed::Refused(Problem::InvalidRequest { why }, Counter::RejectedInvalidRequest))
+}
+
+/// A request without a host is clear only if no rule depends on the host.
+fn has_unclear_host(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
+    let authority = head.authority();
+    let names_host = |rule: &Rc<Rule>| rule.matcher.hosts.iter().any(|host| *host != HostPattern::Any);
+    authority.is_ambiguous || authority.host.is_empty() && rules.iter().any(names_host)
 }
 
 pub(super) fn not_unary(error: CallError) -> (Problem, Counter) {

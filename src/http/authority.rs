@@ -39,6 +39,11 @@ impl<'a> Authority<'a> {
         }
     }
 
+    /// Whether the request may be meant for any host. A service gives its default one to a request that names none.
+    pub(crate) const fn may_be_any(&self) -> bool {
+        self.is_ambiguous || self.host.is_empty()
+    }
+
     /// Returns the lower-case host, plus the port unless it is the default.
     #[must_use]
     pub fn normalized(&self) -> Vec<u8> {

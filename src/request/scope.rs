@@ -13,7 +13,7 @@ use crate::config::{CertificateField, Mode, Rule, Scope, ScopePart, metadata_val
 use crate::encoding::framing::{frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
 
-/// Longest Authorization value, in bytes; `max_scope_length` is meant for identifiers, and tokens are longer.
+/// Longest Authorization value or cookie, in bytes; `max_scope_length` is meant for identifiers, and tokens are longer.
 pub const MAX_AUTHORIZATION_LENGTH: usize = 16 * 1024;
 
 /// 2^53, from which a double can't distinguish adjacent integers.
@@ -115,6 +115,9 @@ pub enum ScopeFault {
     ControlCharacter { index: usize },
     #[error("longer than {max_length} bytes")]
     TooLong { max_length: usize },
+    /// Several cookies have the name. Services differ in which one they take.
+    #[error("more than one of this name")]
+    Repeated,
 }
 
 impl ScopeFault {
@@ -130,6 +133,7 @@ impl ScopeFault {
             ScopeFault::Space { .. } => "space",
             ScopeFault::ControlCharacter { .. } => "control_character",
             ScopeFault::TooLong { .. } => "too_long",
+            ScopeFault::Repeated => "repeated",
         }
     }
 }
@@ -156,8 +160,8 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
         push_part(&mut values, part, rule.max_scope_length, head)
             .map_err(|fault| ScopeError { part: label(part), fault })?;
         // A client chooses the path, the host, and the case, spaces and padding of its token. None of them may give it a new share.
-        if let ScopePart::Authorization = part {
-            let mut token = authorization_value(head).unwrap_or_default().to_ascii_lowercase();
+        if let Some(token) = credential(part, head) {
+            let mut token = token.to_ascii_lowercase();
             token.retain(u8::is_ascii_alphanumeric);
             update_framed(&mut caller, &token);
         } else if !is_of_request(part) {
@@ -166,6 +170,19 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
     }
     values.caller = caller.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     Ok(values)
+}
+
+/// The value of a part that the client presents, and may spell in several ways.
+fn credential<'a>(part: &ScopePart, head: &RequestHead<'a>) -> Option<&'a [u8]> {
+    match part {
+        ScopePart::Authorization => authorization_value(head).ok(),
+        ScopePart::Cookie(name) => cookie_value(head, name).ok(),
+        ScopePart::Header(_)
+        | ScopePart::JwtClaim { .. }
+        | ScopePart::PeerCertificate(_)
+        | ScopePart::Property(_)
+        | ScopePart::Constant(_) => None,
+    }
 }
 
 /// Whether all requests of the active rules count as one caller's.
@@ -196,7 +213,9 @@ pub fn attribute_path(part: &ScopePart) -> Vec<&str> {
         }
         ScopePart::PeerCertificate(field) => vec!["connection", certificate_property(*field)],
         ScopePart::Property(path) => path.iter().map(String::as_str).collect(),
-        ScopePart::Header(_) | ScopePart::Authorization | ScopePart::Constant(_) => Vec::new(),
+        ScopePart::Header(_) | ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => {
+            Vec::new()
+        }
     }
 }
 
@@ -231,6 +250,10 @@ fn push_part(
             push_source(values, 6, &[]);
             // Its length was bounded at load: `max_scope_length` limits only request values.
             values.push_piece(check_length(value.as_bytes(), usize::MAX)?);
+        }
+        ScopePart::Cookie(name) => {
+            push_source(values, 7, &[name]);
+            values.push_piece(cookie_value(head, name)?);
         }
     }
     Ok(())
@@ -273,6 +296,22 @@ fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFaul
         return Err(ScopeFault::List { index });
     }
     Ok(value)
+}
+
+/// RFC 6265 section 4.2.1. Over HTTP/2, each cookie may have a line of its own (RFC 9113 section 8.2.3).
+fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
+    let pairs = head.headers.lines("cookie").flat_map(|line| line.split(|byte| *byte == b';'));
+    let mut values = pairs.filter_map(|pair| {
+        let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
+        Some(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1)
+    });
+    let value = values.next().ok_or(ScopeFault::Missing)?;
+    if values.next().is_some() {
+        return Err(ScopeFault::Repeated);
+    }
+    // Services take the quotes off, so `""` is no session.
+    let unquoted = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
+    check_length(unquoted.unwrap_or(value), MAX_AUTHORIZATION_LENGTH)
 }
 
 fn the_one_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
@@ -349,6 +388,7 @@ pub fn label(part: &ScopePart) -> String {
         ScopePart::PeerCertificate(field) => format!("connection.{}", certificate_property(*field)),
         ScopePart::Property(path) => format!("property {}", path.join(".")),
         ScopePart::Constant(_) => "constant".to_owned(),
+        ScopePart::Cookie(name) => format!("cookie {name}"),
     }
 }
 
@@ -407,6 +447,7 @@ mod tests {
         let request = Request::new()
             .line("x-account-id", "alice")
             .line("x-user", "alice")
+            .line("cookie", "x-user=alice; sub=alice")
             .line("authorization", "alice")
             .attribute(&jwt_path("sub"), b"alice")
             .attribute(&jwt_path("azp"), b"alice")
@@ -420,6 +461,8 @@ mod tests {
             vec![ScopePart::Authorization],
             vec![claim("sub")],
             vec![claim("azp")],
+            vec![ScopePart::Cookie("x-user".to_owned())],
+            vec![ScopePart::Cookie("sub".to_owned())],
             vec![ScopePart::PeerCertificate(CertificateField::UriSan)],
             vec![ScopePart::PeerCertificate(CertificateField::Subject)],
             vec![property(&["connection", "uri_san_peer_certificate"])],
@@ -453,6 +496,36 @@ mod tests {
             assert_eq!(fault(part.clone(), &request), ScopeFault::Missing, "{part:?}");
             let both = [ScopePart::Constant("tenant".to_owned()), part];
             assert_eq!(resolve(&both, &request).unwrap_err().fault, ScopeFault::Missing);
+        }
+    }
+
+    #[test]
+    fn a_cookie_is_found_in_any_line_and_only_once() {
+        let scope = |lines: &[&str]| {
+            let request = lines.iter().fold(Request::new(), |request, line| request.line("cookie", line));
+            resolve(&[ScopePart::Cookie("sid".to_owned())], &request).map_err(|error| error.fault)
+        };
+        let own = scope(&["sid=a=="]);
+        assert!(own.is_ok());
+        for lines in [
+            &["theme=dark; sid=a==;csrf=1"][..],
+            &["sid2=b; Sid=b; x=sid=b", " sid = a== "],
+            &["sid=\"a==\""],
+        ] {
+            assert_eq!(scope(lines), own, "{lines:?}");
+        }
+        assert_ne!(scope(&["sid=A=="]), own);
+        assert!(scope(&[&format!("sid={}", "a".repeat(4096))]).is_ok());
+        for (lines, fault) in [
+            (&["sid=a; sid=b"][..], ScopeFault::Repeated),
+            (&["sid=a", "x=1; sid=a"], ScopeFault::Repeated),
+            (&["sid=; sid =b"], ScopeFault::Repeated),
+            (&["sid="], ScopeFault::Empty),
+            (&["sid=\"\""], ScopeFault::Empty),
+            (&["sid; xsid=a"], ScopeFault::Missing),
+            (&[], ScopeFault::Missing),
+        ] {
+            assert_eq!(scope(lines), Err(fault), "{lines:?}");
         }
     }
 

@@ -37,6 +37,7 @@ impl Problem {
             Self::GrpcNotProtected | Self::GrpcNotUnary { .. } | Self::UpgradeNotProtected => {
                 Code::Unimplemented
             }
+            Self::Unauthenticated { .. } => Code::Unauthenticated,
             Self::Misconfigured => Code::Internal,
         }
     }

@@ -59,6 +59,8 @@ pub enum Problem {
         /// What is wrong, without any byte of the scope.
         why: String,
     },
+    /// The same under `require_caller`.
+    Unauthenticated { why: String },
     /// The method, host or path is ambiguous.
     InvalidRequest { why: String },
     /// gRPC has no single response to store.
@@ -115,7 +117,7 @@ impl Problem {
         match self {
             Self::MissingKey { .. } => "missing-key",
             Self::InvalidKey { .. } => "invalid-key",
-            Self::InvalidScope { .. } => "invalid-scope",
+            Self::InvalidScope { .. } | Self::Unauthenticated { .. } => "invalid-scope",
             Self::InvalidRequest { .. } => "invalid-request",
             Self::GrpcNotProtected | Self::GrpcNotUnary { .. } => "grpc-not-protected",
             Self::UpgradeNotProtected => "upgrade-not-protected",
@@ -142,7 +144,7 @@ impl Problem {
         match self {
             Self::MissingKey { .. } => "idempotency_missing_key",
             Self::InvalidKey { .. } => "idempotency_invalid_key",
-            Self::InvalidScope { .. } => "idempotency_invalid_scope",
+            Self::InvalidScope { .. } | Self::Unauthenticated { .. } => "idempotency_invalid_scope",
             Self::InvalidRequest { .. } => "idempotency_invalid_request",
             Self::GrpcNotProtected | Self::GrpcNotUnary { .. } => "idempotency_grpc_not_protected",
             Self::UpgradeNotProtected => "idempotency_upgrade_not_protected",
@@ -169,6 +171,7 @@ impl Problem {
             Self::MissingKey { .. } => statuses.missing_key,
             Self::InvalidKey { .. } => statuses.invalid_key,
             Self::InvalidScope { .. } => statuses.invalid_scope,
+            Self::Unauthenticated { .. } => 401,
             Self::InvalidRequest { .. } => statuses.invalid_request,
             Self::GrpcNotProtected | Self::GrpcNotUnary { .. } => statuses.grpc_not_protected,
             Self::UpgradeNotProtected => statuses.upgrade_not_protected,
@@ -211,6 +214,7 @@ impl Problem {
             Self::MissingKey { .. }
             | Self::InvalidKey { .. }
             | Self::InvalidScope { .. }
+            | Self::Unauthenticated { .. }
             | Self::InvalidRequest { .. }
             | Self::GrpcNotProtected
             | Self::GrpcNotUnary { .. }

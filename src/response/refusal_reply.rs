@@ -200,10 +200,13 @@ impl<'a> Form<'a> {
             None => ("application/problem+json", problem_details(problem, type_uri, &values)),
         };
         let retry_after = values.retry_after.map(|seconds| (&b"retry-after"[..], seconds.to_string()));
+        // RFC 9110 section 15.5.2
+        let is_challenge = matches!(problem, Problem::Unauthenticated { .. });
+        let challenge = is_challenge.then(|| (&b"www-authenticate"[..], "Bearer".to_owned()));
         Self {
             status: values.status,
             content_type: content_type.as_bytes(),
-            headers: retry_after.into_iter().collect(),
+            headers: retry_after.into_iter().chain(challenge).collect(),
             content,
             exposed: EXPOSED,
         }

@@ -15,7 +15,9 @@ impl Problem {
         match self {
             Self::MissingKey { .. } => "An idempotency key is required",
             Self::InvalidKey { .. } => "The idempotency key is not valid",
-            Self::InvalidScope { .. } => "The caller of this request could not be determined",
+            Self::InvalidScope { .. } | Self::Unauthenticated { .. } => {
+                "The caller of this request could not be determined"
+            }
             Self::InvalidRequest { .. } => "The request is not valid",
             Self::GrpcNotProtected => "gRPC is not accepted here",
             Self::GrpcNotUnary { .. } => "This kind of gRPC call is not accepted here",
@@ -42,7 +44,7 @@ impl Problem {
                 "Send {place} with a value that is unique to this operation, such as a UUID, and send \
                  the same value again when you retry it."
             ),
-            Self::InvalidKey { why } | Self::InvalidScope { why } | Self::InvalidRequest { why } => {
+            Self::InvalidKey { why } | Self::InvalidScope { why } | Self::Unauthenticated { why } | Self::InvalidRequest { why } => {
                 format!("{why}. Nothing was executed.")
             }
             Self::GrpcNotProtected => "A retry of a gRPC request could run again. Nothing was executed.".to_owned(),
@@ -110,6 +112,7 @@ impl Problem {
         match self {
             Self::MissingKey { .. } | Self::InvalidKey { .. } | Self::Mismatch => "idempotency_error",
             Self::InvalidScope { .. }
+            | Self::Unauthenticated { .. }
             | Self::InvalidRequest { .. }
             | Self::GrpcNotProtected
             | Self::GrpcNotUnary { .. }

@@ -54,6 +54,7 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         key_from,
         key_pointers,
         missing_key: shared.missing_key.value()?,
+        require_caller: shared.require_caller.value()?,
         grpc: if grpc == GrpcPolicy::Pass { Unprotectable::Pass } else { Unprotectable::Reject },
         grpc_calls: if grpc == GrpcPolicy::Protect { Some(grpc_calls(shared)?) } else { None },
         event_streams: shared

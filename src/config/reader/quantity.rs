@@ -80,6 +80,15 @@ pub(crate) fn duration(mut text: &str) -> Result<Duration, Unreadable> {
     }
 }
 
+/// Parses a size as the configuration writes it, such as `10MiB`, into bytes.
+///
+/// # Errors
+/// What is wrong with the text.
+pub fn parse_size(text: &str) -> Result<u64, &'static str> {
+    size(text)
+        .map_err(|why| why.cause().unwrap_or("expected a number of bytes, or one with a unit, such as 10MiB"))
+}
+
 /// Parses a size such as `"256KiB"` into bytes.
 pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
     match split(text)? {

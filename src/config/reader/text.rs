@@ -27,6 +27,8 @@ pub(crate) enum Text {
     Header(Refused),
     /// Like `Header`, but preserves case.
     HeaderAsWritten(Refused),
+    /// The name of a cookie (RFC 6265 section 4.1.1).
+    Cookie,
     /// A header's value in ASCII.
     HeaderValue,
     /// A `content-type` (RFC 9110 section 8.3.1).
@@ -73,6 +75,7 @@ impl Value for String {
             | Text::KeyPrefix
             | Text::Printable(..)
             | Text::Path
+            | Text::Cookie
             | Text::HeaderValue
             | Text::MediaType
             | Text::ProblemTypeBase => Vec::new(),
@@ -94,6 +97,7 @@ impl Text {
             Self::Method => "an HTTP method such as \"POST\"",
             Self::Path => "a path such as \"/api/\"",
             Self::Header(_) | Self::HeaderAsWritten(_) => "a header name such as \"x-account-id\"",
+            Self::Cookie => "the name of a cookie, such as \"sessionid\"",
             Self::HeaderValue => "1 to 256 visible ASCII characters, with spaces only between them",
             Self::MediaType => "a media type such as \"application/json\", in at most 256 ASCII characters",
             Self::ProblemTypeBase => {
@@ -115,6 +119,7 @@ impl Text {
             Self::Method => "^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}$",
             Self::Path => r#"^/[!"$->@-~]*$"#,
             Self::Header(_) | Self::HeaderAsWritten(_) => "^[!#$%&'+.^_`|~0-9A-Za-z-]{1,256}$",
+            Self::Cookie => "^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}$",
             Self::HeaderValue => "^[!-~]([ -~]{0,254}[!-~])?$",
             Self::MediaType => {
                 "^[!#$%&'*+.^_`|~0-9A-Za-z-]+/[!#$%&'*+.^_`|~0-9A-Za-z-]+( *;([ -~]*[!-~])?)?$"
@@ -163,6 +168,7 @@ impl Text {
                 return self.parse_header(text, refused).map(|name| name.to_ascii_lowercase());
             }
             Self::HeaderAsWritten(refused) => return self.parse_header(text, refused),
+            Self::Cookie => is_token(text) && length <= 256,
             Self::HeaderValue => is_header_value(text),
             Self::MediaType => is_header_value(text) && is_media_type(text),
             Self::ProblemTypeBase => is_problem_type_base(text),

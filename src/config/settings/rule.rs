@@ -128,6 +128,9 @@ settings! {
         /// Who the caller is, see [Scope](#scope): `"shared"` for all callers together, or what tells them apart. It is
         /// required, here or in `defaults`.
         scope: Scope;
+        /// Set it if the scope is what authenticates a request, such as a claim from a `jwt_authn` filter that lets every request
+        /// pass. A request without a valid scope then gets 401 before anything else, also one that would pass without a key.
+        require_caller: bool = false;
         /// The longest value of one part of the scope, in bytes.
         max_scope_length: usize [1..=4096] = 255;
         fingerprint: FingerprintSettings = {};

@@ -112,8 +112,8 @@ pub fn decide_coverage<'c>(
                     if found.is_none_or(|(best, _)| rank < best) {
                         found = Some((rank, rule));
                     }
-                    // An ambiguous host may be that of any rule.
-                    if !authority.is_ambiguous {
+                    // An unclear host may be that of any rule. An absent one is that of the first rule that takes all hosts.
+                    if !authority.is_ambiguous && (!authority.may_be_any() || rule.matcher.hosts.is_empty()) {
                         break;
                     }
                 }

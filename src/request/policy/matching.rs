@@ -18,7 +18,7 @@ pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) 
 fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     let (HostPattern::Exact(text) | HostPattern::Suffix(text)) = pattern else { return true };
     // Match, so that the request is refused later.
-    if authority.is_ambiguous {
+    if authority.may_be_any() {
         return true;
     }
     let (expected, port) = split_port(text.as_bytes());

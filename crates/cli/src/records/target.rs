@@ -225,7 +225,7 @@ fn complete(
 
 fn part_name(part: &ScopePart) -> String {
     match part {
-        ScopePart::Header(name) => name.clone(),
+        ScopePart::Header(name) | ScopePart::Cookie(name) => name.clone(),
         ScopePart::Authorization => "authorization".to_owned(),
         ScopePart::JwtClaim { claim, .. } => claim.clone(),
         ScopePart::PeerCertificate(CertificateField::UriSan) => "uri_san".to_owned(),
@@ -306,7 +306,11 @@ impl CallerValues {
             if kind != Kind::Text {
                 return Err(Failure::usage(format!("--scope: {} is text", label(part))));
             }
-            self.headers.push((part_name(part), value));
+            self.headers.push(if let ScopePart::Cookie(name) = part {
+                ("cookie".to_owned(), [name.as_bytes(), b"=", &value].concat())
+            } else {
+                (part_name(part), value)
+            });
             return Ok(());
         }
         let text = || std::str::from_utf8(&value).ok();

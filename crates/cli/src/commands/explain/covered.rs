@@ -212,6 +212,7 @@ fn scope(rule: &Rule, request: &Request) -> Result<Vec<Part>, String> {
             let length = head.headers.first("authorization").map_or(0, <[u8]>::len);
             ("authorization".to_owned(), format!("({length} bytes, hashed)"))
         }
+        ScopePart::Cookie(name) => (format!("cookie {name}"), "(hashed)".to_owned()),
         ScopePart::JwtClaim { claim, .. } => {
             (format!("jwt_claim {claim}"), text(head.attributes.attribute(&["metadata", claim])))
         }

@@ -203,7 +203,9 @@ fn limits(old: &Rule, new: &Rule) -> impl Iterator<Item = Change> {
     let longest_key = if is_uuid { old.key.max_length.min(UUID_LENGTH) } else { old.key.max_length };
     let has_header =
         || sources(old).iter().flat_map(|it| &it.0).any(|part| matches!(part, KeyPart::Header(_)));
-    let is_limited = |part: &ScopePart| !matches!(part, ScopePart::Authorization | ScopePart::Constant(_));
+    let is_limited = |part: &ScopePart| {
+        !matches!(part, ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_))
+    };
     let is_stricter = (old.key.syntax, new.key.syntax) == (KeySyntax::Lenient, KeySyntax::Strict);
     let limits = [
         ("key.syntax", is_stricter && has_header(), "a key without quotes get 400"),
