@@ -1,29 +1,59 @@
 //! Answers probes and scrapes over HTTP/1.1.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::state::State;
+use crate::accept::accept;
 
+/// A further one replaces the oldest, so idle connections can't keep a probe out.
+const MAX_CONNECTIONS: usize = 64;
 /// A connection carries one request, within this time.
 const LIFETIME: Duration = Duration::from_secs(10);
 const MAX_HEAD_BYTES: usize = 16 << 10;
 
 const PLAIN: &str = "text/plain; charset=utf-8";
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub async fn serve(socket: TcpStream, state: Arc<State>) {
-    let service = service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, &state))));
+/// A process that answers `/healthz`, `/readyz` and `/metrics`.
+pub trait Probed: Send + Sync {
+    /// Why it should get no new work.
+    fn unreadiness(&self) -> Option<&'static str>;
+
+    /// The content type and the text of its metrics, if it has them now.
+    fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>>;
+}
+
+/// It never returns.
+pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn Probed>) {
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let socket = accept(&listener).await;
+        open.retain(|task| !task.is_finished());
+        if open.len() >= MAX_CONNECTIONS
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+        }
+        open.push_back(tokio::spawn(serve(socket, Arc::clone(&probed))));
+    }
+}
+
+async fn serve(socket: TcpStream, probed: Arc<dyn Probed>) {
+    let service = service_fn(|request: Request<_>| {
+        let (head, probed) = (request.map(drop), Arc::clone(&probed));
+        async move { Ok::<_, Infallible>(answer(&head, &*probed).await) }
+    });
     let http1 = Builder::new()
         .keep_alive(false)
         .max_buf_size(MAX_HEAD_BYTES)
@@ -31,17 +61,20 @@ pub async fn serve(socket: TcpStream, state: Arc<State>) {
     let _ = timeout(LIFETIME, http1).await;
 }
 
-fn answer<B>(request: &Request<B>, state: &State) -> Response<String> {
+async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> {
     let plain = |status, line: &str| response(status, PLAIN, format!("{line}\n"));
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         let mut refusal = plain(StatusCode::METHOD_NOT_ALLOWED, "expected GET");
         refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
-    match (request.uri().path(), state.unreadiness()) {
+    match (request.uri().path(), probed.unreadiness()) {
         ("/healthz", _) | ("/readyz", None) => plain(StatusCode::OK, "ok"),
         ("/readyz", Some(why)) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
-        ("/metrics", _) => response(StatusCode::OK, OPEN_METRICS, state.metrics.text()),
+        ("/metrics", _) => match probed.metrics().await {
+            Some((content_type, text)) => response(StatusCode::OK, content_type, text),
+            None => plain(StatusCode::SERVICE_UNAVAILABLE, "there are no metrics at the moment"),
+        },
         _ => plain(StatusCode::NOT_FOUND, "expected /healthz, /readyz or /metrics"),
     }
 }

@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accept;
 mod admin;
 mod connection;
 mod message;
@@ -25,6 +26,7 @@ mod state;
 mod stream;
 mod token;
 
+pub use self::admin::{Probed, serve_probes};
 pub use self::server::{block_on, serve};
 pub use self::settings::{Limits, Settings};
 pub use self::token::Token;

@@ -1,28 +1,24 @@
 //! Accepts connections, and stops gracefully.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idempotency_redis_client::Redis;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::accept::accept;
 use crate::metrics::Counted;
 use crate::refusal::TOO_MANY_CONNECTIONS;
 use crate::settings::Settings;
 use crate::state::State;
 use crate::{admin, connection, probe, risks};
 
-/// A further one replaces the oldest, so idle connections can't keep a probe out.
-const MAX_ADMIN_CONNECTIONS: usize = 64;
-/// The pause after a failed `accept`.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Envoy may choose this instance again, and all instances may have lost Redis. Each move then costs a connection.
 const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -60,7 +56,7 @@ async fn serve_until(
     background.spawn(probe::watch(Arc::clone(&state), has_lost_redis));
     background.spawn(risks::watch(Arc::clone(&state)));
     if let Some(admin) = admin {
-        background.spawn(accept_admin(admin, Arc::clone(&state)));
+        background.spawn(admin::serve_probes(admin, Arc::clone(&state) as _));
     }
     let drain = async {
         stop.await;
@@ -91,33 +87,6 @@ async fn accept_filters(listener: TcpListener, state: &Arc<State>, connections: 
             served.await;
             drop(counted);
         });
-    }
-}
-
-async fn accept_admin(listener: TcpListener, state: Arc<State>) {
-    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
-    loop {
-        let socket = accept(&listener).await;
-        open.retain(|task| !task.is_finished());
-        if open.len() >= MAX_ADMIN_CONNECTIONS
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
-        }
-        open.push_back(tokio::spawn(admin::serve(socket, Arc::clone(&state))));
-    }
-}
-
-async fn accept(listener: &TcpListener) -> TcpStream {
-    loop {
-        match listener.accept().await {
-            Ok((socket, _)) => return socket,
-            // The usual cause, a lack of file descriptors, lasts for a while.
-            Err(error) => {
-                log::warn!("can't accept a connection: {error}");
-                sleep(RETRY_PAUSE).await;
-            }
-        }
     }
 }
 

@@ -1,13 +1,18 @@
 //! What all connections of the service share.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::BoxFuture;
 use idempotency_redis_client::Redis;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::admin::Probed;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub struct State {
     pub settings: Settings,
@@ -42,10 +47,11 @@ impl State {
             settings,
         }
     }
+}
 
-    /// Why the instance should get no new streams. A later outage of Redis is no reason: it would take all instances away, and
-    /// their return would prolong it.
-    pub fn unreadiness(&self) -> Option<&'static str> {
+impl Probed for State {
+    /// A later outage of Redis is no reason: it would take all instances away, and their return would prolong it.
+    fn unreadiness(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("stopping")
         } else if self.has_written.load(Ordering::Relaxed) {
@@ -55,6 +61,10 @@ impl State {
         } else {
             Some("Redis has not answered yet")
         }
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
+        Box::pin(ready(Some((OPEN_METRICS, self.metrics.text()))))
     }
 }
 
