@@ -5,12 +5,12 @@
 
 mod args;
 mod commands;
+mod config_file;
 mod confirm;
 mod exit;
 mod output;
 mod progress;
 mod records;
-mod starter;
 mod wasm;
 
 use std::process::ExitCode;
@@ -25,13 +25,21 @@ use crate::output::{Color, Output};
 
 /// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records in Redis.
 #[derive(Debug, Parser)]
-#[command(name = "idempotency", version, max_term_width = 100, after_help = exit::HELP)]
+#[command(
+    name = "idempotency",
+    version,
+    max_term_width = 100,
+    help_template = "{about-with-newline}\nTo protect a service:\n  \
+        idempotency init --upstream http://127.0.0.1:8080 --scope header:x-account-id\n  \
+        idempotency run\n\n{usage-heading} {usage}\n\n{all-args}{after-help}",
+    after_help = exit::HELP
+)]
 struct Cli {
     /// Print JSON instead of text.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = "Output")]
     json: bool,
     /// When to print colours.
-    #[arg(long, global = true, value_enum, default_value_t = Color::Auto, value_name = "WHEN")]
+    #[arg(long, global = true, value_enum, default_value_t = Color::Auto, value_name = "WHEN", help_heading = "Output")]
     color: Color,
     #[command(subcommand)]
     command: Command,
@@ -42,18 +50,18 @@ enum Command {
     Run(run::Args),
     Init(init::Args),
     Validate(validate::Args),
+    Explain(explain::Args),
+    List(list::Args),
+    Inspect(inspect::Args),
+    Resolve(resolve::Args),
+    Forget(forget::Args),
+    Console(console::Args),
+    Verify(verify::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(envoy_snippet::Args),
     Module(module::Args),
-    Schema(schema::Args),
-    Explain(explain::Args),
-    Verify(verify::Args),
-    Inspect(inspect::Args),
-    List(list::Args),
-    Forget(forget::Args),
-    Resolve(resolve::Args),
-    Console(console::Args),
     ServeStore(serve_store::Args),
+    Schema(schema::Args),
     Completions(completions::Args),
     Man(man::Args),
 }

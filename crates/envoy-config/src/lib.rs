@@ -9,10 +9,11 @@
 //! | [`shipped()`] | the files in `envoy/` and `deploy/`, by `make configurations` |
 //!
 //! A block is a struct with an `askama` template, and its `Display` is the YAML. For example, `blocks::Listener` has the field
-//! `has_websockets`, `templates/blocks/listener.yaml` has a line under `if has_websockets`, and `run/listener.rs` sets the field.
+//! `http2_window`, `templates/blocks/listener.yaml` has a line under `if let Some(http2_window)`, and `snippet.rs` sets the field.
 //! A new option takes these three steps. A template that names an unknown field or file doesn't compile.
 //!
-//! [`recipe`] has the rules that `idempotency init --recipe` writes, and [`defaults`] what `init` and `run` assume.
+//! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules of `init --recipe`, and
+//! [`defaults`] what `init` and `run` assume.
 
 pub mod address;
 pub mod blocks;
@@ -22,6 +23,7 @@ pub mod recipe;
 pub mod run;
 mod shipped;
 pub mod snippet;
+pub mod starter;
 
 pub use blocks::{capabilities, framing, lua_filter, lua_source};
 pub use limits::{ROUTE_SECONDS, buffer_limit};

@@ -8,6 +8,8 @@ use idempotency::config::Config;
 pub const ROUTE_SECONDS: f64 = 15.0;
 /// The listener's buffer for a request, unless a rule needs more.
 pub const USUAL_BUFFER_BYTES: u64 = 2_097_152;
+/// How many header lines `run` takes in a request or a response. Envoy's default is 100, and a Wasm module can read 1,024.
+pub const MOST_HEADERS: u32 = 500;
 /// Envoy's default for the window of an HTTP/2 stream.
 const USUAL_HTTP2_WINDOW: u64 = 16 << 20;
 const LARGEST_HTTP2_WINDOW: u64 = (1 << 31) - 1;

@@ -73,17 +73,17 @@ impl Snippet<'_> {
 
     fn listener(&self) -> Listener {
         let config = self.config;
-        let (longest_idle, idle_timeout) = if has_direct_rule(config) {
-            (LongestIdle::Direct, Duration::from_secs(idle_seconds(longest_execution(config))).into())
+        let longest_idle = if has_direct_rule(config) {
+            LongestIdle::Direct
         } else if config.rules_through_listener().next().is_some() {
-            (LongestIdle::Detached, idle_timeout(config))
+            LongestIdle::Detached
         } else {
-            (LongestIdle::Route, idle_timeout(config))
+            LongestIdle::Route
         };
         Listener {
             buffer_limit: buffer_limit(config),
             http2_window: http2_window(config),
-            idle_timeout,
+            idle_timeout: idle_timeout(config),
             longest_idle,
             ..Listener::new(Socket::local(self.port), self.filters(), Routes::Inline(self.virtual_host()))
         }

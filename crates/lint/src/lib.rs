@@ -38,6 +38,7 @@ use crate::rules::redis::{link, password, service};
 use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
+pub use crate::loader::{Judge, Judgement};
 pub use crate::report::allow::allowed_warnings;
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
@@ -80,10 +81,20 @@ impl Validation {
 
 /// Reads the files, and runs every rule on them.
 pub fn validate(options: &Options) -> Result<Validation, InputError> {
-    let old = against::read(&options.against, &options.files, options.separately)?;
-    let set = Set::read(&options.files, options.separately)?;
+    validate_with(options, &|_, _| None)
+}
+
+/// The same, with a judge of the files that `idempotency run` completes.
+pub fn validate_with(options: &Options, judge: &Judge<'_>) -> Result<Validation, InputError> {
+    let mut old = against::read(&options.against, &options.files, options.separately)?;
+    let mut set = Set::read(&options.files, options.separately)?;
+    if let Some(old) = &mut old {
+        loader::complete(old, judge);
+    }
+    let judgements = loader::complete(&mut set, judge);
     let has_filter = !options.separately && set.filters().next().is_some();
-    let mut reports: Vec<Report> = set.groups.iter().map(|group| check(&set, group)).collect();
+    let mut reports: Vec<Report> =
+        set.groups.iter().zip(judgements).map(|(group, it)| check(&set, group, it.as_ref())).collect();
     for (group, report) in set.groups.iter().zip(&mut reports) {
         presence::check_filter(group, has_filter && !set.needs_own_filter(group), options.separately, report);
         presence::check_kinds(&group.manifest, report);
@@ -99,7 +110,7 @@ pub fn validate(options: &Options) -> Result<Validation, InputError> {
     Ok(Validation { set, outcome, is_strict: options.strict })
 }
 
-fn check(set: &Set, group: &Group) -> Report {
+fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
     let manifest = &group.manifest;
     let mut report = Report::default();
     let mut loaded = Vec::new();
@@ -113,7 +124,7 @@ fn check(set: &Set, group: &Group) -> Report {
         report.unchecked("files that can't be read");
     }
     for filter in &manifest.filters {
-        if let Some(config) = loader::load(filter, &mut report) {
+        if let Some(config) = loader::load(filter, judgement, &mut report) {
             config_rules::check(manifest, filter, &config, &mut report);
             surroundings::check(manifest, filter, &config, &mut report);
             order::check(manifest, filter, &config, &mut report);

@@ -1,15 +1,39 @@
 //! Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
 
-use idempotency::config::{self, Config};
-use idempotency_manifest::Filter;
+use idempotency::config::{self, Config, ConfigError, ConfigErrors, ConfigWarning};
+use idempotency_manifest::{File, Filter, Group, Plugin, Set};
 
 use crate::codes::Code;
 use crate::report::{FilterSummary, Finding, Report};
 
+/// Says what `idempotency run` makes of a bare plugin configuration; `None` if the filter gets it as it is written.
+pub type Judge<'a> = dyn Fn(&File, &Plugin) -> Option<Judgement> + 'a;
+
+/// The configuration that the filter gets with its warnings, or all mistakes.
+pub type Judgement = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
+
+/// Replaces each configuration that the judge completes. Returns the judgement of each group.
+pub fn complete(set: &mut Set, judge: &Judge<'_>) -> Vec<Option<Judgement>> {
+    let of_group = |group: &mut Group| {
+        let plugin = &mut group.manifest.filters.first_mut().filter(|it| it.plugin.is_bare)?.plugin;
+        let judgement = judge(set.files.get(*group.files.first()?)?, plugin)?;
+        if let Ok((json, _)) = &judgement {
+            plugin.json = json.clone().into_bytes();
+        }
+        Some(judgement)
+    };
+    set.groups.iter_mut().map(of_group).collect()
+}
+
 /// Adds the filter to the report. Returns its configuration, unless that has errors.
-pub fn load(filter: &Filter, report: &mut Report) -> Option<Config> {
+pub fn load(filter: &Filter, judgement: Option<&Judgement>, report: &mut Report) -> Option<Config> {
     let plugin = &filter.plugin;
-    let config = match config::load_with_warnings(&plugin.json) {
+    let loaded = match judgement {
+        Some(Err(errors)) => Err(ConfigErrors(errors.clone())),
+        Some(Ok((_, warnings))) => config::load(&plugin.json).map(|config| (config, warnings.clone())),
+        None => config::load_with_warnings(&plugin.json),
+    };
+    let config = match loaded {
         Ok((config, warnings)) => {
             for warning in warnings {
                 let place = (&*setting_path(filter, &warning.path), plugin.span_at(&warning.path));

@@ -70,12 +70,13 @@ impl File {
         };
         match documents {
             Ok(documents) => {
-                Ok(Content::Plugin(match documents.into_iter().find(|document| !document.is_null()) {
+                let plugin = match documents.into_iter().find(|document| !document.is_null()) {
                     Some(document) if !is_json && !document.members().is_empty() => {
                         Plugin::from_yaml(document)
                     }
                     tree => Plugin::from_json(bytes, tree),
-                }))
+                };
+                Ok(Content::Plugin(plugin.into_bare()))
             }
             // The loader reports the syntax error.
             Err(Error::Syntax(..) | Error::Unexplained(..)) if syntax::begins_as_json(&text, is_json) => {

@@ -18,10 +18,16 @@ pub struct Loaded {
 /// Loads a valid plugin configuration from a file. `filter` selects one if there are several.
 pub fn load(path: &Path, filter: Option<&str>) -> Result<Loaded, InputError> {
     let file = File::read(path)?;
-    let plugin = file.plugin(filter)?;
-    let json = plain_json(&plugin);
-    let config = config::load(&json).map_err(|errors| file.mistakes(&plugin, &errors.0))?;
-    Ok(Loaded { json: String::from_utf8_lossy(&json).into_owned(), config })
+    Loaded::new(&file, &file.plugin(filter)?)
+}
+
+impl Loaded {
+    /// Loads a configuration of this file as it is written.
+    pub fn new(file: &File, plugin: &Plugin) -> Result<Self, InputError> {
+        let json = plain_json(plugin);
+        let config = config::load(&json).map_err(|errors| file.mistakes(plugin, &errors.0))?;
+        Ok(Self { json: String::from_utf8_lossy(&json).into_owned(), config })
+    }
 }
 
 /// A plugin configuration as JSON without a byte order mark, however it is written.

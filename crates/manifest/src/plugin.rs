@@ -13,6 +13,8 @@ use crate::{syntax, yaml};
 #[derive(Debug)]
 pub struct Plugin {
     pub json: Vec<u8>,
+    /// Whether it is the whole file, and no part of a file of Envoy or Kubernetes.
+    pub is_bare: bool,
     /// The parsed configuration with line numbers; `None` if it can't be parsed.
     tree: Option<Node>,
     file: Option<usize>,
@@ -24,6 +26,7 @@ pub struct Plugin {
     wide_maps: OnceLock<HashMap<usize, HashMap<String, usize>>>,
 }
 
+const RUN: &str = "run";
 /// A map with more members is not searched from its beginning.
 const WIDE: usize = 64;
 
@@ -40,13 +43,30 @@ impl Plugin {
         lines_before: usize,
         last_line: usize,
     ) -> Self {
-        Self { json, tree, file, lines_before, last_line, wide_maps: OnceLock::new() }
+        Self { json, is_bare: false, tree, file, lines_before, last_line, wide_maps: OnceLock::new() }
     }
 
     /// A YAML document, which the command converts for the filter.
     pub fn from_yaml(mut document: Node) -> Self {
         yaml::as_settings(&mut document);
         Self::tree(Some(&document), document.span())
+    }
+
+    /// Marks it as a whole file, whose member `run` is not for the filter.
+    pub(super) fn into_bare(mut self) -> Self {
+        self.is_bare = true;
+        if self.run().is_some()
+            && let Ok(serde_json::Value::Object(mut members)) = serde_json::from_slice(&self.json)
+        {
+            members.remove(RUN);
+            self.json = serde_json::Value::Object(members).to_string().into_bytes();
+        }
+        self
+    }
+
+    /// The settings of `idempotency run`, as they are written.
+    pub fn run(&self) -> Option<&Node> {
+        self.tree.as_ref().filter(|_| self.is_bare)?.get(RUN)
     }
 
     /// The JSON for a string that has YAML, which the filter would not accept.

@@ -17,6 +17,13 @@ pub struct Entry {
     flags: String,
     details: Option<String>,
     transport_failure: Option<String>,
+    /// Why `jwt_authn` did not accept the token.
+    token_failure: Option<String>,
+    is_execution: bool,
+    content_type: Option<String>,
+    /// The name of an open request, in the entries that only a stop gets.
+    stream: Option<String>,
+    occasion: String,
 }
 
 /// A request that the filter has handled. It has no key, scope, query or body.
@@ -36,6 +43,9 @@ pub struct Request<'a> {
     pub attempt: Option<u32>,
     /// The digits by which `inspect` finds the record.
     pub record: Option<&'a str>,
+    /// Why its token was not accepted, such as `Jwt is expired`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_failure: Option<&'a str>,
 }
 
 /// How an attempt to reach the service ended.
@@ -63,7 +73,31 @@ impl Entry {
             rule: field("rule="),
             attempt: field("attempt=").and_then(|attempt| attempt.parse().ok()),
             record: field("key="),
+            token_failure: self.token_failure.as_deref().filter(|_| status == Some(401)),
         })
+    }
+
+    /// The path of a POST that reached the service without the filter's notice.
+    pub fn uncovered_post(&self) -> Option<&str> {
+        let is_uncovered = !self.is_execution && self.idempotency.is_none();
+        let has_passed = self.method.as_deref() == Some("POST") && self.contact() == Some(Contact::Answered);
+        self.path.as_deref().filter(|_| is_uncovered && has_passed)
+    }
+
+    /// The path of a detached request whose response was an event stream.
+    pub fn buffered_stream(&self) -> Option<&str> {
+        self.path.as_deref().filter(|_| self.is_execution && self.is_event_stream())
+    }
+
+    /// The name of an event stream or a WebSocket, and whether it is still open.
+    pub fn stream(&self) -> Option<(&str, bool)> {
+        let name = self.stream.as_deref().filter(|_| self.status == Some(101) || self.is_event_stream())?;
+        Some((name, self.occasion != "DownstreamEnd"))
+    }
+
+    fn is_event_stream(&self) -> bool {
+        let media_type = self.content_type.as_deref().and_then(|it| it.split(';').next());
+        media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("text/event-stream"))
     }
 
     /// `None` if the entry says nothing about it.

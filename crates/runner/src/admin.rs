@@ -62,6 +62,11 @@ impl Admin {
         self.call(Method::GET, &format!("/stats?filter={pattern}"))
     }
 
+    /// All statistics, for Prometheus.
+    pub fn prometheus(&self) -> Result<String, String> {
+        self.call(Method::GET, "/stats/prometheus")
+    }
+
     /// Closes the port for clients, and refuses new requests on open connections. Running requests go on.
     pub fn close_for_clients(&self) -> Option<()> {
         // The first call makes Envoy close each connection after its response, and the last closes the port. Workers

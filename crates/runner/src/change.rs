@@ -6,6 +6,8 @@ use envoy_configuration::buffer_limit;
 use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
 
+use crate::completion::metadata_key;
+
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
 #[derive(Default)]
 pub struct History(Vec<Replaced>);
@@ -94,6 +96,8 @@ fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
         Some("so large a max_request_body_bytes")
     } else if new.environment_variables().iter().any(|name| !first.environment_variables().contains(name)) {
         Some("a new environment variable in protect")
+    } else if metadata_key(first).is_ok_and(|key| metadata_key(new).is_ok_and(|other| other != key)) {
+        Some("another metadata_key")
     } else if new.protects_grpc() && !first.protects_grpc() {
         Some("the first rule with `grpc: protect`")
     } else {

@@ -7,11 +7,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use envoy_configuration::run::{self, Paths, Run};
+use envoy_configuration::run::{self, Jwt, Paths, Run};
 use idempotency_records::session::PASSWORD;
 use tempfile::TempDir;
 
 use crate::Setup;
+use crate::completion::metadata_key;
 use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
@@ -24,6 +25,8 @@ const MODULE: &str = "idempotency.wasm";
 const FILTER: &str = "filter.yaml";
 const ROUTES: &str = "routes.yaml";
 const EXECUTION_ROUTES: &str = "execution-routes.yaml";
+const CERTIFICATE: &str = "certificate.yaml";
+const RENEWALS: &str = "renewals";
 const ROOTS: &str = "roots.pem";
 /// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's take 30.
 const LONGEST_PARENT: usize = 64;
@@ -47,8 +50,16 @@ impl EnvoyFiles {
         let directory = directory.map_err(|error| unwritable(&parent, &error))?;
         let lock = File::open(directory.path()).ok().filter(|opened| opened.try_lock().is_ok());
         let files = Self { run: describe(setup, plugin, directory.path()), directory, _lock: lock };
-        if setup.options.upstream.is_tls || setup.redis.as_ref().is_some_and(needs_system_roots) {
+        let key_server = files.run.jwt.as_ref().and_then(|jwt| jwt.keys.server());
+        if key_server.is_some_and(|server| server.is_tls)
+            || files.run.upstream.is_tls
+            || setup.redis.as_ref().is_some_and(needs_system_roots)
+        {
             files.write(ROOTS, system_roots()?)?;
+        }
+        if let Some(certificate) = files.run.certificate() {
+            std::fs::create_dir(files.path(RENEWALS)).map_err(|error| unwritable(&parent, &error))?;
+            files.write(CERTIFICATE, certificate)?;
         }
         files.write(MODULE, setup.options.module)?;
         files.write(BOOTSTRAP, files.run.bootstrap())?;
@@ -81,6 +92,11 @@ impl EnvoyFiles {
         self.write(EXECUTION_ROUTES, self.run.execution_routes(longest, plugin.hang_timeout()))
     }
 
+    /// Makes Envoy read the certificate for clients and its key again.
+    pub fn renew_certificate(&self) -> Result<(), Error> {
+        self.write(&format!("{RENEWALS}/latest"), "")
+    }
+
     /// Moves the file into its place, which is what makes Envoy read it again.
     fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<(), Error> {
         let draft = self.path("draft");
@@ -91,11 +107,22 @@ impl EnvoyFiles {
 
 /// What stays the same while Envoy runs.
 fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
+    let proxy = &setup.options.proxy;
     Run {
         config: plugin.config.clone(),
-        listen: setup.options.listen,
-        admin: setup.options.admin,
-        upstream: setup.options.upstream.clone(),
+        listen: proxy.listen,
+        tls: proxy.tls.clone(),
+        trust: proxy.trust.clone(),
+        jwt: proxy.tokens.as_ref().map(|tokens| Jwt {
+            keys: tokens.keys.clone(),
+            issuer: tokens.issuer.clone(),
+            audience: tokens.audience.clone(),
+            // The configuration was refused without one.
+            metadata_key: metadata_key(&plugin.config).unwrap_or_default().to_owned(),
+        }),
+        is_transparent: proxy.is_transparent,
+        admin: proxy.admin,
+        upstream: proxy.upstream.clone(),
         redis: setup.redis.as_ref().map(|redis| run::Redis {
             address: redis.address.clone(),
             is_cluster: redis.is_cluster,
@@ -110,6 +137,8 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
             filter: folder.join(FILTER),
             routes: folder.join(ROUTES),
             execution_routes: folder.join(EXECUTION_ROUTES),
+            certificate: folder.join(CERTIFICATE),
+            renewals: folder.join(RENEWALS),
             admin_socket: folder.join(ADMIN_SOCKET),
             roots: folder.join(ROOTS),
         },

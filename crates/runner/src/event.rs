@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use idempotency::config::Config;
@@ -41,10 +42,27 @@ pub enum Event<'a> {
     Reloaded {
         file: &'a str,
     },
+    /// Envoy was given the new certificate for clients.
+    Renewed,
     /// The previous configuration stays in use.
     NotReloaded(&'a Error),
     Warning(&'a str),
+    /// A POST without a key has passed, because no rule covers it. `more` have done so since the last of these events.
+    Uncovered {
+        path: &'a str,
+        more: u64,
+    },
+    /// The same for an event stream that a detached rule held back.
+    BufferedStream {
+        path: &'a str,
+        more: u64,
+    },
     Stopping,
+    /// What a stop still waits for, and for how long at most.
+    Waiting {
+        work: Work,
+        limit: Duration,
+    },
     Stopped,
 }
 
@@ -52,10 +70,25 @@ pub enum Event<'a> {
 #[derive(Clone, Copy)]
 pub struct Started<'a> {
     pub listen: SocketAddr,
+    pub is_tls: bool,
     pub admin: Option<SocketAddr>,
+    pub probes: Option<SocketAddr>,
     /// The console's URL.
     pub console: Option<&'a str>,
     pub upstream: &'a Address,
     pub config: &'a Config,
     pub redis: Option<&'a Redis>,
+}
+
+/// What Envoy still has to do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Work {
+    /// Requests that have a claim, or that run detached.
+    pub executions: u64,
+    /// Results that the store has not accepted yet.
+    pub unstored: u64,
+    /// Open requests of clients, with or without a claim, but for the streams.
+    pub requests: u64,
+    /// Event streams and WebSockets.
+    pub streams: u64,
 }

@@ -4,7 +4,7 @@
 //! For `run --upstream http://127.0.0.1:8080 --config idempotency.yaml --redis redis://127.0.0.1`, [`run`] does this:
 //!
 //! 1. `redis` checks that the filter can work with that Redis.
-//! 2. `plugin` completes the user's file with what the runner provides, such as the store.
+//! 2. `completion` adds to the user's file what the runner provides, such as the store.
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
 //! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a signal.
@@ -14,7 +14,9 @@
 mod access_log;
 mod admin;
 mod change;
+mod completion;
 mod console;
+mod credentials;
 mod envoy;
 mod envoy_binary;
 mod envoy_files;
@@ -24,6 +26,7 @@ mod http;
 mod network;
 mod options;
 mod plugin;
+mod probes;
 mod redis;
 mod rights;
 mod signals;
@@ -32,34 +35,40 @@ mod watch;
 
 pub use crate::access_log::{Contact, Request};
 pub use crate::admin::Admin;
+pub use crate::completion::{Completed, Provided, ProvidedStore};
 use crate::console::ReservedConsole;
+pub use crate::credentials::check_files;
 use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
 pub use crate::error::{Error, ErrorKind};
-pub use crate::event::{Event, Reporter, Started};
-pub use crate::options::{Options, RedisOptions};
+pub use crate::event::{Event, Reporter, Started, Work};
+pub use crate::options::{Options, Proxy, RedisOptions, Tokens};
 use crate::plugin::Plugin;
+use crate::probes::Probes;
 pub use crate::redis::Redis;
 use crate::signals::Signals;
-use crate::supervisor::Supervisor;
-use crate::watch::Watch;
+use crate::supervisor::{Supervisor, Watches};
 
 /// Everything that stays the same while Envoy runs.
 struct Setup<'a> {
     options: &'a Options,
     redis: Option<Redis>,
+    probes: Option<Probes>,
 }
 
 /// Returns when Envoy has ended. Call it on the main thread, which Envoy never outlives.
 pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
-    let setup = Setup { options, redis: options.redis.as_ref().map(Redis::connect).transpose()? };
+    let proxy = &options.proxy;
+    let redis = options.redis.as_ref().map(Redis::connect).transpose()?;
+    let setup = Setup { options, redis, probes: proxy.probes.map(Probes::start).transpose()? };
+    // Before Envoy reads the files, so that no change is missed.
+    let watches = Watches::new(options);
     let redis = setup.redis.as_ref();
     let plugin = Plugin::load(&options.config, &setup)?;
     rights::check(redis, &plugin.config)?;
-    let console =
-        options.console.map(|address| ReservedConsole::bind(address, redis, &plugin)).transpose()?;
-    network::check_free(options.listen, options.admin)?;
-    network::check_no_loop(options.listen, &options.upstream)?;
+    let console = proxy.console.map(|address| ReservedConsole::bind(address, redis, &plugin)).transpose()?;
+    network::check_free(proxy.listen, proxy.admin)?;
+    network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find(&|event| reporter.event(event))?;
 
     // From here on there is something to clean up, so a signal must not end the process.
@@ -67,7 +76,5 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let files = EnvoyFiles::create(&setup, &plugin)?;
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
     let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
-    let watch =
-        options.config_path.as_deref().and_then(|path| Watch::new(path, options.config.bytes.clone()));
-    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, watch)
+    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, watches)
 }

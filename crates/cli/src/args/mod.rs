@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod duration;
+pub mod member;
+pub mod proxy;
 pub mod redis;
 pub mod rules;
-pub mod session;

@@ -1,29 +1,48 @@
 //! The options that name a Redis and its credentials, for every subcommand that connects to it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_configuration::address::{Address, NO_OPTIONS, Protocol};
+use envoy_configuration::starter::RunSetting;
 use idempotency_manifest::limits::read;
 use idempotency_records::session::{LOGIN_ADVICE, PASSWORD, Store, URL, is_tls};
 use idempotency_redis_client::{Access, Certificates, Redis, RedisUrl, Role, UrlError, password_in_file};
-use idempotency_runner::RedisOptions;
+use idempotency_runner::{ProvidedStore, RedisOptions};
 use redis::ConnectionInfo;
+use serde_json::json;
 
+use super::member::Member;
 use crate::exit::Failure;
 
 /// How long `run` waits for Redis, as the record commands do without `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
+const IN_FILE: &str =
+    "a password doesn't belong in the configuration: put it into REDIS_PASSWORD, or into a file of its own";
+
+/// Adapts the options to a subcommand in which Envoy connects: `#[command(mut_args = for_envoy)]`.
+pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "redis" => arg.long_help(None).help(
+            "Keep the records in Redis, where they survive a restart of `run`: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
+             cluster, name any node. The password is in REDIS_PASSWORD or a file",
+        ),
+        "cluster" => arg.help("Redis is a cluster. This is only needed if its user may not call INFO"),
+        "sentinel" => arg.hide(true),
+        _ => arg,
+    }
+}
+
 /// The address of Redis and the credentials.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "Redis")]
 #[group(skip)]
 pub struct RedisArgs {
     /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or HOST:PORT. Put the password into the
     /// environment variable REDIS_PASSWORD or a file: every user of the machine can read the arguments of a process.
     /// For several Sentinels or nodes of a cluster, repeat the option or separate the URLs with commas.
-    #[arg(long, value_name = "URL", env = "IDEMPOTENCY_REDIS_URL", hide_env_values = true, required = true)]
+    #[arg(long, value_name = "URL", env = "IDEMPOTENCY_REDIS_URL", hide_env_values = true)]
     redis: Vec<String>,
     /// Redis is a cluster, and the URL is that of any node.
     #[arg(long)]
@@ -42,7 +61,7 @@ pub struct RedisArgs {
 }
 
 /// The files for a TLS connection to Redis.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, Default, PartialEq, clap::Args)]
 #[group(skip)]
 struct TlsFiles {
     /// Trust only the certificate authorities in this PEM file.
@@ -57,6 +76,92 @@ struct TlsFiles {
 }
 
 impl RedisArgs {
+    /// Only an address, for a subcommand that doesn't connect.
+    pub fn from_url(url: Option<&str>) -> Self {
+        Self { redis: url.into_iter().map(str::to_owned).collect(), ..Self::default() }
+    }
+
+    pub fn read(member: &mut Member<'_>) -> Self {
+        let url = member.value("redis", |text| match parse_for_envoy(text)?.password {
+            Some(_) => Err(IN_FILE),
+            None => Ok(text.to_owned()),
+        });
+        Self {
+            cluster: member.flag("cluster"),
+            redis_user: member.text("redis_user"),
+            redis_password_file: member.path("redis_password_file"),
+            tls: TlsFiles {
+                redis_ca: member.path("redis_ca"),
+                redis_client_cert: member.path("redis_client_cert"),
+                redis_client_key: member.path("redis_client_key"),
+            },
+            ..Self::from_url(url.as_deref())
+        }
+    }
+
+    /// What [`Self::read`] reads. `place` gives each path as the file needs it.
+    pub fn settings(&self, place: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, Failure> {
+        if self.envoy_address()?.is_some_and(|address| address.password.is_some()) {
+            return Err(Failure::usage(format!("--redis: {IN_FILE}")));
+        }
+        let path = |path: &Option<PathBuf>| {
+            json!(path.as_deref().map(|path| place(path).to_string_lossy().into_owned()))
+        };
+        let all = [
+            (
+                "redis",
+                json!(self.redis.first()),
+                "The records. A password is in REDIS_PASSWORD, or in redis_password_file.",
+            ),
+            ("cluster", json!(self.cluster.then_some(true)), ""),
+            ("redis_user", json!(self.redis_user), ""),
+            ("redis_password_file", path(&self.redis_password_file), ""),
+            ("redis_ca", path(&self.tls.redis_ca), ""),
+            ("redis_client_cert", path(&self.tls.redis_client_cert), ""),
+            ("redis_client_key", path(&self.tls.redis_client_key), ""),
+        ];
+        let given = all.into_iter().filter(|(_, value, _)| !value.is_null());
+        Ok(given.map(|(name, value, about)| RunSetting { about, name, value }).collect())
+    }
+
+    /// Whether there is an address. An empty variable of the environment is none.
+    pub fn is_named(&self) -> bool {
+        self.redis.iter().any(|text| !text.is_empty() || is_in_arguments())
+    }
+
+    /// These options, completed by those of a file. Another address gets none of the file's credentials.
+    pub fn or(self, file: Self) -> Self {
+        if self.is_named() && self.redis != file.redis {
+            return self;
+        }
+        Self {
+            redis: file.redis,
+            cluster: self.cluster || file.cluster,
+            sentinel: self.sentinel,
+            redis_user: self.redis_user.or(file.redis_user),
+            redis_password_file: self.redis_password_file.or(file.redis_password_file),
+            tls: TlsFiles {
+                redis_ca: self.tls.redis_ca.or(file.tls.redis_ca),
+                redis_client_cert: self.tls.redis_client_cert.or(file.tls.redis_client_cert),
+                redis_client_key: self.tls.redis_client_key.or(file.tls.redis_client_key),
+            },
+        }
+    }
+
+    /// The kind of store, as far as the options tell.
+    pub fn provided(&self) -> ProvidedStore {
+        match (self.is_named(), self.cluster) {
+            (false, _) => ProvidedStore::None,
+            (true, false) => ProvidedStore::Redis,
+            (true, true) => ProvidedStore::RedisCluster,
+        }
+    }
+
+    /// The checks of [`Self::for_envoy`] that need no password.
+    pub fn check_for_envoy(&self) -> Result<(), Failure> {
+        self.envoy_address()?.map_or(Ok(()), |address| self.tls.certificates(address.is_tls).map(drop))
+    }
+
     /// Starts a client that connects in the background, and again after each failure.
     pub fn open(&self, min_replicas: u32) -> Result<Redis, Failure> {
         Redis::start(self.access()?, min_replicas).map_err(Failure::usage)
@@ -69,24 +174,25 @@ impl RedisArgs {
 
     /// For a subcommand in which Envoy connects too, and Redis is optional. It refuses what Envoy can't reach.
     pub fn for_envoy(&self) -> Result<Option<RedisOptions>, Failure> {
-        let option = if is_in_arguments() { "--redis" } else { URL };
-        let address = match (self.redis.as_slice(), &self.sentinel) {
-            (_, Some(_)) => {
-                return Err(Failure::usage("--sentinel: Envoy's Redis client can't ask Sentinels"));
-            }
-            ([], _) => return self.refuse_other_options().map(|()| None),
-            ([text], _) if text.is_empty() && option == URL => {
-                return self.refuse_other_options().map(|()| None);
-            }
-            ([text], _) => envoy_address(option, text)?,
-            _ => return Err(Failure::usage("--redis: give one address; for a cluster, that of any node")),
-        };
+        let Some(address) = self.envoy_address()? else { return Ok(None) };
         let address = self.with_login(address)?;
         let servers = servers(&[address.to_string()], address.user.as_deref(), address.password.as_deref())?;
         // Envoy keeps the password with which it starts, so the command does too.
         let access = Access { password_file: None, ..self.access_to(servers)? };
         let store = Store { access, timeout: DEFAULT_TIMEOUT, cluster_option: "--cluster" };
         Ok(Some(RedisOptions { address, store }))
+    }
+
+    fn envoy_address(&self) -> Result<Option<Address>, Failure> {
+        let option = if is_in_arguments() { "--redis" } else { URL };
+        match self.redis.as_slice() {
+            _ if self.sentinel.is_some() => {
+                Err(Failure::usage("--sentinel: Envoy's Redis client can't ask Sentinels"))
+            }
+            _ if !self.is_named() => self.refuse_other_options().map(|()| None),
+            [text] => envoy_address(option, text).map(Some),
+            _ => Err(Failure::usage("--redis: give one address; for a cluster, that of any node")),
+        }
     }
 
     /// Completes the user and the password with which Envoy logs in.
@@ -169,6 +275,9 @@ impl RedisArgs {
 
 impl TlsFiles {
     fn certificates(&self, is_tls: bool) -> Result<Certificates, Failure> {
+        if self.redis_client_cert.is_some() != self.redis_client_key.is_some() {
+            return Err(Failure::usage("--redis-client-cert and --redis-client-key need each other"));
+        }
         let client = self.redis_client_cert.clone().zip(self.redis_client_key.clone());
         let certificates = Certificates { authorities: self.redis_ca.clone(), client };
         if certificates.authorities.is_none() && certificates.client.is_none() {
@@ -199,7 +308,9 @@ fn servers(
     password: Option<&str>,
 ) -> Result<Vec<ConnectionInfo>, Failure> {
     let wrong = |why: UrlError| {
-        Failure::usage(format!("--redis or {URL}: expected redis://, rediss:// or unix:///: {why}"))
+        Failure::usage(format!(
+            "--redis or {URL}: expected HOST:PORT, redis://, rediss:// or unix:///: {why}"
+        ))
     };
     let mut servers = Vec::new();
     for list in lists {
@@ -220,17 +331,20 @@ fn servers(
 
 /// The address in a URL, if Envoy's Redis client can reach it.
 pub fn envoy_address(option: &str, text: &str) -> Result<Address, Failure> {
-    let wrong = |why: &str| Failure::usage(format!("{option}: {why}"));
-    let malformed = || wrong("expected HOST:PORT, redis://HOST:PORT or rediss://HOST:PORT");
-    let url = RedisUrl::parse(text).map_err(|_| malformed())?;
-    let (host, port) = url.host_and_port().ok_or_else(malformed)?;
+    parse_for_envoy(text).map_err(|why| Failure::usage(format!("{option}: {why}")))
+}
+
+fn parse_for_envoy(text: &str) -> Result<Address, &'static str> {
+    const MALFORMED: &str = "expected HOST:PORT, redis://HOST:PORT or rediss://HOST:PORT";
+    let url = RedisUrl::parse(text).map_err(|_| MALFORMED)?;
+    let (host, port) = url.host_and_port().ok_or(MALFORMED)?;
     if url.has_options() {
-        return Err(wrong(NO_OPTIONS));
+        return Err(NO_OPTIONS);
     }
     if !url.has_default_database() {
-        return Err(wrong("Envoy's Redis client can only use database 0: leave out the database"));
+        return Err("Envoy's Redis client can only use database 0: leave out the database");
     }
-    let mut address = Address::new(Protocol::Redis, url.is_tls(), &host, port).ok_or_else(malformed)?;
+    let mut address = Address::new(Protocol::Redis, url.is_tls(), &host, port).ok_or(MALFORMED)?;
     (address.user, address.password) = (url.user(), url.password());
     Ok(address)
 }

@@ -1,29 +1,49 @@
-//! The options that `init` and `run` share: who the caller is, and how requests are executed.
+//! The options that `init` and `run` share: which requests are covered, who the caller is, and how requests are executed.
 
 use std::time::Duration;
 
+use envoy_configuration::defaults::TIMEOUT;
+use envoy_configuration::starter::{Caller, Head, Starter};
+use idempotency::config::parse_size;
+
 use crate::args::duration::parse_duration;
+use crate::exit::Failure;
 
 /// The range of `execute_timeout`.
 const TIMEOUTS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_hours(1);
+/// The limit of `max_request_body_bytes`.
+const LONGEST_BODY: u64 = 16 << 20;
+const REQUESTS: &str = "Covered requests";
 
-/// The options of `init` and `run` that say how a request is executed.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-pub struct Execution {
+pub struct RuleArgs {
+    /// Who the caller is, since each has keys of its own: jwt:CLAIM of a verified token, header:NAME, cookie:NAME,
+    /// authorization, or shared for all callers together.
+    #[arg(long, value_parser = Caller::parse, display_order = 1)]
+    pub scope: Option<Caller>,
+    /// Cover only the paths that begin like this, such as /api/; repeat it for several [default: all paths].
+    #[arg(long, value_name = "PREFIX", value_parser = parse_prefix, display_order = 2)]
+    pub path: Vec<String>,
+    /// Let a request without a key pass unprotected, in place of 400.
+    #[arg(long)]
+    pub optional_key: bool,
     /// How long the service may take for a request [default: 30s].
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
     pub timeout: Option<Duration>,
-    /// What a retry gets if Envoy crashed during the first attempt [default: takeover].
-    #[arg(long, value_enum, value_name = "WHAT")]
+    /// The longest body of a request, up to 16MiB [default: 1MiB].
+    #[arg(long, value_name = "SIZE", value_parser = parse_max_body, help_heading = REQUESTS)]
+    pub max_body: Option<String>,
+    /// What a retry gets if Envoy crashed during the first attempt [default: takeover; retain with init --upstream].
+    #[arg(long, value_enum, value_name = "WHAT", help_heading = REQUESTS)]
     pub on_abandoned: Option<OnAbandoned>,
     /// Pass responses on as they arrive, for services that stream. A client that disconnects then cancels its request, and
     /// its retry gets 424.
-    #[arg(long)]
+    #[arg(long, help_heading = REQUESTS)]
     pub inline: bool,
     /// Protect unary gRPC calls too, with the key in the metadata idempotency-key. Calls that send a stream are refused.
     /// Messages and JSON bodies are then compared by value, not by their bytes: docs/run.md#grpc.
-    #[arg(long)]
+    #[arg(long, help_heading = REQUESTS)]
     pub grpc: bool,
 }
 
@@ -35,12 +55,40 @@ pub enum OnAbandoned {
     Retain,
 }
 
-/// Who the caller is.
-#[derive(Debug, Clone)]
-pub enum Scope {
-    Header(String),
-    Authorization,
-    Shared,
+impl RuleArgs {
+    /// The configuration with these options. A file with the member `run` has the safer defaults.
+    pub fn starter(&self, scope: &Caller, head: Head, record_ttl: Duration) -> String {
+        let usual = if head.run.is_empty() { OnAbandoned::Takeover } else { OnAbandoned::Retain };
+        let starter = Starter {
+            head,
+            scope,
+            record_ttl,
+            timeout: self.timeout.unwrap_or(TIMEOUT),
+            on_abandoned: self.on_abandoned.unwrap_or(usual).setting(),
+            is_inline: self.inline,
+            has_grpc: self.grpc,
+            is_key_optional: self.optional_key,
+            max_body: self.max_body.as_deref(),
+            paths: &self.path,
+        };
+        starter.to_string()
+    }
+
+    /// Whether an option besides the scope says what a rule would.
+    pub const fn makes_rules(&self) -> bool {
+        let is_given = !self.path.is_empty() || self.max_body.is_some() || self.on_abandoned.is_some();
+        is_given || self.optional_key || self.inline || self.grpc
+    }
+
+    /// Fails if the scope is a claim of a token that nothing verifies.
+    pub fn check_scope(&self, has_keys: bool) -> Result<(), Failure> {
+        if matches!(self.scope, Some(Caller::Jwt(_))) && !has_keys {
+            return Err(Failure::usage(
+                "--scope jwt: needs --jwks, --jwt-issuer and --jwt-audience, which verify a token",
+            ));
+        }
+        Ok(())
+    }
 }
 
 impl OnAbandoned {
@@ -52,19 +100,27 @@ impl OnAbandoned {
     }
 }
 
-impl Scope {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        match text.split_once(':') {
-            Some(("header", name)) if name.eq_ignore_ascii_case("authorization") => Ok(Self::Authorization),
-            Some(("header", name)) if !name.is_empty() => Ok(Self::Header(name.to_owned())),
-            None if text == "authorization" => Ok(Self::Authorization),
-            None if text == "shared" => Ok(Self::Shared),
-            _ => Err("expected header:NAME, authorization or shared".to_owned()),
-        }
-    }
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout = parse_duration(text)?;
     if TIMEOUTS.contains(&timeout) { Ok(timeout) } else { Err("expected 100ms to 1h".to_owned()) }
+}
+
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    if text.contains(['*', '{']) {
+        return Err("a prefix has no wildcard: /api/ covers every path below it");
+    }
+    let is_path =
+        text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
+    is_path
+        .then(|| text.to_owned())
+        .ok_or("expected the beginning of a path as clients send it, such as /api/")
+}
+
+fn parse_max_body(text: &str) -> Result<String, &'static str> {
+    if parse_size(text)? > LONGEST_BODY {
+        return Err(
+            "expected at most 16MiB, because Envoy holds the body; docs/configuration.md has \"unlimited\" for more",
+        );
+    }
+    Ok(text.trim().to_owned())
 }

@@ -1,6 +1,7 @@
 //! `idempotency completions`: generates shell completion scripts.
 
-use clap::CommandFactory;
+use clap::builder::Resettable::Reset;
+use clap::{Arg, Command, CommandFactory};
 use clap_complete::Shell;
 
 use crate::Cli;
@@ -17,7 +18,19 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "idempotency", &mut script);
+    clap_complete::generate(args.shell, &mut visible(&Cli::command()), "idempotency", &mut script);
     output.print(&String::from_utf8_lossy(&script));
     Ok(Exit::Ok)
+}
+
+/// The command without its hidden options, which `clap_complete` would offer too.
+fn visible(command: &Command) -> Command {
+    // The groups are left behind, and so is what refers to them.
+    let unrelated = |arg: &Arg| arg.clone().conflicts_with(Reset).requires(Reset);
+    let shown = Command::new(command.get_name().to_owned())
+        .args(command.get_arguments().filter(|arg| !arg.is_hide_set()).map(unrelated))
+        .subcommands(command.get_subcommands().map(visible));
+    let shown =
+        command.get_version().into_iter().fold(shown, |shown, version| shown.version(version.to_owned()));
+    command.get_about().into_iter().fold(shown, |shown, about| shown.about(about.clone()))
 }

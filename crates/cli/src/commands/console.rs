@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use idempotency::config::{Config, DEFAULT_KEY_PREFIX};
+use idempotency::config::Config;
 use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token, WriteAudit};
-use idempotency_manifest::{self as manifest, limits};
+use idempotency_manifest::limits;
 use idempotency_runner::Admin;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -17,9 +17,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
 use crate::args::address::parse_local;
-use crate::args::session;
+use crate::config_file::ConfigFile;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
+use crate::records::source::{self, Rules, Wanted};
 
 /// Serve pages on which to find, resolve, release and forget records.
 ///
@@ -30,11 +31,12 @@ use crate::output::{Output, STRONG};
     idempotency console --config filter.json --admin http://127.0.0.1:9901 \\\n      \
         --trace-url 'https://jaeger.internal/trace/{trace_id}'")]
 pub struct Args {
-    /// A plugin configuration, or a file that contains one: see `validate`. Without it, records can't be resolved.
+    /// A plugin configuration, or a file that contains one: see `validate`. Without one, records can't be resolved
+    /// [default: idempotency.yaml, without --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.
-    #[arg(long, value_name = "NAME", requires = "config")]
+    #[arg(long, value_name = "NAME")]
     filter: Option<String>,
     /// The value of `store.redis.key_prefix`, in place of --config [default: idem:].
     #[arg(long, value_name = "TEXT", conflicts_with = "config")]
@@ -59,7 +61,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
     #[command(flatten)]
-    session: session::Args,
+    source: source::Args,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
@@ -69,19 +71,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.config.as_deref().is_some_and(is_pipe) {
         return Err(Failure::usage("--config: each page reads it again, so name a regular file"));
     }
-    let load = args.config.clone().map(|file| {
-        let filter = args.filter.clone();
-        move || load(&file, filter.as_deref())
-    });
-    let key_prefix = match load.as_ref().map(|load| load()).transpose()? {
-        Some((_, key_prefix)) => key_prefix,
-        None => args.key_prefix.clone().unwrap_or_else(|| DEFAULT_KEY_PREFIX.to_owned()),
-    };
+    let wanted = Wanted { path: args.config.as_deref(), filter: args.filter.as_deref(), is_needed: false };
+    let source = args.source.source(wanted, output)?;
+    let key_prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix()).to_owned();
     let options = Options {
-        store: args.session.store()?,
+        store: source.store,
         key_prefix,
-        config: load.map(|load| {
-            Box::new(move || load().map(|(config, _)| config).map_err(|failure| failure.message)) as _
+        config: source.rules.map(|Rules { path, .. }| {
+            let filter = args.filter.clone();
+            Box::new(move || load(&path, filter.as_deref()).map_err(|failure| failure.message)) as _
         }),
         stats,
         trace_url: args.trace_url.clone(),
@@ -120,17 +118,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Returns the configuration and its `key_prefix`.
-fn load(file: &Path, filter: Option<&str>) -> Result<(Config, String), Failure> {
-    let config = manifest::load(file, filter)?.config;
-    let Some(redis) = config.redis() else {
-        return Err(Failure::usage(format!(
-            "{}: its store is shared_data, which can't be read from outside Envoy",
-            file.display()
-        )));
-    };
-    let key_prefix = redis.key_prefix.clone();
-    Ok((config, key_prefix))
+fn load(path: &Path, filter: Option<&str>) -> Result<Config, Failure> {
+    Ok(Rules::new(path.to_owned(), &ConfigFile::read(path, filter)?)?.config)
 }
 
 fn read_token(file: &Path) -> Result<Token, Failure> {

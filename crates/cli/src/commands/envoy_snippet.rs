@@ -8,9 +8,11 @@ use envoy_configuration::snippet::{self, Snippet};
 use idempotency::config::{Config, RedisConfig, StoreConfig, shown};
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::{self as manifest, Loaded};
+use idempotency_runner::ProvidedStore;
 
 use crate::args::address::parse_upstream;
 use crate::args::redis::envoy_address;
+use crate::config_file::ConfigFile;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -97,7 +99,13 @@ enum Topology {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let Loaded { json, config } = manifest::load(&args.file, args.filter.as_deref())?;
+    let source = ConfigFile::read(&args.file, args.filter.as_deref())?;
+    let Loaded { json, config } = source.load(ProvidedStore::None)?;
+    if source.has_run() {
+        let tokens =
+            if source.run.proxy.jwks.is_some() { ", and put a jwt_authn filter in front" } else { "" };
+        eprintln!("note: the member `run` is left out: give the addresses as options{tokens}");
+    }
     if args.socket.is_some() {
         eprintln!("warning: --socket has no effect: the link to Redis listens on no socket");
     }

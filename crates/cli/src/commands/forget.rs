@@ -2,10 +2,10 @@
 
 use idempotency_records::change::Change;
 
-use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::records::change::{self, Job};
+use crate::records::source;
 use crate::records::target;
 
 /// Delete a record, so that the next request with its key runs.
@@ -22,11 +22,12 @@ pub struct Args {
     #[command(flatten)]
     target: target::Args,
     #[command(flatten)]
-    session: session::Args,
+    source: source::Args,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let keys = args.target.keys(&args.session)?;
+    let source = args.source.source(args.target.wanted(false), output)?;
+    let keys = args.target.keys(&source)?;
     let job = Job {
         change: Change::Forget { force: args.force },
         refuses: &|_| None,
@@ -37,5 +38,5 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         // Scripts for version 0.1.0 read this member, which warned of its near cache.
         more: serde_json::json!({ "warning": null }),
     };
-    change::run(&args.change, &job, &keys, &mut args.session.open()?, output)
+    change::run(&args.change, &job, &keys, &mut source.open()?, output)
 }

@@ -3,9 +3,9 @@
 use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::records::source;
 use crate::records::{show, target};
 
 /// Show the record of a key.
@@ -18,23 +18,24 @@ pub struct Args {
     /// Also show the stored body, which can contain anything that the service returns.
     #[arg(long)]
     show_body: bool,
-    /// Decrypt a response. Needs --config, and the keys of `protect` in the environment variables that it names.
-    #[arg(long, requires = "config")]
+    /// Decrypt a response. It needs the configuration, and the keys of `protect` in the environment variables that it names.
+    #[arg(long)]
     reveal: bool,
     #[command(flatten)]
     target: target::Args,
     #[command(flatten)]
-    session: session::Args,
+    source: source::Args,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let source = args.source.source(args.target.wanted(args.reveal), output)?;
     let keys = if args.reveal {
-        Some(seal::keys(args.target.settings()?.and_then(|settings| settings.protect).as_ref())?)
+        Some(seal::keys(args.target.settings(&source)?.and_then(|settings| settings.protect).as_ref())?)
     } else {
         None
     };
-    let redis_key = args.target.key(&args.session)?;
-    let found = fetch::read_one(args.session.open()?.node_of(&redis_key)?, &redis_key)?;
+    let redis_key = args.target.key(&source)?;
+    let found = fetch::read_one(source.open()?.node_of(&redis_key)?, &redis_key)?;
     let Some(mut found) = found else {
         if output.json {
             output.print_json(&json!({ "redis_key": redis_key, "state": "absent" }));

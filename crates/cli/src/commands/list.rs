@@ -6,17 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use idempotency::config::{DEFAULT_KEY_PREFIX, StoreConfig};
 use idempotency::record::Reason;
-use idempotency_manifest as manifest;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::pasted;
 use serde_json::json;
 
 use crate::args::duration::parse_duration;
-use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
+use crate::records::source;
 use crate::records::{scan, show};
 
 /// List records, oldest first.
@@ -62,11 +60,11 @@ pub struct Args {
     /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// Read the key_prefix from this configuration.
+    /// Read the store and its key_prefix from this configuration [default: idempotency.yaml, without --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    session: session::Args,
+    source: source::Args,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -103,10 +101,13 @@ fn parse_reason(word: &str) -> Result<&'static str, String> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let prefix = args.prefix()?;
+    let is_complete = args.key_prefix.is_some() && args.source.redis.is_named();
+    let path = args.config.as_deref().filter(|_| !is_complete);
+    let source = args.source.source(source::Wanted { path, filter: None, is_needed: false }, output)?;
+    let prefix = args.beginning(args.key_prefix.as_deref().unwrap_or(source.key_prefix()))?;
     let (mut found, mut groups, mut listed, mut unreadable) = (Vec::new(), Groups::new(), 0_usize, 0_usize);
     let mut denied = 0_usize;
-    let scanned = scan::scan(args.session.open()?, &prefix, |record| {
+    let scanned = scan::scan(source.open()?, &prefix, |record| {
         denied += usize::from(record.is_denied());
         unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if !args.wants(&record) {
@@ -180,25 +181,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 type Groups = BTreeMap<(String, String), (usize, Duration)>;
 
 impl Args {
-    fn prefix(&self) -> Result<String, Failure> {
-        let prefix = match (&self.key_prefix, &self.config) {
-            (Some(prefix), _) => prefix.clone(),
-            (None, None) => DEFAULT_KEY_PREFIX.to_owned(),
-            (None, Some(file)) => match manifest::load(file, None)?.config.store {
-                StoreConfig::Redis(redis) => redis.key_prefix,
-                StoreConfig::SharedData(_) => {
-                    let message = format!("{}: its store is shared_data, not Redis", file.display());
-                    return Err(Failure::usage(message));
-                }
-            },
-        };
-        let Some(digits) = &self.digits else { return Ok(prefix) };
+    /// What the names of the wanted records begin with.
+    fn beginning(&self, prefix: &str) -> Result<String, Failure> {
+        let Some(digits) = &self.digits else { return Ok(prefix.to_owned()) };
         let digits = pasted(digits);
-        let whole = digits.strip_prefix(&prefix).unwrap_or(digits);
+        let whole = digits.strip_prefix(prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::usage(format!("{digits:?}: expected hexadecimal digits, such as eb19260d")));
         }
-        Ok([&prefix, &*whole.to_ascii_lowercase()].concat())
+        Ok([prefix, &*whole.to_ascii_lowercase()].concat())
     }
 
     fn wants(&self, found: &Found) -> bool {

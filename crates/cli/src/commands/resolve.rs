@@ -11,19 +11,18 @@ use idempotency_records::session::Session;
 use idempotency_records::{fetch, seal};
 use serde_json::json;
 
-use crate::args::session;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::records::batch::Keys;
 use crate::records::change::{self, Job};
+use crate::records::source;
 use crate::records::{answer, target};
 
 /// Record how an execution of unknown outcome ended.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     The request took effect: retries get this response, and nothing runs.\n    \
-        idempotency resolve --redis redis://127.0.0.1 --config filter.json \\\n        \
-            urn:envoy-idempotency:records/eb19260d --status 201 --data '{\"id\":\"pay-7\"}'\n  \
+        idempotency resolve urn:envoy-idempotency:records/eb19260d --status 201 --data '{\"id\":\"pay-7\"}'\n  \
     The same for a gRPC call, with its response in binary protobuf:\n    \
         idempotency resolve --config filter.json eb19260d --grpc-status OK --body payment.bin\n  \
     It had no effect: the next retry runs.\n    \
@@ -41,7 +40,7 @@ pub struct Args {
     #[command(flatten)]
     target: target::Args,
     #[command(flatten)]
-    session: session::Args,
+    source: source::Args,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
@@ -54,15 +53,16 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.answer.body.as_ref().is_some_and(|file| file.as_os_str() == "-") && !args.change.yes {
         return Err(Failure::usage("--body -: standard input is used for the body, so add --yes"));
     }
-    let settings = args.target.settings()?;
+    let source = args.source.source(args.target.wanted(!args.release), output)?;
+    let settings = args.target.settings(&source)?;
     let chosen = settings.as_ref().and_then(|settings| settings.rule.as_ref());
     // With a known rule, mistakes in the response are named before Redis is asked.
     let mut answer = chosen.filter(|_| !args.release).map(|rule| args.answer.answer(rule)).transpose()?;
     let protection = seal::keys(
         settings.as_ref().filter(|_| !args.release).and_then(|settings| settings.protect.as_ref()),
     )?;
-    let keys = args.target.keys(&args.session)?;
-    let mut session = args.session.open()?;
+    let keys = args.target.keys(&source)?;
+    let mut session = source.open()?;
     if let (None, Some(settings), false) = (&answer, &settings, args.release) {
         answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut session)?)?);
     }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
+use clap::CommandFactory as _;
 use idempotency::config::{
     Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, duration_pattern, in_any_case, settings,
     size_pattern,
@@ -10,6 +11,8 @@ use idempotency::config::{
 use idempotency::http::header_names::{TABLE, Trait};
 use serde_json::{Map, Value, json};
 
+use crate::Cli;
+use crate::config_file::{RunOptions, TRANSPARENT};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -52,11 +55,32 @@ fn schema() -> Value {
             "$schema": "https://json-schema.org/draft/2020-12/schema",
             "title": "envoy-idempotency plugin configuration",
             "$comment": "A pattern can't express bounds, so durations, and numbers in strings, are checked for their form only.",
-            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." } },
+            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." }, "^run$": run_member() },
+            // `idempotency run` provides a store.
+            "required": ["rules"],
+            "if": { "not": { "required": ["run"] } },
+            "then": { "required": ["store"] },
             "anyOf": [in_defaults, everywhere],
         }),
     );
     root
+}
+
+/// The options of `idempotency run`, with the help of their flags.
+fn run_member() -> Value {
+    let command = Cli::command();
+    let flags = || command.find_subcommand("run").into_iter().flat_map(clap::Command::get_arguments);
+    let spellings = |name: &str| {
+        let help = flags().find(|flag| flag.get_id() == name).and_then(clap::Arg::get_help);
+        let schema = json!({ "description": help.map_or(TRANSPARENT.to_owned(), ToString::to_string) });
+        [(name.to_owned(), schema.clone()), (camel_case(name), schema)]
+    };
+    json!({
+        "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
+        "type": "object",
+        "properties": RunOptions::names().into_iter().flat_map(spellings).collect::<Map<_, _>>(),
+        "additionalProperties": false,
+    })
 }
 
 /// Adds members to an object.

@@ -25,6 +25,7 @@ const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 /// The service keeps no state, and runs only the filter's scripts. Filters must send the token in IDEMPOTENCY_STORE_TOKEN, or
 /// during a rotation the one in IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("redis", |redis| redis.required(true)))]
 pub struct Args {
     /// The IP address and port for the filters, such as 0.0.0.0:9000. Port 0 takes a free one.
     #[arg(long, value_name = "ADDRESS")]

@@ -2,8 +2,15 @@
 
 use std::path::PathBuf;
 
-use idempotency_lint::{Options, Styles, explain, validate};
+use idempotency::config::ConfigError;
+use idempotency_lint::{Judgement, Options, Styles, explain, validate_with};
+use idempotency_manifest::{File, Plugin};
+use idempotency_records::session::URL;
+use idempotency_runner::{Completed, Provided};
 
+use crate::args::member::Mistake;
+use crate::args::redis::RedisArgs;
+use crate::config_file::{self, RunOptions};
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 
@@ -23,9 +30,8 @@ const STYLES: Styles = Styles { error: ERROR, warning: WARNING, good: GOOD, stro
     The codes in brackets are explained by --explain CODE, and in docs/validate.md."
 )]
 pub struct Args {
-    /// The files and folders to check; - is standard input.
-    // An argument that conflicts with this one, as --explain does, lifts the requirement.
-    #[arg(required = true, value_name = "FILE")]
+    /// The files and folders to check; - is standard input [default: idempotency.yaml].
+    #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Also report the changes since this file or folder that make retries of earlier requests run again or fail; - is standard
     /// input. May be repeated.
@@ -44,11 +50,14 @@ pub struct Args {
     /// Treat a module path that doesn't exist on this machine as an error.
     #[arg(long)]
     require_module: bool,
+    /// Check a plugin configuration as under `run --redis URL`, whatever store it has. No server is asked.
+    #[arg(long, value_name = "URL")]
+    redis: Option<String>,
     /// Print the meaning and the remedy of a finding's code, and check no file.
     #[arg(
         long,
         value_name = "CODE",
-        conflicts_with_all = ["files", "against", "strict", "allow", "separately", "require_module"]
+        conflicts_with_all = ["files", "against", "strict", "allow", "separately", "require_module", "redis"]
     )]
     explain: Option<String>,
 }
@@ -71,18 +80,44 @@ fn explain_code(code: &str, output: &Output) -> Result<Exit, Failure> {
 }
 
 fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let validation = validate(&Options {
-        files: args.files.clone(),
+    let redis = RedisArgs::from_url(args.redis.as_deref());
+    redis.check_for_envoy()?;
+    let options = Options {
+        files: if args.files.is_empty() {
+            vec![config_file::find("FILE", output)?]
+        } else {
+            args.files.clone()
+        },
         against: args.against.clone(),
         strict: args.strict,
         allow: args.allow.clone(),
         separately: args.separately,
         require_module: args.require_module,
-    })?;
+    };
+    let validation = validate_with(&options, &|file, plugin| judge(file, plugin, &redis))?;
     if output.json {
         output.print_json(&validation.to_json());
     } else {
         output.print(&validation.to_text(&STYLES));
     }
     Ok(if validation.has_passed() { Exit::Ok } else { Exit::Findings })
+}
+
+/// What `run` makes of a file that has its options, or whose store the command line replaces.
+fn judge(file: &File, plugin: &Plugin, redis: &RedisArgs) -> Option<Judgement> {
+    let judged = match plugin.run() {
+        Some(_) => provided(file, plugin, redis).and_then(|provided| provided.judge(plugin)),
+        None if redis.is_named() => Provided { store: redis.provided(), ..Provided::default() }.judge(plugin),
+        None => return None,
+    };
+    Some(judged.map(|Completed { json, warnings, .. }| (json, warnings)))
+}
+
+fn provided(file: &File, plugin: &Plugin, redis: &RedisArgs) -> Result<Provided, Vec<ConfigError>> {
+    let of_environment = RedisArgs::from_url(std::env::var(URL).ok().as_deref());
+    let given = RunOptions { redis: redis.clone().or(of_environment), ..RunOptions::default() };
+    let options = given.or(RunOptions::read(file, plugin)?);
+    let proxy = options.check().map_err(|mistake| vec![mistake.of_file()])?;
+    options.redis.check_for_envoy().map_err(|it| vec![Mistake::new("redis", it.message).of_file()])?;
+    Ok(Provided::new(&proxy, options.redis.provided()))
 }

@@ -14,9 +14,9 @@ use crate::exit::Failure;
 /// The options that describe the response.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-#[command(group = clap::ArgGroup::new("answer").args(["status", "grpc_status"]).requires("config"))]
+#[command(group = clap::ArgGroup::new("answer").args(["status", "grpc_status"]))]
 pub struct Args {
-    /// The request took effect: answer retries with this status. Needs --config, because the rule defines what is stored.
+    /// The request took effect: answer retries with this status. It needs the configuration, because the rule defines what is stored.
     #[arg(long, value_name = "STATUS", required_unless_present_any = ["release", "grpc_status"])]
     status: Option<u16>,
     /// The same for a gRPC call: OK, NOT_FOUND or another status that the rule replays. OK needs the response's message in

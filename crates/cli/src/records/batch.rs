@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use idempotency_records::scan::{pasted, shortened};
 
 use super::scan;
-use crate::args::session;
+use super::source::Source;
 use crate::exit::Failure;
 
 /// How many digits of a store key the access log shows.
@@ -42,13 +42,14 @@ impl Line {
 }
 
 /// The keys that the lines name. A line that fits no record is kept, and gets its warning when it is read.
-pub fn keys(lines: &str, key_prefix: &str, session: &session::Args) -> Result<Keys, Failure> {
+pub fn keys(lines: &str, source: &Source) -> Result<Keys, Failure> {
+    let key_prefix = source.key_prefix();
     let lines: Vec<Line> = lines.lines().filter_map(|line| Line::parse(line, key_prefix)).collect();
     let beginnings: BTreeSet<&str> = lines.iter().filter_map(|line| line.beginning.as_deref()).collect();
     let found = if beginnings.is_empty() {
         BTreeMap::new()
     } else {
-        scan::completions(session.open()?, key_prefix, &beginnings)?
+        scan::completions(source.open()?, key_prefix, &beginnings)?
     };
     let (mut keys, mut ambiguous) = (Vec::new(), 0);
     for Line { word, beginning } in &lines {

@@ -5,4 +5,5 @@ pub mod batch;
 pub mod change;
 pub mod scan;
 pub mod show;
+pub mod source;
 pub mod target;

@@ -6,20 +6,18 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use idempotency::config::{
-    CertificateField, DEFAULT_KEY_PREFIX, ProtectConfig, RedisConfig, Rule, Scope, ScopePart, StoreConfig,
-};
+use idempotency::config::{CertificateField, ProtectConfig, RedisConfig, Rule, Scope, ScopePart};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::{attribute_path, label, resolve_scope};
-use idempotency_manifest::{self as manifest, limits};
+use idempotency_manifest::limits;
 use idempotency_records::scan::{pasted, shortened};
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
 use super::batch::{self, Keys};
 use super::scan;
-use crate::args::session;
+use super::source::{Rules, Source, Wanted};
 use crate::exit::Failure;
 
 /// Options that select a record.
@@ -30,24 +28,24 @@ pub struct Args {
     /// The `instance` of a refusal (urn:envoy-idempotency:records/…), or anything else that --redis-key takes.
     #[arg(value_name = "RECORD", conflicts_with_all = ["redis_key", "key", "scope", "scope_file"])]
     record: Option<String>,
-    /// A plugin configuration, or a file that contains one: see `validate`.
+    /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml, if one is needed].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.
-    #[arg(long, value_name = "NAME", requires = "config")]
+    #[arg(long, value_name = "NAME")]
     filter: Option<String>,
     /// The rule that covers the request; only needed with --key, or for a record that names none, if there are several.
-    #[arg(long, value_name = "NAME", requires = "config")]
+    #[arg(long, value_name = "NAME")]
     rule: Option<String>,
-    /// A part of the rule's scope; repeat it for each part except constants. NAME is the header, the claim, the field of the
+    /// A part of the rule's scope; repeat it for each part except constants. NAME is the header, the cookie, the claim, the field of the
     /// certificate or the property (joined with dots); NAME:number, NAME:integer or NAME:boolean for other values than strings.
-    #[arg(long, value_name = "NAME=VALUE", requires = "config", conflicts_with = "redis_key")]
+    #[arg(long, value_name = "NAME=VALUE", conflicts_with = "redis_key")]
     scope: Vec<String>,
     /// Like --scope, but reads the value from a file. Use it for credentials.
-    #[arg(long, value_name = "NAME=FILE", requires = "config", conflicts_with = "redis_key")]
+    #[arg(long, value_name = "NAME=FILE", conflicts_with = "redis_key")]
     scope_file: Vec<String>,
     /// The key header's value, as the client sent it.
-    #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"], requires = "config")]
+    #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"])]
     key: Option<String>,
     /// The record's key in Redis (from `list`), or its first digits (from the access log); - reads several
     /// from standard input, one per line, or the output of `list --json`.
@@ -75,25 +73,32 @@ impl Args {
         self.record.as_deref().or(self.redis_key.as_deref()).map(pasted)
     }
 
+    /// `is_needed` says that another option needs the configuration.
+    pub fn wanted(&self, is_needed: bool) -> Wanted<'_> {
+        let names_caller = !self.scope.is_empty() || !self.scope_file.is_empty();
+        let is_needed = is_needed || names_caller || self.rule.is_some() || self.key.is_some();
+        Wanted { path: self.config.as_deref(), filter: self.filter.as_deref(), is_needed }
+    }
+
     pub fn reads_stdin(&self) -> bool {
         self.redis_key() == Some("-")
     }
 
     /// The selected records: one, or those on standard input.
-    pub fn keys(&self, session: &session::Args) -> Result<Keys, Failure> {
+    pub fn keys(&self, source: &Source) -> Result<Keys, Failure> {
         if !self.reads_stdin() {
-            return Ok(Keys { keys: vec![self.key(session)?], from_stdin: false, ambiguous: 0 });
+            return Ok(Keys { keys: vec![self.key(source)?], from_stdin: false, ambiguous: 0 });
         }
         let lines = String::from_utf8(limits::read("-".as_ref())?);
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
-        batch::keys(&lines, key_prefix(self.settings()?.as_ref()), session)
+        batch::keys(&lines, source)
     }
 
     /// The selected record. This queries Redis only to complete a shortened key.
-    pub fn key(&self, session: &session::Args) -> Result<String, Failure> {
-        let settings = self.settings()?;
+    pub fn key(&self, source: &Source) -> Result<String, Failure> {
+        let settings = self.settings(source)?;
         if let Some(key) = self.redis_key()
-            && let Some(whole) = complete(key, settings.as_ref(), session)?
+            && let Some(whole) = complete(key, source)?
         {
             return Ok(whole);
         }
@@ -112,7 +117,6 @@ impl Args {
             }
             return Ok(redis_key.to_owned());
         }
-        // clap requires both.
         let (Some(settings), Some(key)) = (settings, &self.key) else {
             return Err(Failure::usage("--config and --key, or --redis-key"));
         };
@@ -129,16 +133,9 @@ impl Args {
         Ok([&*settings.redis.key_prefix, &StoreKey::under(rule, &scope, &key).hex()].concat())
     }
 
-    /// Loads the configuration, if one was given.
-    pub fn settings(&self) -> Result<Option<Settings>, Failure> {
-        let Some(file) = &self.config else { return Ok(None) };
-        let config = manifest::load(file, self.filter.as_deref())?.config;
-        let StoreConfig::Redis(redis) = config.store else {
-            return Err(Failure::usage(format!(
-                "{}: its store is shared_data: its records are in the memory of the Envoy process and can't be read from outside",
-                file.display()
-            )));
-        };
+    /// What the configuration says, if there is one.
+    pub fn settings(&self, source: &Source) -> Result<Option<Settings>, Failure> {
+        let Some(Rules { path: file, config, redis }) = &source.rules else { return Ok(None) };
         let names = || config.rules.iter().map(|rule| rule.name.as_str()).collect::<Vec<_>>().join(", ");
         let rule = match (&self.rule, config.rules.as_slice()) {
             (Some(name), rules) => {
@@ -157,7 +154,12 @@ impl Args {
             }
             (None, _) => None,
         };
-        Ok(Some(Settings { redis, protect: config.protect, rules: config.rules, rule }))
+        Ok(Some(Settings {
+            redis: redis.clone(),
+            protect: config.protect.clone(),
+            rules: config.rules.clone(),
+            rule,
+        }))
     }
 
     /// The values that the original request had.
@@ -196,23 +198,15 @@ impl Args {
     }
 }
 
-fn key_prefix(settings: Option<&Settings>) -> &str {
-    settings.map_or(DEFAULT_KEY_PREFIX, |settings| &settings.redis.key_prefix)
-}
-
 /// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
-fn complete(
-    key: &str,
-    settings: Option<&Settings>,
-    session: &session::Args,
-) -> Result<Option<String>, Failure> {
-    let Some(beginning) = shortened(key, key_prefix(settings)) else { return Ok(None) };
+fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
+    let Some(beginning) = shortened(key, source.key_prefix()) else { return Ok(None) };
     let mut found = Vec::new();
-    scan::scan(session.open()?, &beginning, |record| found.push(record.redis_key))?;
+    scan::scan(source.open()?, &beginning, |record| found.push(record.redis_key))?;
     match found.as_slice() {
         [one] => Ok(Some(one.clone())),
         [] => {
-            let hint = if settings.is_none() { "; for another key_prefix, add --config" } else { "" };
+            let hint = if source.rules.is_none() { "; for another key_prefix, add --config" } else { "" };
             Err(Failure::findings(format!(
                 "no record's key begins with {beginning}: it expired, was released, or is in another Redis{hint}"
             )))

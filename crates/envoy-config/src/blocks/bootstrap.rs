@@ -1,5 +1,7 @@
 //! A whole configuration of Envoy: a listener with the filter, in front of one service.
 
+use std::fmt::Display;
+
 use askama::Template;
 
 use super::execution::Execution;
@@ -11,13 +13,15 @@ use super::store::Store;
 
 #[derive(Template)]
 #[template(path = "blocks/bootstrap.yaml", escape = "none")]
-pub struct Bootstrap {
+pub struct Bootstrap<L: Display = Listener> {
     /// The comment at the top.
     pub about: String,
     pub node: Option<Node>,
     pub admin: Admin,
-    pub listener: Listener,
+    pub listener: L,
     pub service: Service,
+    /// The server from which `jwt_authn` gets its keys.
+    pub key_server: Option<Service>,
     /// Whether the service has the second cluster that `VirtualHost::has_grpc` needs.
     pub has_grpc: bool,
     pub execution: Option<Execution>,
@@ -43,14 +47,15 @@ pub enum Admin {
     Pipe(Scalar),
 }
 
-impl Bootstrap {
-    pub fn new(about: &str, listener: Listener, service: Service) -> Self {
+impl<L: Display> Bootstrap<L> {
+    pub fn new(about: &str, listener: L, service: Service) -> Self {
         Self {
             about: about.to_owned(),
             node: None,
             admin: Admin::Port(Socket::local(9901)),
             listener,
             service,
+            key_server: None,
             has_grpc: false,
             execution: None,
             store: None,

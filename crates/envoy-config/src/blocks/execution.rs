@@ -4,7 +4,6 @@ use std::fmt::Display;
 
 use askama::Template;
 
-use super::listener::LogFormat;
 use super::routes::{Routes, VirtualHost};
 use super::scalar::{Scalar, Seconds};
 
@@ -18,6 +17,14 @@ pub struct Execution {
     pub idle_timeout: Seconds,
     pub log_format: LogFormat,
     pub routes: Routes,
+}
+
+#[derive(Clone, Copy)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// For `run`, which reads it.
+    Json,
 }
 
 #[derive(Template)]

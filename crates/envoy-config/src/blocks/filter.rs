@@ -16,16 +16,12 @@ const SKIP: &str = r#"action: { name: skip, typed_config: { "@type": type.google
 pub enum HttpFilter {
     Idempotency(Filter),
     Skipping(Skipping<Filter>),
-    /// The idempotency filter from the [`FilterFile`] at this path.
-    FromFile(Scalar),
-    /// The same with comments, for `envoy/ecds.yaml`.
+    /// The idempotency filter from a [`FilterFile`], for `envoy/ecds.yaml`.
     EcdsExample,
     /// The module once more, right in front of the filter, for `body_from: reader`.
     BodyReader(Vm),
     /// The Lua filter right behind the Wasm module, without which it can't replay a gRPC call.
     GrpcLua,
-    /// Refuses new requests while `run` stops.
-    Stopping,
     /// Makes Envoy choose the route anew, for routes that name a rule.
     ChooseRoute,
 }

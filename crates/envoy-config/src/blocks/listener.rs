@@ -12,16 +12,12 @@ use crate::limits::USUAL_BUFFER_BYTES;
 #[template(path = "blocks/listener.yaml", escape = "none")]
 pub struct Listener {
     pub address: Socket,
-    /// Whether no other process can listen on the same port.
-    pub is_exclusive: bool,
     /// How many bytes of a request Envoy holds.
     pub buffer_limit: u64,
     /// The window of an HTTP/2 stream, if not Envoy's default.
     pub http2_window: Option<u64>,
     pub idle_timeout: Seconds,
     pub longest_idle: LongestIdle,
-    pub has_websockets: bool,
-    pub log_format: LogFormat,
     /// The filters in front of the router, in their order.
     pub filters: Vec<HttpFilter>,
     pub routes: Routes,
@@ -37,25 +33,14 @@ pub enum LongestIdle {
     Direct,
 }
 
-#[derive(Clone, Copy)]
-pub enum LogFormat {
-    /// For people.
-    Text,
-    /// For `run`, which reads it.
-    Json,
-}
-
 impl Listener {
     pub const fn new(address: Socket, filters: Vec<HttpFilter>, routes: Routes) -> Self {
         Self {
             address,
-            is_exclusive: false,
             buffer_limit: USUAL_BUFFER_BYTES,
             http2_window: None,
             idle_timeout: Seconds::Short(20.0),
             longest_idle: LongestIdle::Route,
-            has_websockets: false,
-            log_format: LogFormat::Text,
             filters,
             routes,
         }

@@ -23,13 +23,13 @@ mod store;
 mod tls;
 
 pub use bootstrap::{Admin, Bootstrap, Node};
-pub use execution::{Execution, ExecutionAddress};
+pub use execution::{Execution, ExecutionAddress, LogFormat};
 pub use filter::{
     Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm, WasmFilter,
     capabilities, lua_filter, lua_source,
 };
 pub use link::{Link, Login, Password, Platform, Topology, framing};
-pub use listener::{Listener, LogFormat, LongestIdle};
+pub use listener::{Listener, LongestIdle};
 pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, VirtualHost};
 pub use scalar::{Scalar, Seconds};
 pub use service::{HttpVersion, Limits, Service};

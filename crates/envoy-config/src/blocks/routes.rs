@@ -70,16 +70,6 @@ pub enum Timeout {
     BelowExecution(Seconds),
     /// It follows from `wait_timeout`.
     Waiting(Seconds),
-    /// It ends when the response begins. The route can't have `retries` as well.
-    UntilResponse {
-        timeout: Seconds,
-        idle: Seconds,
-    },
-    /// It covers the whole response, and the route has an idle timeout of its own.
-    WithIdle {
-        timeout: Seconds,
-        idle: Seconds,
-    },
 }
 
 impl Timeout {

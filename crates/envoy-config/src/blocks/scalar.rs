@@ -19,9 +19,13 @@ impl Scalar {
         Self(format!("{text:?}"))
     }
 
-    /// A path, in the quotes of JSON.
+    /// Any text, in the quotes of JSON.
+    pub fn json(text: &str) -> Self {
+        Self(serde_json::json!(text).to_string())
+    }
+
     pub fn from_path(path: &Path) -> Self {
-        Self(serde_json::json!(path.to_string_lossy()).to_string())
+        Self::json(&path.to_string_lossy())
     }
 }
 

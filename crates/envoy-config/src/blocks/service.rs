@@ -6,6 +6,7 @@ use super::scalar::{Scalar, Seconds};
 use super::socket::Socket;
 use super::tls::{Peer, Tls};
 use crate::address::Address;
+use crate::limits::MOST_HEADERS;
 
 #[derive(Clone, Template)]
 #[template(path = "blocks/service.yaml", escape = "none")]
@@ -21,8 +22,8 @@ pub struct Service {
     pub version: HttpVersion,
     /// Whether requests lose `x-envoy-internal`, as a `detached_direct` rule needs it.
     pub removes_internal_mark: bool,
-    /// It takes effect with `removes_internal_mark`, whose filter does both.
-    pub removes_request_trailers: bool,
+    /// Whether it has what `run`'s listener counts on. It needs `removes_internal_mark`, whose filter does both.
+    pub is_of_run: bool,
     pub tls: Option<Tls>,
 }
 
@@ -53,7 +54,7 @@ impl Service {
             idle_timeout: Seconds::Short(4.0),
             version: HttpVersion::Http1,
             removes_internal_mark: false,
-            removes_request_trailers: false,
+            is_of_run: false,
             tls: None,
         }
     }

@@ -1,9 +1,10 @@
-//! The ways from `run`'s Envoy to the service and to Redis.
+//! The ways from `run`'s Envoy to the service, to Redis and to the keys of tokens.
 
 use std::path::{Path, PathBuf};
 
 use idempotency::config::RedisConfig;
 
+use super::jwt::KEY_CLUSTER;
 use crate::address::Address;
 use crate::blocks::{
     ClientCertificate, HttpVersion, Limits, Link, Login, Nodes, Password, Peer, Scalar, Seconds, Service,
@@ -30,7 +31,15 @@ pub fn service(address: &Address, roots: &Path) -> Service {
         idle_timeout: Seconds::Short(1.0),
         version: HttpVersion::Http1WithTrailers,
         removes_internal_mark: true,
-        removes_request_trailers: true,
+        is_of_run: true,
+        ..Service::from_address(address, &roots.to_string_lossy())
+    }
+}
+
+pub fn key_server(address: &Address, roots: &Path) -> Service {
+    Service {
+        name: KEY_CLUSTER,
+        tries_each_address: true,
         ..Service::from_address(address, &roots.to_string_lossy())
     }
 }

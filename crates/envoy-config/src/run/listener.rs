@@ -1,32 +1,68 @@
-//! The listeners of `run`. Their YAML is in `templates/blocks/listener.yaml` and `templates/blocks/execution/`.
+//! The listeners of `run`.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use askama::Template;
+use idempotency::config::{Config, KeyPart, Rule, Scope, ScopePart};
+use ipnet::IpNet;
 
 use super::Run;
-use crate::blocks::{Execution, HttpFilter, Listener, LogFormat, LongestIdle, Routes, Scalar, Seconds};
-use crate::limits::{buffer_limit, http2_window};
+use super::routes::{self, EXECUTION, INGRESS, NO_HOST};
+use crate::blocks::{Execution, HttpFilter, LogFormat, Routes, Scalar, Seconds, Socket};
+use crate::limits::{MOST_HEADERS, buffer_limit};
 
-/// The names by which the listeners ask for their routes.
-pub const INGRESS_ROUTES: &str = "ingress";
-pub const EXECUTION_ROUTES: &str = "execution";
+const LOOPBACK: [&str; 2] = ["127.0.0.0/8", "::1/128"];
+
+/// The peers whose forwarding headers reach the service.
+#[derive(Clone, Default)]
+pub enum Trust {
+    /// Loopback. Others keep only the headers that a rule reads.
+    #[default]
+    Unstated,
+    LoopbackAnd(Vec<IpNet>),
+    Nobody,
+}
+
+#[derive(Template)]
+#[template(path = "run/listener.yaml", escape = "none")]
+struct Ingress<'a> {
+    address: Socket,
+    buffer_limit: u64,
+    chains: Vec<Chain<'a>>,
+}
+
+/// How the connections of some peers are served.
+#[derive(Template)]
+#[template(path = "run/chain.yaml", escape = "none")]
+struct Chain<'a> {
+    run: &'a Run,
+    peers: Peers<'a>,
+    routes: Routes,
+}
+
+enum Peers<'a> {
+    Trusted(BTreeSet<IpNet>),
+    Others { kept: BTreeSet<&'a str> },
+}
 
 /// The listener for clients.
-pub fn ingress(run: &Run) -> Listener {
-    let mut filters = vec![HttpFilter::Stopping, HttpFilter::FromFile(Scalar::from_path(&run.paths.filter))];
-    if run.config.protects_grpc() {
-        filters.push(HttpFilter::GrpcLua);
-    }
-    Listener {
+pub fn ingress(run: &Run) -> impl Display {
+    let with_loopback = |others: &[IpNet]| {
+        let loopback = LOOPBACK.iter().filter_map(|range| range.parse().ok());
+        Peers::Trusted(others.iter().map(IpNet::trunc).chain(loopback).collect())
+    };
+    let none_kept = Peers::Others { kept: BTreeSet::new() };
+    let peers = match &run.trust {
+        Trust::Unstated => vec![with_loopback(&[]), Peers::Others { kept: forwarded_names(&run.config) }],
+        Trust::LoopbackAnd(others) => vec![with_loopback(others), none_kept],
+        Trust::Nobody => vec![none_kept],
+    };
+    let chain = |peers| Chain { run, peers, routes: routes::from_file(INGRESS, &run.paths.routes) };
+    Ingress {
         address: run.listen.into(),
-        is_exclusive: true,
         buffer_limit: buffer_limit(&run.config),
-        http2_window: http2_window(&run.config),
-        idle_timeout: Seconds::Millis(run.idle_timeout),
-        longest_idle: LongestIdle::Detached,
-        has_websockets: true,
-        log_format: LogFormat::Json,
-        filters,
-        routes: routes_from_file(INGRESS_ROUTES, &run.paths.routes),
+        chains: peers.into_iter().map(chain).collect(),
     }
 }
 
@@ -35,11 +71,32 @@ pub fn execution(run: &Run) -> Execution {
     Execution {
         idle_timeout: Seconds::Millis(run.idle_timeout),
         log_format: LogFormat::Json,
-        routes: routes_from_file(EXECUTION_ROUTES, &run.paths.execution_routes),
+        routes: routes::from_file(EXECUTION, &run.paths.execution_routes),
         ..Execution::default()
     }
 }
 
-fn routes_from_file(name: &'static str, path: &Path) -> Routes {
-    Routes::File { name, path: Scalar::from_path(path), names_api_version: false }
+/// Whether only a trusted peer may send this header. Envoy itself sets those with the peer's address and protocol.
+fn needs_trust(name: &str) -> bool {
+    let name = name.replace('_', "-");
+    let is_forwarded = name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&&*name);
+    is_forwarded && !["x-forwarded-for", "x-forwarded-proto"].contains(&&*name)
+}
+
+/// The forwarding headers that rules read, such as `x-forwarded-user` of an authenticating proxy.
+fn forwarded_names(config: &Config) -> BTreeSet<&str> {
+    let is_plain =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let names = config.active_rules().flat_map(header_names);
+    names.filter(|name| needs_trust(name) && is_plain(name)).collect()
+}
+
+/// The headers in a rule's scope, key and fingerprint.
+fn header_names(rule: &Rule) -> impl Iterator<Item = &str> {
+    let scope = if let Scope::Parts(parts) = &rule.scope { parts.as_slice() } else { &[] };
+    let of_scope =
+        scope.iter().filter_map(|part| if let ScopePart::Header(name) = part { Some(name) } else { None });
+    let key = rule.key_from.iter().flat_map(|source| &source.0);
+    let of_key = key.filter_map(|part| if let KeyPart::Header(name) = part { Some(name) } else { None });
+    of_scope.chain(of_key).chain([&rule.header]).chain(&rule.fingerprint.headers).map(String::as_str)
 }

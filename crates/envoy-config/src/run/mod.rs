@@ -3,26 +3,30 @@
 //! | text | written |
 //! |---|---|
 //! | [`Run::bootstrap`], with the listeners of `listener.rs` and the clusters of `clusters.rs` | once |
+//! | [`Run::certificate`] | once, with TLS for clients |
 //! | [`Run::filter`], [`Run::routes`] and [`Run::execution_routes`] | at each change of the configuration |
 //!
 //! The filter and the routes are files of their own, so that a change replaces no listener: it closes no connection, and
 //! applies to the next request of each. The blocks that only `run` has are in `templates/run/`.
 
 mod clusters;
+mod jwt;
 mod listener;
+mod routes;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use askama::Template;
 use idempotency::config::Config;
 
 pub use self::clusters::Redis;
+pub use self::jwt::{Jwt, Keys};
+pub use self::listener::Trust;
+use self::routes::{Limit, RoutesFile};
 use crate::address::Address;
-use crate::blocks::{
-    Admin, Bootstrap, FilterFile, Node, Plugin, RouteAction, RoutesFile, Scalar, Seconds, Store, Timeout,
-    VirtualHost, Vm, WasmFilter,
-};
+use crate::blocks::{Admin, Bootstrap, FilterFile, Node, Plugin, Scalar, Seconds, Store, Vm, WasmFilter};
 use crate::limits::route_timeout;
 
 /// Everything that stays the same while Envoy runs.
@@ -31,6 +35,11 @@ pub struct Run {
     pub config: Config,
     /// The address for clients.
     pub listen: SocketAddr,
+    pub tls: Option<Certificate>,
+    pub trust: Trust,
+    pub jwt: Option<Jwt>,
+    /// Whether paths stay as they are sent, and requests that no rule covers have no time limit.
+    pub is_transparent: bool,
     /// The address of the admin interface; without one, it is on `paths.admin_socket`.
     pub admin: Option<SocketAddr>,
     /// The service.
@@ -42,12 +51,29 @@ pub struct Run {
     pub paths: Paths,
 }
 
+/// The PEM files with which Envoy serves HTTPS.
+#[derive(Clone)]
+pub struct Certificate {
+    pub chain: PathBuf,
+    pub key: PathBuf,
+}
+
+#[derive(Template)]
+#[template(path = "run/certificate.yaml", escape = "none")]
+struct CertificateFile<'a> {
+    tls: &'a Certificate,
+    renewals: &'a Path,
+}
+
 /// The files that the configuration names.
 pub struct Paths {
     pub module: PathBuf,
     pub filter: PathBuf,
     pub routes: PathBuf,
     pub execution_routes: PathBuf,
+    pub certificate: PathBuf,
+    /// A folder: Envoy reads the certificate again when a file is moved into it.
+    pub renewals: PathBuf,
     pub admin_socket: PathBuf,
     /// The authorities that the machine trusts.
     pub roots: PathBuf,
@@ -55,12 +81,6 @@ pub struct Paths {
 
 impl Run {
     pub fn bootstrap(&self) -> String {
-        let is_cluster = self.redis.as_ref().is_some_and(|redis| redis.is_cluster);
-        let about = if is_cluster {
-            include_str!("../../templates/shipped/about/redis-cluster.txt").trim_end()
-        } else {
-            "# Made by `idempotency run`."
-        };
         let admin = match self.admin {
             Some(address) => Admin::Port(address.into()),
             None => Admin::Pipe(Scalar::from_path(&self.paths.admin_socket)),
@@ -68,13 +88,15 @@ impl Run {
         let redis = self.redis.as_ref().zip(self.config.redis());
         let link = redis.map(|(redis, store)| clusters::link(redis, store, &self.paths.roots));
         let service = clusters::service(&self.upstream, &self.paths.roots);
+        let key_server = self.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         let bootstrap = Bootstrap {
             node: Some(Node::Run),
             admin,
-            has_grpc: self.config.protects_grpc(),
+            key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),
+            has_grpc: self.has_grpc(),
             execution: Some(listener::execution(self)),
             store: link.map(Store::Link),
-            ..Bootstrap::new(about, listener::ingress(self), service)
+            ..Bootstrap::new("# Made by `idempotency run`.", listener::ingress(self), service)
         };
         bootstrap.to_string()
     }
@@ -85,21 +107,32 @@ impl Run {
         FilterFile { filter: WasmFilter::new(vm, Plugin::new(json)) }.to_string()
     }
 
+    /// Where the certificate for clients is, if there is one.
+    pub fn certificate(&self) -> Option<String> {
+        Some(CertificateFile { tls: self.tls.as_ref()?, renewals: &self.paths.renewals }.to_string())
+    }
+
     /// The routes of the listener for clients. The service has `timeout` to begin its response.
     pub fn routes(&self, timeout: Duration, idle: Duration) -> String {
-        let (timeout, idle) = (Seconds::Millis(timeout), Seconds::Millis(idle));
-        self.routes_file(listener::INGRESS_ROUTES, Timeout::UntilResponse { timeout, idle })
+        let uncovered = self.is_transparent.then_some(Limit::NoneIfUncovered);
+        let limits = uncovered.into_iter().chain([Limit::UntilResponse(Seconds::Millis(timeout))]);
+        self.routes_file(routes::INGRESS, limits.collect(), idle)
     }
 
     /// The routes of the execution listener.
     pub fn execution_routes(&self, execute_timeout: Duration, idle: Duration) -> String {
-        let (timeout, idle) = (Seconds::Millis(route_timeout(execute_timeout)), Seconds::Millis(idle));
-        self.routes_file(listener::EXECUTION_ROUTES, Timeout::WithIdle { timeout, idle })
+        let limit = Limit::Whole(Seconds::Millis(route_timeout(execute_timeout)));
+        self.routes_file(routes::EXECUTION, vec![limit], idle)
     }
 
-    fn routes_file(&self, name: &'static str, timeout: Timeout) -> String {
-        let action = RouteAction::new(&self.upstream, timeout, None);
-        let host = VirtualHost { action, has_grpc: self.config.protects_grpc(), slow_route: None };
-        RoutesFile { name, host }.to_string()
+    fn routes_file(&self, name: &'static str, limits: Vec<Limit>, idle: Duration) -> String {
+        let protocols: &[bool] = if self.has_grpc() { &[true, false] } else { &[false] };
+        RoutesFile { name, upstream: &self.upstream, protocols, limits, idle: Seconds::Millis(idle) }
+            .to_string()
+    }
+
+    /// Whether gRPC calls reach the service over HTTP/2.
+    fn has_grpc(&self) -> bool {
+        self.is_transparent || self.config.protects_grpc()
     }
 }

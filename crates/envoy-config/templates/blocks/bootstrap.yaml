@@ -43,6 +43,10 @@ static_resources:
 
   - {{ service.for_grpc()|indent(4) }}
   {%- endif %}
+  {%- if let Some(key_server) = key_server %}
+
+  - {{ key_server|indent(4) }}
+  {%- endif %}
   {%- if let Some(execution) = execution %}
 
   - {{ execution.cluster()|indent(4) }}

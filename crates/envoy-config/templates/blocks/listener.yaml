@@ -4,10 +4,6 @@ name: ingress
 traffic_direction: INBOUND
 address:
   {{ address }}
-{%- if is_exclusive %}
-# Otherwise a second Envoy can listen on the same port, and get the retries of this one's requests.
-enable_reuse_port: false
-{%- endif %}
 # The filter buffers the whole request body. Keep this above every max_request_body_bytes; otherwise Envoy
 # answers 413 first.
 per_connection_buffer_limit_bytes: {{ buffer_limit }}
@@ -38,22 +34,14 @@ filter_chains:
       # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above every execute_timeout.
       {%- endmatch %}
       stream_idle_timeout: {{ idle_timeout }}
-      {%- if has_websockets %}
-      upgrade_configs: [ { upgrade_type: websocket } ]
-      {%- endif %}
       access_log:
       - name: envoy.access_loggers.stdout
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
           log_format:
-            {%- match log_format %}
-            {%- when LogFormat::Text %}
             # The last field is the filter's: outcome, rule, attempt, and the first 8 hex digits of the store key.
             text_format_source:
               inline_string: "[%START_TIME%] %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %FILTER_STATE(wasm.idempotency:PLAIN)%\n"
-            {%- when LogFormat::Json %}
-            {% filter indent(12) %}{% include "run/access-log.yaml" %}{% endfilter %}
-            {%- endmatch %}
       http_filters:
       # Put authentication and authorization here, before idempotency: a replay must not outlive a revoked grant.
       # They also set or check the header that the scope below uses. This file has none, so callers can claim

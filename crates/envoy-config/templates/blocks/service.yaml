@@ -21,7 +21,7 @@ typed_extension_protocol_options:
   envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
     "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
     # Below the service's own: if the service closes a connection as a request arrives, the outcome is unknown.
-    common_http_protocol_options: { idle_timeout: {{ idle_timeout }} }
+    common_http_protocol_options: { idle_timeout: {{ idle_timeout }}{% if is_of_run %}, max_headers_count: {{ MOST_HEADERS }}{% endif %} }
     explicit_http_config: { {{ version.options() }} }
     {%- if removes_internal_mark %}
     # Envoy marks the requests of a detached_direct rule as internal, whoever sent them.
@@ -32,7 +32,16 @@ typed_extension_protocol_options:
         mutations:
           request_mutations:
           - remove: x-envoy-internal
-          {%- if removes_request_trailers %}
+          {%- if is_of_run %}
+          # What a trusted peer has said, if anything. For a peer on loopback, Envoy has appended another address of this machine.
+          - remove: x-forwarded-for
+          - append: { header: { key: x-forwarded-for, value: "%REQ(x-idempotency-forwarded-for)%" } }
+          - append: { header: { key: x-forwarded-for, value: "%REQ(x-envoy-external-address)%" } }
+          - remove: x-idempotency-forwarded-for
+          - append:
+              append_action: OVERWRITE_IF_EXISTS_OR_ADD
+              header: { key: x-forwarded-proto, value: "%REQ(x-idempotency-forwarded-proto)%" }
+          - remove: x-idempotency-forwarded-proto
           # enable_trailers is meant for responses. Those of a request are in no fingerprint, and no detached execution has them.
           request_trailers_mutations:
           - remove_on_match: { key_matcher: { safe_regex: { regex: ".*" } } }

@@ -1,3 +1,5 @@
+method: "%REQ(:METHOD)%"
+path: "%PATH(NQ)%"
 flags: "%RESPONSE_FLAGS%"
 details: "%RESPONSE_CODE_DETAILS%"
 transport_failure: "%UPSTREAM_TRANSPORT_FAILURE_REASON%"

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency::config::{Setting, load_with_warnings, settings};
+use idempotency::config::{Config, ConfigWarning, Setting, settings};
 use idempotency_manifest::{File, Plugin};
 
 use super::{Finding, Severity};
@@ -60,13 +60,17 @@ impl Allowance {
     }
 }
 
-/// The loader's warnings about `json` that the comments of a file allow. `written` is the configuration as that file has it.
-pub fn allowed_warnings(file: &File, written: &Plugin, json: &[u8]) -> Vec<String> {
-    let Ok((config, mut warnings)) = load_with_warnings(json) else { return Vec::new() };
+/// The warnings about `config` that the comments of a file allow. `written` is the configuration as that file has it.
+pub fn allowed_warnings(
+    file: &File,
+    written: &Plugin,
+    config: &Config,
+    mut warnings: Vec<ConfigWarning>,
+) -> Vec<String> {
     let mut allowances = Allowance::in_comments(&file.bytes);
     warnings.retain(|warning| {
         let finding =
-            Finding::from_loader_warning(warning, &config, (&warning.path, written.span_at(&warning.path)));
+            Finding::from_loader_warning(warning, config, (&warning.path, written.span_at(&warning.path)));
         allowances.iter_mut().any(|allowance| allowance.covers(&file.name, &finding))
     });
     warnings.iter().map(ToString::to_string).collect()

@@ -1,20 +1,27 @@
 //! Stops Envoy without losing a result.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Interruption, Supervisor, TICK};
 use crate::console::Console;
 use crate::error::Error;
-use crate::event::Event;
+use crate::event::{Event, Work};
+use crate::probes::Probes;
 
 /// Requests at either listener, claims, and results that the store has not accepted.
 const WORK_STATS: &str =
     r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox)$";
 
+/// How long event streams and WebSockets alone hold up a stop. They have no end to wait for, and their clients reconnect.
+const STREAM_GRACE: Duration = Duration::from_secs(3);
+/// The least time between two lines that say what a stop waits for.
+const REPORT_PAUSE: Duration = Duration::from_secs(1);
+
 impl Supervisor<'_> {
     /// Lets the running requests finish and be stored, and ends Envoy.
     pub(super) fn stop(mut self) -> Result<(), Error> {
         self.held_log = None;
+        self.setup.probes.iter().for_each(Probes::set_stopping);
         let mut console = self.console.take();
         console.iter_mut().for_each(Console::close);
         let mut is_closed = self.admin.close_for_clients().is_some();
@@ -24,9 +31,22 @@ impl Supervisor<'_> {
         self.reporter.event(Event::Stopping);
         // Two polls in a row, because the workers learn a moment later that they must refuse requests.
         let (mut was_idle, reporter) = (false, self.reporter);
-        let drained = self.wait(Some(self.longest), |admin| {
-            is_closed = is_closed || admin.close_for_clients().is_some();
-            let is_idle = is_closed && admin.stats(WORK_STATS).is_some_and(|stats| stats.sum("") == 0);
+        let (start, mut reported) = (Instant::now(), None::<(Work, Instant)>);
+        let drained = self.wait_on(Some(self.longest), |own| {
+            is_closed = is_closed || own.admin.close_for_clients().is_some();
+            let work = own.work().filter(|_| is_closed);
+            let is_idle = work.is_some_and(|work| {
+                let streams = if start.elapsed() < STREAM_GRACE { work.streams } else { 0 };
+                Work { streams, ..work } == Work::default()
+            });
+            if let Some(work) = work.filter(|_| !is_idle)
+                && reported.is_none_or(|(last, at)| last != work && at.elapsed() >= REPORT_PAUSE)
+            {
+                reported = Some((work, Instant::now()));
+                let is_only_streams = Work { streams: 0, ..work } == Work::default();
+                let limit = if is_only_streams { STREAM_GRACE } else { own.longest };
+                reporter.event(Event::Waiting { work, limit: limit.saturating_sub(start.elapsed()) });
+            }
             let is_audited = console.iter().all(Console::has_ended) && !reporter.owes_audit_lines();
             (std::mem::replace(&mut was_idle, is_idle) && is_idle && is_audited).then_some(())
         });
@@ -52,5 +72,17 @@ impl Supervisor<'_> {
         }
         self.reporter.event(Event::Stopped);
         Ok(())
+    }
+
+    fn work(&self) -> Option<Work> {
+        let stats = self.admin.stats(WORK_STATS)?;
+        let open = stats.sum("ingress.downstream_rq_active");
+        let streams = open.min(self.streams.len() as u64);
+        Some(Work {
+            executions: stats.sum(".in_flight").max(stats.sum("idempotency_execute.downstream_rq_active")),
+            unstored: stats.sum(".outbox"),
+            requests: open - streams,
+            streams,
+        })
     }
 }

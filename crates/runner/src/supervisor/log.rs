@@ -32,6 +32,21 @@ impl Supervisor<'_> {
         if let Some(request) = entry.request() {
             self.reporter.event(Event::Request(request));
         }
+        if let Some(path) = entry.uncovered_post()
+            && let Some(more) = self.uncovered.admit(Instant::now())
+        {
+            self.reporter.event(Event::Uncovered { path, more });
+        }
+        if let Some(path) = entry.buffered_stream()
+            && let Some(more) = self.buffered.admit(Instant::now())
+        {
+            self.reporter.event(Event::BufferedStream { path, more });
+        }
+        match entry.stream() {
+            Some((name, true)) => drop(self.streams.insert(name.to_owned())),
+            Some((name, false)) => drop(self.streams.remove(name)),
+            None => {}
+        }
         if let Some(contact) = entry.contact() {
             self.report_contact(contact);
         }
@@ -42,7 +57,7 @@ impl Supervisor<'_> {
             return;
         }
         // Of several addresses of a name, Envoy only reports how the last one failed.
-        let upstream = &self.setup.options.upstream;
+        let upstream = &self.setup.options.proxy.upstream;
         let is_tls = contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
         let contact = if is_tls { Contact::NoHandshake } else { contact };
         self.reporter.event(Event::Contact { upstream, contact });
@@ -53,7 +68,7 @@ impl Supervisor<'_> {
         let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
         self.has_filter_run |= own.is_some();
         let message = own.map_or(line, |(_, own)| own);
-        let is_known = self.plugin.warnings.iter().chain(&self.plugin.allowed).any(|it| it == message);
+        let is_known = self.plugin.config.warnings.iter().any(|it| it == message);
         if is_known || message.trim().is_empty() || message.contains(SHARED_TABLE) {
             return;
         }

@@ -4,13 +4,17 @@
 
 mod drain;
 mod log;
+mod pace;
 mod reload;
 mod start;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
 
+use self::pace::Pace;
+pub use self::reload::Watches;
 use crate::Setup;
 use crate::access_log::Contact;
 use crate::admin::Admin;
@@ -22,7 +26,6 @@ use crate::error::Error;
 use crate::event::{Event, Reporter};
 use crate::plugin::Plugin;
 use crate::signals::Signals;
-use crate::watch::Watch;
 
 /// The time between two polls of the signals, the file or Envoy's statistics.
 const TICK: Duration = Duration::from_millis(100);
@@ -53,6 +56,10 @@ pub struct Supervisor<'a> {
     held_log: Option<Vec<String>>,
     /// The filter has logged something, so this Envoy can run it.
     has_filter_run: bool,
+    uncovered: Pace,
+    buffered: Pace,
+    /// The event streams and WebSockets that are open during a stop.
+    streams: BTreeSet<String>,
 }
 
 /// How many filters Envoy has taken, and how many it has not.
@@ -98,12 +105,15 @@ impl<'a> Supervisor<'a> {
             contact: Contact::Answered,
             held_log: Some(Vec::new()),
             has_filter_run: false,
+            uncovered: Pace::default(),
+            buffered: Pace::default(),
+            streams: BTreeSet::new(),
         }
     }
 
     /// Returns when Envoy has ended.
-    pub fn run(mut self, console: Option<ReservedConsole>, watch: Option<Watch>) -> Result<(), Error> {
-        match self.start(console).and_then(|()| self.serve(watch)) {
+    pub fn run(mut self, console: Option<ReservedConsole>, watches: Watches) -> Result<(), Error> {
+        match self.start(console).and_then(|()| self.serve(watches)) {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::Deadline) => Err(Error::usage(format!(
                 "Envoy did not start within {} s{}",
@@ -125,12 +135,21 @@ impl<'a> Supervisor<'a> {
         limit: Option<Duration>,
         mut probe: impl FnMut(&Admin) -> Option<T>,
     ) -> Result<T, Interruption> {
+        self.wait_on(limit, |own| probe(&own.admin))
+    }
+
+    /// The same for a probe that needs more than the admin interface.
+    fn wait_on<T>(
+        &mut self,
+        limit: Option<Duration>,
+        mut probe: impl FnMut(&Self) -> Option<T>,
+    ) -> Result<T, Interruption> {
         let start = Instant::now();
         loop {
             if self.signals.take() {
                 return Err(Interruption::Signal);
             }
-            if let Some(result) = probe(&self.admin) {
+            if let Some(result) = probe(self) {
                 return Ok(result);
             }
             if limit.is_some_and(|limit| start.elapsed() > limit) {

@@ -1,4 +1,4 @@
-//! Gives the running Envoy each change of the configuration file.
+//! Gives the running Envoy each change of the configuration file, and of the certificate for clients.
 
 use idempotency_manifest::File;
 
@@ -6,17 +6,43 @@ use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::event::Event;
+use crate::options::Options;
 use crate::plugin::Plugin;
 use crate::watch::Watch;
-use crate::{change, rights};
+use crate::{change, credentials, rights};
 
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 
+/// The files that may change while Envoy runs.
+pub struct Watches {
+    config: Option<Watch>,
+    certificate: Option<Watch>,
+}
+
+impl Watches {
+    pub fn new(options: &Options) -> Self {
+        Self {
+            config: options
+                .config_path
+                .as_deref()
+                .and_then(|path| Watch::new(path, options.config.bytes.clone())),
+            certificate: options.proxy.tls.clone().map(|tls| Watch::together(vec![tls.chain, tls.key])),
+        }
+    }
+}
+
 impl Supervisor<'_> {
-    pub(super) fn serve(&mut self, mut watch: Option<Watch>) -> Result<(), Interruption> {
+    pub(super) fn serve(&mut self, mut watches: Watches) -> Result<(), Interruption> {
         loop {
-            let changed = self.wait(None, |_| watch.as_mut()?.poll())?;
-            let loaded = changed.and_then(|file| Ok((self.prepare(&file)?, file.name)));
+            let changed = self.wait_on(None, |own| {
+                if watches.certificate.as_mut().and_then(Watch::poll).is_some() {
+                    own.renew_certificate();
+                }
+                watches.config.as_mut()?.poll()
+            })?;
+            let name = self.setup.options.config.name.clone();
+            let file = changed.map(|bytes| File { name, bytes }).map_err(Error::usage);
+            let loaded = file.and_then(|file| Ok((self.prepare(&file)?, file.name)));
             match loaded {
                 Ok((plugin, name)) => self.apply(plugin, &name)?,
                 Err(error) => self.reporter.event(Event::NotReloaded(&error)),
@@ -24,9 +50,24 @@ impl Supervisor<'_> {
         }
     }
 
+    fn renew_certificate(&self) {
+        let checked = self.setup.options.proxy.tls.iter().try_for_each(credentials::check_pair);
+        match checked
+            .map_err(|(_, why)| why)
+            .and_then(|()| self.files.renew_certificate().map_err(|it| it.message))
+        {
+            Ok(()) => self.reporter.event(Event::Renewed),
+            Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
+        }
+    }
+
     /// Loads a changed file, unless the running Envoy can't take it.
     fn prepare(&self, file: &File) -> Result<Plugin, Error> {
         let plugin = Plugin::load(file, self.setup)?;
+        if plugin.run != self.plugin.run {
+            let why = "a change under `run` needs a new Envoy: undo it, or restart the command to apply it";
+            return Err(Error::refused(format!("{}: {why}", file.name)));
+        }
         if let Some(why) = change::refusal(&self.first, &self.history, &self.plugin.config, &plugin.config) {
             return Err(Error::refused(format!("{}: {why}", file.name)));
         }

@@ -13,7 +13,7 @@ use crate::network;
 
 impl Supervisor<'_> {
     pub(super) fn start(&mut self, console: Option<ReservedConsole>) -> Result<(), Interruption> {
-        if self.setup.options.admin.is_some() {
+        if self.setup.options.proxy.admin.is_some() {
             // Only Envoy knows which port 0 stands for.
             let files = self.files;
             self.admin = self
@@ -35,11 +35,14 @@ impl Supervisor<'_> {
         let opened =
             console.map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
         let url = opened.iter().flatten().map(|console| console.url.as_str()).next();
+        let probes = self.setup.probes.as_ref().inspect(|probes| probes.set_ready(self.admin.clone()));
         self.reporter.event(Event::Started(Started {
             listen,
+            is_tls: self.setup.options.proxy.tls.is_some(),
+            probes: probes.map(|probes| probes.address),
             admin: self.files.admin_address(),
             console: url,
-            upstream: &self.setup.options.upstream,
+            upstream: &self.setup.options.proxy.upstream,
             config: &self.plugin.config,
             redis: self.setup.redis.as_ref(),
         }));
@@ -50,20 +53,33 @@ impl Supervisor<'_> {
         });
         self.report_warnings(&[]);
         self.warn_of_open_ports();
-        if network::reach(&self.setup.options.upstream).is_err() {
+        self.warn_of_missing_keys();
+        if network::reach(&self.setup.options.proxy.upstream).is_err() {
             self.report_contact(Contact::NoConnection);
         }
         Ok(())
+    }
+
+    /// Envoy has asked for the keys before it opened its port.
+    fn warn_of_missing_keys(&self) {
+        let Some(server) = self.setup.options.proxy.tokens.as_ref().and_then(|it| it.keys.server()) else {
+            return;
+        };
+        if self.admin.stats("jwks_fetch_success$").is_some_and(|stats| stats.sum("") == 0) {
+            self.warn(&format!(
+                "{server} gives no keys, so covered requests get 401: start it, or correct --jwks"
+            ));
+        }
     }
 
     /// Warns of the ports for operators that other machines reach.
     fn warn_of_open_ports(&self) {
         let is_open =
             |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
-        if is_open(self.setup.options.admin) {
+        if is_open(self.setup.options.proxy.admin) {
             self.warn("everybody who reaches --admin can stop Envoy: keep that address away from clients");
         }
-        if is_open(self.setup.options.console) {
+        if is_open(self.setup.options.proxy.console) {
             self.warn("--console has no TLS, so the network can read its token: use a tunnel to 127.0.0.1");
         }
     }

@@ -16,8 +16,8 @@ use std::path::PathBuf;
     -H 'Idempotency-Key: order-1' --body call.bin\n\n\
     Exit code 0: the request would be forwarded; 1: it would be refused; 2: wrong usage, or a configuration with mistakes.")]
 pub struct Args {
-    /// A plugin configuration, or a file that contains one: see `validate`.
-    pub file: PathBuf,
+    /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml].
+    pub file: Option<PathBuf>,
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME")]
     pub filter: Option<String>,
@@ -59,4 +59,7 @@ pub struct Args {
     /// The route's metadata switches the filter off.
     #[arg(long, conflicts_with = "route_rule")]
     pub route_off: bool,
+    /// Explain it as under `run --redis URL`, whatever store the file has. No server is asked.
+    #[arg(long, value_name = "URL")]
+    pub redis: Option<String>,
 }

@@ -26,7 +26,6 @@ use idempotency::store::redis::{self, Operation};
 use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
-use idempotency_manifest as manifest;
 use idempotency_records::grpc;
 
 use self::covered::Covered;
@@ -36,13 +35,19 @@ use self::refusal::Refusal;
 use self::report::{Answer, Claimed, Report, Verdict};
 use self::request::Request;
 use self::rules::{judge_rules, why_bypassed};
+use crate::args::redis::RedisArgs;
+use crate::config_file::{self, ConfigFile};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let mut config = manifest::load(&args.file, args.filter.as_deref())?.config;
+    let path = args.file.clone().map_or_else(|| config_file::find("FILE", output), Ok)?;
+    let file = ConfigFile::read(&path, args.filter.as_deref())?;
+    let redis = RedisArgs::from_url(args.redis.as_deref());
+    redis.check_for_envoy()?;
+    let mut config = file.load(redis.provided())?.config;
     // There is no reader here, and the body gives the same result on either way.
     config.body_from = idempotency::config::BodyFrom::Envoy;
     let request = Request::new(args)?;

@@ -4,77 +4,79 @@ mod recipe;
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
-use idempotency::config;
+use envoy_configuration::starter::{Caller, Head, Memory, RunSetting};
+use idempotency::config::{Config, ConfigErrors, shown};
 use idempotency_manifest as manifest;
+use idempotency_runner::ProvidedStore;
 use serde_json::json;
 
 use self::recipe::Rules;
 use crate::args::duration::parse_duration;
-use crate::args::rules::{Execution, Scope};
+use crate::args::proxy::ProxyArgs;
+use crate::args::redis::{RedisArgs, for_envoy};
+use crate::args::rules::RuleArgs;
+use crate::config_file::{ConfigFile, NAME, TRANSPARENT};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::starter;
 
 /// The limit of `shared_data.max_records`.
 const MOST_RECORDS: u64 = 1 << 24;
-/// Write a short configuration with comments, for `run --config` or `envoy-snippet`.
+
+/// Write a short configuration with comments.
+///
+/// With --upstream, the file also has the options of `run`, and the other subcommands need no flag in its folder. Without it,
+/// the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id unless you give another.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  \
-    idempotency init --scope header:x-account-id --rate 50\n  \
-    idempotency init --recipe stripe --recipe github\n  \
-    idempotency run --upstream http://127.0.0.1:8080 --config idempotency.yaml")]
+#[command(
+    mut_args = for_envoy,
+    // The variable may have a password, and the file must have none.
+    mut_args = |arg| arg.env(None),
+    after_help = "Examples:\n  \
+    idempotency init --upstream http://127.0.0.1:8080 --scope header:x-account-id --path /api/\n  \
+    idempotency init --upstream http://127.0.0.1:8080 --recipe stripe --path /hooks/stripe --redis 127.0.0.1:6379\n  \
+    idempotency init --scope header:x-account-id --rate 50"
+)]
 pub struct Args {
     /// The file to write; - is standard output.
-    #[arg(default_value = "idempotency.yaml")]
+    #[arg(default_value = NAME)]
     file: PathBuf,
+    #[command(flatten)]
+    rules: RuleArgs,
     /// Write the rule for this sender of webhooks or this API; repeat it for several.
     #[arg(long, value_name = "NAME", value_parser = recipe::parser())]
     recipe: Vec<String>,
-    /// Who the caller is: header:NAME, authorization, or shared for all callers together [default: header:x-account-id].
-    #[arg(long, value_parser = Scope::parse)]
-    scope: Option<Scope>,
-    /// How many new keys per second the store must sustain [default: 10, or less if a recipe keeps them beyond a day].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    rate: Option<u32>,
-    /// How long a retry gets the stored response [default: 24h, or the recipe's].
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    record_ttl: Option<Duration>,
-    #[command(flatten)]
-    execution: Execution,
     /// Replace the file if it exists.
-    #[arg(long)]
+    #[arg(long, display_order = 100)]
     force: bool,
+    /// How long a retry gets the stored response [default: 24h, or the recipe's].
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
+    record_ttl: Option<Duration>,
+    /// How many new keys per second the store in memory must sustain [default: 10, or less if a recipe keeps them beyond a day].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with = "redis")]
+    rate: Option<u32>,
+    #[command(flatten)]
+    redis: RedisArgs,
+    #[command(flatten)]
+    proxy: ProxyArgs,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    args.rules.check_scope(args.proxy.jwks.is_some())?;
     let mut rules = Rules::named(&args.recipe);
-    let (size, yaml) = if args.recipe.is_empty() { plain(args) } else { from_recipes(args, &mut rules)? };
-    if size.max_records > MOST_RECORDS {
-        let remedy = if args.recipe.is_empty() { "shorten --record-ttl" } else { "lower it" };
-        return Err(Failure::usage(format!(
-            "--rate: that takes {} records, and the embedded store holds {MOST_RECORDS}: {remedy}, or leave \
-             out --rate and use `idempotency run --redis URL`",
-            size.max_records
-        )));
-    }
+    let yaml = if args.recipe.is_empty() { plain(args)? } else { from_recipes(args, &mut rules)? };
     let name = args.file.display().to_string();
-    let file = manifest::File { name: name.clone(), bytes: yaml.clone().into_bytes() };
-    let config = config::load(&manifest::plain_json(&file.plugin(None)?)).map_err(|errors| {
-        Failure::usage(format!("these options give a configuration with a mistake: {errors}"))
-    })?;
+    let config = check(&name, &yaml)?;
     let text = if name == "-" {
         yaml.clone()
     } else {
         write(args, &yaml)?;
-        let quoted = shlex::try_quote(&name).unwrap_or(name.as_str().into());
-        let note = if rules.has_webhooks() { format!("{}\n", recipe::NEEDS_REDIS) } else { String::new() };
-        format!(
-            "wrote {name}\n{note}next: idempotency run --upstream http://127.0.0.1:8080 --config {quoted}\n"
-        )
+        let is_forgetful = rules.has_webhooks() && !args.redis.is_named();
+        let note = if is_forgetful { format!("{}\n", recipe::NEEDS_REDIS) } else { String::new() };
+        format!("wrote {name}\n{note}next: {}\n", args.next_command(&name))
     };
     if output.json {
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
@@ -85,23 +87,77 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn plain(args: &Args) -> (Size, String) {
-    let scope = args.scope.clone().unwrap_or_else(|| Scope::Header("x-account-id".to_owned()));
+fn plain(args: &Args) -> Result<String, Failure> {
+    let scope = args.rules.scope.clone().unwrap_or_else(|| Caller::Header("x-account-id".to_owned()));
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
-    let size = Size::sustaining(args.rate.unwrap_or(RATE), record_ttl);
-    (size, starter::yaml(&scope, &args.execution, size, record_ttl))
+    let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
+    Ok(args.rules.starter(&scope, args.head(memory, args.rules.inline)?, record_ttl))
 }
 
-fn from_recipes(args: &Args, rules: &mut Rules) -> Result<(Size, String), Failure> {
-    if let Some(scope) = &args.scope {
-        rules.set_scope(scope)?;
-    }
+fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
     if let Some(record_ttl) = args.record_ttl {
         rules.set_record_ttl(record_ttl)?;
     }
-    rules.set_execution(&args.execution)?;
-    let size = rules.size(args.rate);
-    Ok((size, rules.yaml(size)))
+    rules.apply(&args.rules, args.proxy.upstream.is_some())?;
+    Ok(rules.yaml(args.head(rules.memory(args.rate), !rules.has_detached())?))
+}
+
+/// Loads the text as `run` would. The files that it names may come later.
+fn check(name: &str, yaml: &str) -> Result<Config, Failure> {
+    let wrong =
+        |why: String| Failure::usage(format!("these options give a configuration with a mistake: {why}"));
+    let file = ConfigFile::parse(manifest::File { name: name.to_owned(), bytes: yaml.into() }, None)?;
+    if !file.has_run() {
+        return file
+            .load(ProvidedStore::None)
+            .map(|loaded| loaded.config)
+            .map_err(|failure| wrong(failure.message));
+    }
+    let proxy = file.run.proxy().map_err(|mistake| Failure::usage(mistake.of_flag()))?;
+    file.judge(&proxy).map(|judged| judged.config).map_err(|errors| wrong(ConfigErrors(errors).to_string()))
+}
+
+impl Args {
+    /// `is_inline` says that no rule has a time limit of its own.
+    fn head(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
+        if memory.size.max_records > MOST_RECORDS && !self.redis.is_named() {
+            let remedy = if self.recipe.is_empty() { "shorten --record-ttl" } else { "lower it" };
+            return Err(Failure::usage(format!(
+                "--rate: that takes {} records, and the embedded store holds {MOST_RECORDS}: {remedy}, or leave \
+                 out --rate and use `idempotency run --redis URL`",
+                memory.size.max_records
+            )));
+        }
+        Ok(Head { run: self.run_settings(is_inline)?, memory: (!self.redis.is_named()).then_some(memory) })
+    }
+
+    fn run_settings(&self, is_inline: bool) -> Result<Vec<RunSetting>, Failure> {
+        if self.proxy == ProxyArgs::default() && self.redis == RedisArgs::default() {
+            return Ok(Vec::new());
+        }
+        self.proxy.proxy(None, true).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
+        let is_here = self.file.parent().is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
+        let place =
+            |path: &Path| std::path::absolute(path).ok().filter(|_| !is_here).unwrap_or(path.to_owned());
+        let mut settings = self.proxy.settings(place);
+        settings.extend(self.redis.settings(place)?);
+        settings.extend(self.rules.timeout.filter(|_| is_inline).map(|timeout| RunSetting {
+            about: "How long the service may take to begin its response to a covered request.",
+            name: "timeout",
+            value: json!(shown(timeout)),
+        }));
+        settings.push(RunSetting { about: TRANSPARENT, name: "transparent", value: json!(true) });
+        Ok(settings)
+    }
+
+    fn next_command(&self, name: &str) -> String {
+        let quoted = shlex::try_quote(name).unwrap_or(name.into());
+        match &self.proxy.upstream {
+            Some(_) if name == NAME => "idempotency run".to_owned(),
+            Some(_) => format!("idempotency run --config {quoted}"),
+            None => format!("idempotency run --upstream http://127.0.0.1:8080 --config {quoted}"),
+        }
+    }
 }
 
 fn write(args: &Args, yaml: &str) -> Result<(), Failure> {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::recipe::{self, Recipe};
+use envoy_configuration::starter::{Caller, Head, Memory, Recipes};
 use idempotency::config::shown;
 use serde_json::json;
 
 use crate::args::duration::parse_duration;
-use crate::args::rules::{Execution, OnAbandoned, Scope};
+use crate::args::rules::{OnAbandoned, RuleArgs};
 use crate::exit::Failure;
-use crate::starter::EXECUTE_CLUSTER;
 
 /// The part of a recipe's scope that `--scope` replaces.
 const CALLER: &str = "{ header: x-account-id }";
@@ -46,12 +46,49 @@ impl Rules {
         self.0.iter().any(Rule::is_webhook)
     }
 
-    pub fn set_scope(&mut self, scope: &Scope) -> Result<(), Failure> {
-        let part = match scope {
-            Scope::Header(name) => format!("{{ header: {} }}", json!(name)),
-            Scope::Authorization => "{ authorization: true }".to_owned(),
-            Scope::Shared => "{ constant: shared }".to_owned(),
-        };
+    pub fn has_detached(&self) -> bool {
+        self.0.iter().any(Rule::is_detached)
+    }
+
+    /// `has_run` says that the file gets the member `run`.
+    pub fn apply(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
+        if let Some(scope) = &args.scope {
+            self.set_scope(scope)?;
+        }
+        self.set_path(&args.path)?;
+        for rule in &mut self.0 {
+            if args.optional_key {
+                rule.set("missing_key", "pass");
+            }
+            if let Some(max_body) = &args.max_body {
+                rule.set("max_request_body_bytes", max_body);
+            }
+            if has_run && !rule.is_webhook() && rule.get("on_abandoned").is_none() {
+                rule.set("on_abandoned", OnAbandoned::Retain.setting());
+            }
+        }
+        self.set_execution(args, has_run)
+    }
+
+    fn set_path(&mut self, paths: &[String]) -> Result<(), Failure> {
+        match (paths, self.0.as_mut_slice()) {
+            ([], _) => Ok(()),
+            ([path], [rule]) => {
+                for line in rule.lines.iter_mut().filter(|line| value_in(line, "match").is_some()) {
+                    if let Some((before, _)) = line.rsplit_once(": /") {
+                        *line = format!("{before}: {} }} }}", json!(path));
+                    }
+                }
+                Ok(())
+            }
+            _ => Err(Failure::usage(
+                "--path: a recipe has one path: give one of each, or change the paths in the file",
+            )),
+        }
+    }
+
+    fn set_scope(&mut self, scope: &Caller) -> Result<(), Failure> {
+        let part = scope.to_string();
         if !self.0.iter().any(|rule| rule.recipe.yaml.contains(CALLER)) {
             return Err(Failure::usage(
                 "--scope: a recipe for webhooks has the scope that its sender needs: leave it out",
@@ -77,7 +114,7 @@ impl Rules {
         Ok(())
     }
 
-    pub fn set_execution(&mut self, execution: &Execution) -> Result<(), Failure> {
+    fn set_execution(&mut self, execution: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if execution.grpc {
             return Err(Failure::usage(
                 "--grpc: a recipe has the rule that its requests need: leave the option out",
@@ -86,7 +123,7 @@ impl Rules {
         if execution.inline {
             self.0.iter_mut().filter(|rule| rule.is_webhook()).for_each(Rule::make_inline);
         }
-        if execution.timeout.is_some() && !self.0.iter().any(Rule::is_detached) {
+        if execution.timeout.is_some() && !self.has_detached() && !has_run {
             return Err(Failure::usage(
                 "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
             ));
@@ -114,44 +151,26 @@ impl Rules {
     }
 
     /// The store for `rate`. Without one, records that live longer than a day lower the rate, and don't raise the memory.
-    pub fn size(&self, rate: Option<u32>) -> Size {
-        match rate {
+    pub fn memory(&self, rate: Option<u32>) -> Memory {
+        let size = match rate {
             Some(rate) => Size::sustaining(rate, self.record_ttl()),
             None => Size::sustaining(RATE, self.record_ttl().min(RECORD_TTL)),
-        }
-    }
-
-    pub fn yaml(&self, size: Size) -> String {
-        let Size { max_records, max_bytes } = size;
+        };
         let per_day = size.keys_per_day(self.record_ttl());
         let restart = if self.has_webhooks() {
             NEEDS_REDIS
         } else {
             "A restart empties this store; `idempotency run --redis URL` uses Redis instead."
         };
-        let rules: Vec<String> = self.0.iter().map(|rule| rule.lines.join("\n")).collect();
-        let rules = rules.join("\n\n");
-        let cluster = if self.0.iter().any(Rule::is_detached) { EXECUTE_CLUSTER } else { "" };
-        // A webhook's scope has the port, so its fingerprint makes no difference.
-        let defaults = if self.0.iter().all(Rule::is_webhook) {
-            ""
-        } else {
-            "defaults:\n  # A retry of an API call may arrive on another port.\n  fingerprint: { authority: host }\n\n"
-        };
-        format!(
-            "\
-# Check this file with `idempotency validate`. `idempotency schema` describes every setting.
+        let capacity =
+            format!("In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory.");
+        Memory { size, notes: [capacity, restart.to_owned()] }
+    }
 
-store:
-  # In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory.
-  # {restart}
-  shared_data: {{ max_records: {max_records}, max_bytes: {max_bytes} }}
-
-{defaults}# The first rule that matches applies. Change the paths to those of your service.
-rules:
-{rules}
-{cluster}"
-        )
+    pub fn yaml(&self, head: Head) -> String {
+        let rules = self.0.iter().map(|rule| rule.lines.join("\n")).collect();
+        let has_apis = !self.0.iter().all(Rule::is_webhook);
+        Recipes { head, rules, has_apis, has_detached: self.has_detached() }.to_string()
     }
 
     fn record_ttl(&self) -> Duration {

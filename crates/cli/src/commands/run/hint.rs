@@ -18,23 +18,25 @@ struct Sample {
 }
 
 /// `None` for a rule of gRPC calls, and if a client can't choose the key.
-pub fn curl(rule: &Rule, address: SocketAddr) -> Option<String> {
+pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
     let Sample { mut headers, query, form, body, .. } =
         Sample::all(rule).find(|_| rule.grpc_calls.is_none())?;
     let methods = &rule.matcher.methods;
     let method = methods.iter().find(|method| *method == "POST").or(methods.first())?;
     let mark = if query.is_empty() { "" } else { "?" };
-    let url = format!("http://{address}/{}{mark}{}", path(rule), query.join("&"));
+    let url = format!("{}://{address}/{}{mark}{}", scheme(is_tls), path(rule), query.join("&"));
     let body = (!body.is_null()).then(|| body.to_string());
     headers.extend(body.as_ref().map(|_| "Content-Type: application/json".to_owned()));
     let mut words = vec!["curl", "-i", "-X", method, &url];
+    // The certificate has a name, and the line has an address.
+    words.extend(is_tls.then_some("--insecure"));
     words.extend(headers.iter().flat_map(|header| ["-H", header]));
     words.extend(body.iter().chain(&form).flat_map(|body| ["-d", body]));
     shlex::try_join(words).ok()
 }
 
 /// For a rule of gRPC calls. Words in capitals stand for what only the service's descriptor knows.
-pub fn grpcurl(rule: &Rule, address: SocketAddr) -> Option<String> {
+pub fn grpcurl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
     let fits = |it: &Sample| {
         rule.grpc_calls.is_some() && it.query.is_empty() && it.form.is_empty() && it.body.is_null()
     };
@@ -46,10 +48,14 @@ pub fn grpcurl(rule: &Rule, address: SocketAddr) -> Option<String> {
         None => "PACKAGE.SERVICE/METHOD".to_owned(),
     };
     let address = address.to_string();
-    let mut words = vec!["grpcurl", "-plaintext", "-v"];
+    let mut words = vec!["grpcurl", if is_tls { "-insecure" } else { "-plaintext" }, "-v"];
     words.extend(headers.iter().flat_map(|header| ["-H", header]));
     words.extend(["-d", &message, &address, &method]);
     shlex::try_join(words).ok()
+}
+
+pub const fn scheme(is_tls: bool) -> &'static str {
+    if is_tls { "https" } else { "http" }
 }
 
 impl Sample {
@@ -85,7 +91,9 @@ impl Sample {
         for part in callers {
             if let ScopePart::Header(name) = part {
                 sample.headers.push(format!("{name}: alice"));
-            } else if *part == ScopePart::Authorization {
+            } else if let ScopePart::Cookie(name) = part {
+                sample.headers.push(format!("Cookie: {name}=SESSION"));
+            } else if matches!(part, ScopePart::Authorization | ScopePart::JwtClaim { .. }) {
                 sample.headers.push("Authorization: Bearer TOKEN".to_owned());
             }
         }

@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use idempotency_console::{WriteAudit, reachable};
-use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started};
+use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started, Work};
 use serde_json::{Value, json};
 
 use super::hint;
@@ -65,7 +66,21 @@ impl Reporter for Report {
             Event::Reloaded { file } => self.reloaded(file),
             Event::NotReloaded(error) => self.not_reloaded(error),
             Event::Warning(message) => self.warning(message),
+            Event::Renewed => {
+                self.print("renewed", json!({}), &format!("{GOOD}applied{GOOD:#} the new certificate"))
+            }
+            Event::Uncovered { path, more } => {
+                self.note("uncovered", path, more, "no rule covers POST", "so a retry of it runs again");
+            }
+            Event::BufferedStream { path, more } => self.note(
+                "buffered_stream",
+                path,
+                more,
+                "the client got no event before the last from",
+                "because its rule is detached: use --inline, or `execution: inline` for that path",
+            ),
             Event::Stopping => self.stopping(),
+            Event::Waiting { work, limit } => self.waiting(work, limit),
             Event::Stopped => self.stopped(),
         }
     }
@@ -101,12 +116,13 @@ impl Report {
     }
 
     fn started(&self, started: &Started<'_>) {
-        let Started { listen, admin, console, upstream, config, redis } = *started;
-        let (url, upstream) = (format!("http://{listen}"), upstream.to_string());
-        let admin = admin.map(|admin| format!("http://{admin}"));
+        let Started { listen, is_tls, admin, probes, console, upstream, config, redis } = *started;
+        let (url, upstream) = (format!("{}://{listen}", hint::scheme(is_tls)), upstream.to_string());
+        let [admin, probes] =
+            [admin, probes].map(|address| address.map(|address| format!("http://{address}")));
         let address = reachable(listen);
-        let curl = config.enforced_rules().find_map(|rule| hint::curl(rule, address));
-        let grpcurl = config.enforced_rules().find_map(|rule| hint::grpcurl(rule, address));
+        let curl = config.enforced_rules().find_map(|rule| hint::curl(rule, address, is_tls));
+        let grpcurl = config.enforced_rules().find_map(|rule| hint::grpcurl(rule, address, is_tls));
         let (rate, capacity) = capacity(redis, config);
         let mut notes = vec![store(redis)];
         notes.extend(risks(redis));
@@ -115,7 +131,8 @@ impl Report {
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
         let admin_note = admin.as_ref().map(|admin| format!("Envoy's admin interface is at {admin}"));
         let console_note = console.map(|url| format!("the console is at {STRONG}{url}{STRONG:#}"));
-        for note in admin_note.iter().chain(&console_note).chain(&notes) {
+        let probes_note = probes.as_ref().map(|url| format!("/healthz, /readyz and /metrics are at {url}"));
+        for note in admin_note.iter().chain(&probes_note).chain(&console_note).chain(&notes) {
             let _ = write!(text, "\n  {note}");
         }
         if let Some(curl) = &curl {
@@ -130,6 +147,7 @@ impl Report {
         let fields = json!({
             "url": url,
             "admin": admin,
+            "admin_listen": probes,
             "console": console,
             "upstream": upstream,
             "store": if redis.is_some() { "redis" } else { "embedded" },
@@ -151,6 +169,9 @@ impl Report {
         );
         if *outcome == "executing" {
             text.push_str(" (the client left, and the request goes on)");
+        }
+        if let Some(why) = request.token_failure {
+            let _ = write!(text, " ({})", why.escape_debug());
         }
         let _ = write!(text, " {DIM}{duration_ms}ms");
         let attempt = request.attempt.filter(|attempt| *attempt > 1).map(|attempt| attempt.to_string());
@@ -197,6 +218,30 @@ impl Report {
             json!({}),
             "stopping when the running requests have finished; Ctrl-C stops at once",
         );
+    }
+
+    fn waiting(&self, work: Work, limit: Duration) {
+        let parts = [
+            (work.executions, "execution", "executions"),
+            (work.unstored, "result that is not stored yet", "results that are not stored yet"),
+            (work.requests, "open request", "open requests"),
+            (work.streams, "event stream or WebSocket", "event streams or WebSockets"),
+        ];
+        let named = parts.iter().filter(|(count, ..)| *count > 0);
+        let named: Vec<_> = named
+            .map(|(count, one, many)| format!("{count} {}", if *count == 1 { one } else { many }))
+            .collect();
+        let text =
+            format!("waiting for {}: {} s at most", named.join(", "), limit.as_millis().div_ceil(1000));
+        self.print("waiting", json!(work), &text);
+    }
+
+    /// A line about a request to this path, and about `more` like it.
+    fn note(&self, name: &'static str, path: &str, more: u64, before: &str, after: &str) {
+        let others =
+            if more == 0 { String::new() } else { format!(" ({more} more like it since the last note)") };
+        let text = format!("{STRONG}note:{STRONG:#} {before} {}, {after}{others}", path.escape_debug());
+        self.print(name, json!({ "path": path, "more": more }), &text);
     }
 
     fn stopped(&self) {

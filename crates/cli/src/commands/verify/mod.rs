@@ -5,9 +5,10 @@ mod text;
 
 use std::path::Path;
 
-use idempotency_manifest as manifest;
+use idempotency_runner::ProvidedStore;
 use idempotency_verify::{Progress, Report, Verification};
 
+use crate::config_file::ConfigFile;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -16,8 +17,8 @@ use crate::progress;
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let loaded =
-        args.config.as_deref().map(|file| manifest::load(file, args.filter.as_deref())).transpose()?;
+    let load = |path| ConfigFile::read(path, args.filter.as_deref())?.load(ProvidedStore::None);
+    let loaded = args.config.as_deref().map(load).transpose()?;
     let config = loaded.as_ref().map(|loaded| &loaded.config);
     let verification = Verification::plan(&args.options(), config).map_err(Failure::usage)?;
     let preview = verification.preview();

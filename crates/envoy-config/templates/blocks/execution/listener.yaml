@@ -31,7 +31,7 @@ filter_chains:
               inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
             {%- when LogFormat::Json %}
             json_format:
-              {% filter indent(14) %}{% include "run/access-log-upstream.yaml" %}{% endfilter %}
+              {% filter indent(14) %}{% include "run/access-log-execution.yaml" %}{% endfilter %}
             {%- endmatch %}
       http_filters:
       # Tells the filter how the execution ended. It stands first, so that it sees every response, and removes what

@@ -1,0 +1,147 @@
+//! The short plugin configuration that `init` writes, and with which `run` starts without a file.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
+use std::time::Duration;
+
+use askama::Template;
+use idempotency::config::shown;
+use serde_json::Value;
+
+use crate::blocks::Scalar;
+use crate::defaults::Size;
+
+/// The range of `wait_timeout`.
+const WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(5));
+/// It leaves room for a number within the 64 characters of a rule's name.
+const LONGEST_NAME: usize = 56;
+
+#[derive(Template)]
+#[template(path = "starter/plain.yaml", escape = "none")]
+pub struct Starter<'a> {
+    pub head: Head,
+    pub scope: &'a Caller,
+    pub record_ttl: Duration,
+    pub timeout: Duration,
+    pub on_abandoned: &'static str,
+    pub is_inline: bool,
+    pub has_grpc: bool,
+    pub is_key_optional: bool,
+    /// As the user wrote it.
+    pub max_body: Option<&'a str>,
+    /// The prefixes to cover; none for all paths.
+    pub paths: &'a [String],
+}
+
+/// The rules of recipes.
+#[derive(Template)]
+#[template(path = "starter/recipes.yaml", escape = "none")]
+pub struct Recipes {
+    pub head: Head,
+    pub rules: Vec<String>,
+    pub has_apis: bool,
+    pub has_detached: bool,
+}
+
+/// What stands above the rules.
+#[derive(Template)]
+#[template(path = "starter/head.yaml", escape = "none")]
+pub struct Head {
+    /// The member `run`; empty for none.
+    pub run: Vec<RunSetting>,
+    /// `None` if `run` names the store.
+    pub memory: Option<Memory>,
+}
+
+/// The embedded store.
+pub struct Memory {
+    pub size: Size,
+    /// The lines of the comment above its size.
+    pub notes: [String; 2],
+}
+
+pub struct RunSetting {
+    /// The comment above it, if not empty.
+    pub about: &'static str,
+    pub name: &'static str,
+    pub value: Value,
+}
+
+/// Who the caller is. Its text is a part of a `scope`.
+#[derive(Debug, Clone)]
+pub enum Caller {
+    Header(String),
+    Authorization,
+    Cookie(String),
+    /// A claim of a token that `run` verifies.
+    Jwt(String),
+    Shared,
+}
+
+impl Memory {
+    pub fn plain(size: Size) -> Self {
+        let notes = [
+            "In Envoy's memory, until it stops; `idempotency run --redis URL` uses Redis instead.",
+            "It takes max_records / record_ttl new keys per second, and up to max_bytes of memory.",
+        ];
+        Self { size, notes: notes.map(str::to_owned) }
+    }
+}
+
+impl Caller {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        match text.split_once(':').filter(|(_, name)| !name.is_empty()) {
+            Some(("header", name)) if name.eq_ignore_ascii_case("authorization") => Ok(Self::Authorization),
+            Some(("header", name)) => Ok(Self::Header(name.to_owned())),
+            Some(("cookie", name)) => Ok(Self::Cookie(name.to_owned())),
+            Some(("jwt", claim)) => Ok(Self::Jwt(claim.to_owned())),
+            None if text == "authorization" => Ok(Self::Authorization),
+            None if text == "shared" => Ok(Self::Shared),
+            _ => Err("expected jwt:CLAIM, header:NAME, cookie:NAME, authorization or shared"),
+        }
+    }
+}
+
+impl Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Header(name) => write!(f, "{{ header: {} }}", Scalar::json(name)),
+            Self::Authorization => f.write_str("{ authorization: true }"),
+            Self::Cookie(name) => write!(f, "{{ cookie: {} }}", Scalar::json(name)),
+            Self::Jwt(claim) => write!(f, "{{ jwt_claim: {}, metadata_key: jwt }}", Scalar::json(claim)),
+            Self::Shared => f.write_str("{ constant: shared }"),
+        }
+    }
+}
+
+impl Starter<'_> {
+    /// A file with `run` has no earlier records whose fingerprints must stay.
+    fn compares_values(&self) -> bool {
+        self.has_grpc || !self.head.run.is_empty()
+    }
+
+    fn wait_timeout(&self) -> Duration {
+        self.timeout.clamp(WAIT.0, WAIT.1)
+    }
+
+    /// The name and the prefix of each rule. The name is the path's words.
+    fn rules(&self) -> Vec<(Scalar, Option<Scalar>)> {
+        if self.paths.is_empty() {
+            return vec![(Scalar::plain("default"), None)];
+        }
+        let mut taken = BTreeSet::from(["grpc-tools".to_owned()]);
+        let rule = |(number, path): (usize, &String)| {
+            let words = path.split(|one: char| !one.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+            let mut name = words.collect::<Vec<_>>().join("-");
+            name.truncate(LONGEST_NAME);
+            if name.is_empty() {
+                name.push_str("default");
+            }
+            if !taken.insert(name.clone()) {
+                name = format!("{name}.{number}");
+            }
+            (Scalar::json(&name), Some(Scalar::json(path)))
+        };
+        (1..).zip(self.paths).map(rule).collect()
+    }
+}

@@ -1,0 +1,48 @@
+resources:
+- "@type": type.googleapis.com/envoy.config.route.v3.RouteConfiguration
+  name: {{ name }}
+  virtual_hosts:
+  {%- for is_hostless in [false, true] %}
+  {%- if *is_hostless %}
+  - name: no_host
+    domains: ["{{ NO_HOST }}"]
+    {%- if upstream.is_tls %}
+    request_headers_to_remove: [x-forwarded-host]
+    {%- endif %}
+  {%- else %}
+  - name: payments
+    domains: ["*"]
+  {%- endif %}
+    routes:
+    {%- for limit in limits %}
+    {%- for is_grpc in protocols %}
+    - match:
+        prefix: /
+        {%- if *is_grpc %}
+        grpc: {}
+        {%- endif %}
+        {%- if let Limit::NoneIfUncovered = limit %}
+        filter_state: [ { key: idempotency.verdict, string_match: { safe_regex: { regex: '-?|bypassed\..*' } } } ]
+        {%- endif %}
+      route:
+        cluster: {% if *is_grpc %}payments-grpc{% else %}payments{% endif %}
+        {%- if *is_hostless || upstream.is_tls %}
+        # A service with TLS answers to the name in its certificate, and HTTP/1.1 needs a host.
+        host_rewrite_literal: {{ Scalar::json(upstream.authority().as_str()) }}
+        {%- endif %}
+        {%- match limit %}
+        {%- when Limit::NoneIfUncovered %}
+        timeout: 0s
+        idle_timeout: 0s
+        {%- when Limit::UntilResponse(timeout) %}
+        # The time limit ends when the response begins, so that a response may stream. Without retry_on, nothing is sent twice.
+        timeout: 0s
+        retry_policy: { num_retries: 0, per_try_timeout: {{ timeout }} }
+        idle_timeout: {{ idle }}
+        {%- when Limit::Whole(timeout) %}
+        timeout: {{ timeout }}
+        idle_timeout: {{ idle }}
+        {%- endmatch %}
+    {%- endfor %}
+    {%- endfor %}
+  {%- endfor %}

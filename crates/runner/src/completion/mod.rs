@@ -1,0 +1,195 @@
+//! Completes a configuration with what the command provides: the store, the way of detached executions, and verified callers.
+
+mod scopes;
+
+use std::time::Duration;
+
+use envoy_configuration::defaults::{RATE, RECORD_TTL, Size, TIMEOUT};
+use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, ConfigWarning, Rule, camel_case};
+use idempotency_manifest::{self as manifest, Plugin};
+use serde_json::{Map, Value, json};
+
+pub use self::scopes::metadata_key;
+use crate::options::Proxy;
+
+/// The names that the parts of Envoy's configuration give to these clusters.
+const EXECUTE_CLUSTER: &str = "idempotency-execute";
+const LINK_CLUSTER: &str = "redis-link";
+/// It leaves time for the TLS handshake with a remote Redis, which the filter's own default doesn't.
+const REDIS_TIMEOUT: &str = "1s";
+/// The settings of `store.redis` that name a server, which is the job of `--redis`.
+const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
+/// The beginning of a warning about a limit that the command raises itself.
+const SMALL_BUFFER: &str = "Envoy holds 1 MiB of a request by default";
+
+type Object = Map<String, Value>;
+
+/// What the options add to a file.
+#[derive(Clone, Copy, Default)]
+pub struct Provided {
+    pub store: ProvidedStore,
+    pub timeout: Option<Duration>,
+    pub is_upstream_tls: bool,
+    pub verifies_tokens: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum ProvidedStore {
+    /// The file's, or a default one in memory.
+    #[default]
+    None,
+    Redis,
+    RedisCluster,
+}
+
+/// A configuration that the filter accepts.
+pub struct Completed {
+    pub json: String,
+    pub config: Config,
+    /// Those that hold under `run`.
+    pub warnings: Vec<ConfigWarning>,
+}
+
+impl Provided {
+    pub fn new(proxy: &Proxy, store: ProvidedStore) -> Self {
+        let (is_upstream_tls, verifies_tokens) = (proxy.upstream.is_tls, proxy.tokens.is_some());
+        Self { store, timeout: proxy.timeout, is_upstream_tls, verifies_tokens }
+    }
+
+    /// Completes the configuration of a file, and loads it as the filter would.
+    pub fn complete(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
+        let written = manifest::plain_json(source);
+        // Only the text as it is written shows a syntax error, or a repeated field.
+        let mut errors = config::load(&written).err().map_or_else(Vec::new, |errors| errors.0);
+        let Ok(mut top) = serde_json::from_slice::<Object>(&written) else { return Err(errors) };
+        errors.retain(|error| !is_provided(error));
+        if !errors.is_empty() {
+            return Err(errors);
+        }
+        complete_store(&mut top, self.store).map_err(|error| vec![error])?;
+        complete_execution(&mut top, self.timeout.unwrap_or(TIMEOUT), self.is_upstream_tls)
+            .map_err(|error| vec![error])?;
+        if self.verifies_tokens {
+            require_callers(&mut top);
+        }
+        let load = |top: Object| {
+            let json = Value::Object(top).to_string();
+            config::load_with_warnings(json.as_bytes()).map(|loaded| (json, loaded))
+        };
+        // A short `lock_ttl` or `wait_timeout` only allows the filter's own timeout for Redis.
+        let (json, (config, mut warnings)) =
+            load(with_redis_timeout(top.clone())).or_else(|_| load(top)).map_err(|errors| errors.0)?;
+        warnings.retain(|warning| !warning.message.starts_with(SMALL_BUFFER));
+        Ok(Completed { json, config, warnings })
+    }
+
+    /// The same, and checks that it can work under `run`. It looks at nothing but the text.
+    pub fn judge(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
+        let Completed { json, config, mut warnings } = self.complete(source)?;
+        if self.verifies_tokens {
+            metadata_key(&config).map_err(|why| vec![invalid("run.jwks", why)])?;
+        }
+        let unworkable = scopes::unworkable(&config, self.verifies_tokens);
+        // The other rules of a file without `run` may be in use, so it starts.
+        if source.run().is_some() && !unworkable.is_empty() {
+            return Err(unworkable.into_iter().map(|it| invalid(&it.path, it.message)).collect());
+        }
+        warnings.extend(unworkable);
+        let limits = || config.active_rules().filter_map(Rule::execute_timeout);
+        if self.timeout.is_some_and(|given| limits().any(|own| own != given)) {
+            let message = "--timeout doesn't apply to rules that have an execute_timeout".to_owned();
+            warnings.push(ConfigWarning { path: "defaults.execute_timeout".to_owned(), message });
+        }
+        Ok(Completed { json, config, warnings })
+    }
+}
+
+fn invalid(path: &str, message: impl Into<String>) -> ConfigError {
+    ConfigError { path: path.to_owned(), message: message.into(), kind: ConfigErrorKind::Invalid }
+}
+
+/// Whether the mistake is the lack of something that the command adds.
+fn is_provided(error: &ConfigError) -> bool {
+    let is_missing = error.kind == ConfigErrorKind::Missing;
+    let is_ours = ["store", "store.redis.cluster", "execute_cluster"].contains(&error.path.as_str());
+    is_missing && (is_ours || error.path.ends_with(".execute_timeout"))
+}
+
+fn complete_store(top: &mut Object, provided: ProvidedStore) -> Result<(), ConfigError> {
+    let written = top.get("store").and_then(|store| store.get("redis")).and_then(Value::as_object);
+    let mut settings = written.cloned().unwrap_or_default();
+    if let Some(name) = SERVER_SETTINGS.iter().find(|name| get(&settings, name).is_some()) {
+        let why = "not for `run`: remove it, and name the server with --redis URL";
+        return Err(invalid(&format!("store.redis.{name}"), why));
+    }
+    match provided {
+        ProvidedStore::None if written.is_some() => {
+            return Err(invalid("store", "it is Redis: add --redis URL"));
+        }
+        ProvidedStore::None => {
+            let size = Size::sustaining(RATE, RECORD_TTL);
+            top.entry("store").or_insert_with(|| json!({ "shared_data": size }));
+        }
+        ProvidedStore::Redis | ProvidedStore::RedisCluster => {
+            settings.insert("cluster".to_owned(), json!(LINK_CLUSTER));
+            settings.entry("format").or_insert(json!("compact"));
+            if provided == ProvidedStore::RedisCluster {
+                settings.entry("streams").or_insert(json!(16));
+            }
+            top.insert("store".to_owned(), json!({ "redis": settings }));
+        }
+    }
+    Ok(())
+}
+
+fn with_redis_timeout(mut top: Object) -> Object {
+    if let Some(Value::Object(redis)) = top.get_mut("store").and_then(|store| store.get_mut("redis")) {
+        redis.entry("timeout").or_insert(json!(REDIS_TIMEOUT));
+    }
+    top
+}
+
+fn complete_execution(top: &mut Object, timeout: Duration, is_tls: bool) -> Result<(), ConfigError> {
+    let defaults = top.get("defaults").and_then(Value::as_object).cloned().unwrap_or_default();
+    let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    let mut needs_listener = false;
+    for (index, rule) in rules.filter_map(Value::as_object_mut).enumerate() {
+        let setting = |name| get(rule, name).or_else(|| get(&defaults, name));
+        match setting("execution").and_then(Value::as_str) {
+            Some("detached") => needs_listener = true,
+            Some("detached_direct") if is_tls => {
+                let why =
+                    "\"detached_direct\" can't give an https:// service its Host header: use \"detached\"";
+                return Err(invalid(&format!("rules[{index}].execution"), why));
+            }
+            Some("detached_direct") => {}
+            _ => continue,
+        }
+        if setting("execute_timeout").is_none() {
+            rule.insert("execute_timeout".to_owned(), json!(format!("{}ms", timeout.as_millis())));
+        }
+    }
+    if needs_listener {
+        top.remove(&camel_case("execute_cluster"));
+        top.insert("execute_cluster".to_owned(), json!(EXECUTE_CLUSTER));
+    }
+    Ok(())
+}
+
+/// `jwt_authn` lets every request pass, so the filter has to refuse those without a token.
+fn require_callers(top: &mut Object) {
+    let shared = top.get("defaults").and_then(|defaults| defaults.get("scope")).cloned();
+    let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    for rule in rules.filter_map(Value::as_object_mut) {
+        let parts = rule.get("scope").or(shared.as_ref()).and_then(Value::as_array).into_iter().flatten();
+        if parts.filter_map(Value::as_object).any(|part| get(part, "jwt_claim").is_some()) {
+            rule.remove(&camel_case("require_caller"));
+            rule.insert("require_caller".to_owned(), json!(true));
+        }
+    }
+}
+
+/// A setting in either of its spellings.
+fn get<'a>(object: &'a Object, name: &str) -> Option<&'a Value> {
+    object.get(name).or_else(|| object.get(&camel_case(name)))
+}

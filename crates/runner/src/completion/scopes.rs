@@ -1,0 +1,66 @@
+//! Which scopes `run`'s Envoy can fill.
+
+use std::collections::BTreeSet;
+
+use idempotency::config::{Config, ConfigWarning, Rule, Scope, ScopePart};
+
+/// The filter whose metadata has the claims of a token.
+const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
+const NO_CERTIFICATES: &str = "`run` asks no client for a certificate";
+
+/// The name under which `jwt_authn` must leave the claims.
+pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
+    let mut keys = BTreeSet::new();
+    for part in config.rules.iter().flat_map(|rule| parts(rule)) {
+        if let ScopePart::JwtClaim { metadata_key, .. } = part {
+            keys.insert(metadata_key.as_str());
+        }
+    }
+    match (keys.pop_first(), keys.is_empty()) {
+        (Some(key), true) => Ok(key),
+        (Some(_), false) => {
+            Err("the scopes have several values of metadata_key, and there is one issuer: use one")
+        }
+        (None, _) => Err(
+            "no scope has a claim, so no token would be checked: use --scope jwt:CLAIM, or jwt_claim in a file",
+        ),
+    }
+}
+
+/// The rules that would refuse every request.
+pub fn unworkable(config: &Config, verifies_tokens: bool) -> Vec<ConfigWarning> {
+    let of_rule = |rule: &Rule| {
+        let index = config.rules.iter().position(|other| other.name == rule.name)?;
+        let why = parts(rule).iter().find_map(|part| obstacle(part, verifies_tokens))?;
+        let message = format!("no request of rule {} can have its scope, because {why}", rule.name);
+        Some(ConfigWarning { path: format!("rules[{index}].scope"), message })
+    };
+    config.active_rules().filter_map(of_rule).collect()
+}
+
+fn parts(rule: &Rule) -> &[ScopePart] {
+    if let Scope::Parts(parts) = &rule.scope { parts } else { &[] }
+}
+
+fn obstacle(part: &ScopePart, verifies_tokens: bool) -> Option<&'static str> {
+    let of_header = |name: &str| {
+        let is_removed = name.starts_with("x-envoy-") && name != "x-envoy-external-address";
+        is_removed.then_some("`run` removes the x-envoy-* headers of every peer")
+    };
+    let of_claim =
+        (!verifies_tokens).then_some("no token is verified: add --jwks, --jwt-issuer and --jwt-audience");
+    match part {
+        ScopePart::Header(name) => of_header(name),
+        ScopePart::JwtClaim { .. } => of_claim,
+        ScopePart::PeerCertificate(_) => Some(NO_CERTIFICATES),
+        ScopePart::Property(path) => match *path.iter().map(String::as_str).collect::<Vec<_>>() {
+            ["request", "headers", name] => of_header(name),
+            ["connection", name] if name.contains("peer_certificate") => Some(NO_CERTIFICATES),
+            ["metadata", _, JWT_AUTHN, ..] => of_claim,
+            ["metadata" | "filter_state", ..] => Some("no filter of `run` sets that property"),
+            ["xds", name, ..] if name.ends_with("_metadata") => Some("nothing in `run`'s Envoy has metadata"),
+            _ => None,
+        },
+        ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => None,
+    }
+}

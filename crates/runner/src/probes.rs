@@ -1,0 +1,79 @@
+//! `/healthz`, `/readyz` and `/metrics` of `run --admin-listen`, on a thread of their own.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use idempotency_store_service::{Probed, serve_probes};
+
+use crate::admin::Admin;
+use crate::error::Error;
+use crate::network;
+
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// They answer until the process ends.
+pub struct Probes {
+    pub address: SocketAddr,
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// It is set when Envoy serves clients.
+    admin: OnceLock<Admin>,
+    is_stopping: AtomicBool,
+}
+
+impl Probes {
+    pub fn start(address: SocketAddr) -> Result<Self, Error> {
+        Self::serve(address).map_err(|error| network::unavailable("--admin-listen", address, &error))
+    }
+
+    fn serve(address: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        let probes = Self { address: listener.local_addr()?, state: Arc::default() };
+        // One scrape at a time keeps Envoy's main thread free.
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build()?;
+        let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
+        let served = serve_probes(listener, Arc::clone(&probes.state) as _);
+        std::thread::Builder::new().spawn(move || runtime.block_on(served))?;
+        Ok(probes)
+    }
+
+    pub fn set_ready(&self, admin: Admin) {
+        let _ = self.state.admin.set(admin);
+    }
+
+    pub fn set_stopping(&self) {
+        self.state.is_stopping.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Probed for State {
+    /// As in the store service, a later outage of the store is no reason.
+    fn unreadiness(&self) -> Option<&'static str> {
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return Some("stopping");
+        }
+        self.admin.get().is_none().then_some("Envoy has not started yet")
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
+        Box::pin(async {
+            let admin = self.admin.get()?.clone();
+            // A scrape whose client has left is skipped, so that the queue is no longer than the open connections.
+            let (sender, text) = tokio::sync::oneshot::channel();
+            tokio::task::spawn_blocking(move || {
+                if !sender.is_closed() {
+                    let _ = sender.send(admin.prometheus());
+                }
+            });
+            Some((PROMETHEUS, text.await.ok()?.ok()?))
+        })
+    }
+}
