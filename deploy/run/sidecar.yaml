@@ -1,0 +1,115 @@
+# `idempotency run` in the pod of an application, for Kubernetes 1.30 or newer without a mesh.
+#
+# The release's image of the command has no Envoy, and no C library with which a downloaded one could start. So copy the command
+# into Envoy's image, and push the result as registry.example/team/idempotency-run:
+#
+#   FROM envoyproxy/envoy:v1.40.0
+#   COPY --chmod=755 idempotency-linux-x86_64 /usr/local/bin/idempotency
+#
+# Set both images, the scope, the gateway's addresses and Redis, and then:
+#
+#   kubectl create secret generic payments-redis --from-file=password=FILE      (with no newline at its end)
+#   kubectl apply -f deploy/run/sidecar.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: payments-idempotency
+data:
+  idempotency.yaml: |
+    run:
+      upstream: http://127.0.0.1:8080
+      listen: 0.0.0.0:10000
+      admin_listen: 0.0.0.0:9902
+      # The addresses of your gateway, whose X-Forwarded-* reach the application.
+      trusted_proxy: [10.0.0.0/24]
+      # The replicas must share their records.
+      redis: redis://redis:6379
+      transparent: true
+
+    defaults:
+      # The gateway must set this header, and be the only way to the pods.
+      scope: [{ header: x-account-id }]
+      record_ttl: 24h
+      execution: detached
+      execute_timeout: 30s
+      in_flight: wait
+      wait_timeout: 30s
+      on_abandoned: retain
+      fingerprint: { authority: host, body: { as: value } }
+
+    rules:
+    - name: api
+      match: { methods: [POST, PATCH], path: { prefix: /api/ } }
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: payments
+spec:
+  replicas: 2
+  selector:
+    matchLabels: { app: payments }
+  template:
+    metadata:
+      labels: { app: payments }
+    spec:
+      # The pause before the stop, up to 75 seconds for `run` with the timeouts above, and the application's own stop.
+      terminationGracePeriodSeconds: 100
+      # Kubernetes starts such a container first and stops it last. Under `containers`, the application would get SIGTERM
+      # while `run` still waits for its responses.
+      initContainers:
+      - name: application
+        restartPolicy: Always
+        # It listens on 127.0.0.1:8080, so that no request gets past `run`. The kubelet can't reach that: give it an `exec` probe.
+        image: registry.example/team/payments
+      containers:
+      - name: idempotency
+        image: registry.example/team/idempotency-run
+        command: [/usr/local/bin/idempotency, run, --config, /etc/idempotency/idempotency.yaml]
+        env:
+        - { name: ENVOY_PATH, value: /usr/local/bin/envoy }
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef: { name: payments-redis, key: password }
+        ports:
+        - { name: http, containerPort: 10000 }
+        - { name: admin, containerPort: 9902 }
+        startupProbe:
+          httpGet: { port: admin, path: /readyz }
+          periodSeconds: 1
+          failureThreshold: 60
+        readinessProbe:
+          httpGet: { port: admin, path: /readyz }
+          periodSeconds: 5
+        livenessProbe:
+          httpGet: { port: admin, path: /healthz }
+        lifecycle:
+          # Requests arrive until the gateway has learnt that the pod is stopping.
+          preStop:
+            sleep: { seconds: 5 }
+        securityContext:
+          runAsNonRoot: true
+          runAsUser: 65532
+          runAsGroup: 65532
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: { drop: [ALL] }
+          seccompProfile: { type: RuntimeDefault }
+        volumeMounts:
+        - { name: configuration, mountPath: /etc/idempotency, readOnly: true }
+        # `run` writes Envoy's configuration there.
+        - { name: tmp, mountPath: /tmp }
+      volumes:
+      - name: configuration
+        configMap: { name: payments-idempotency }
+      - name: tmp
+        emptyDir: { medium: Memory }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: payments
+spec:
+  selector: { app: payments }
+  ports:
+  - { name: http, port: 80, targetPort: http }
