@@ -45,7 +45,7 @@ PARTS ?= dist dist-test install-test compat e2e-matrix fuzz native-miri native-a
 BUILD_TOOLS := cargo cc ar
 RUN_TOOLS := $(BUILD_TOOLS) $(if $(ENVOY_PATH),,python3 pip)
 TEST_TOOLS := $(BUILD_TOOLS) strip python3 pip redis-server openssl
-FULL_TOOLS := $(TEST_TOOLS) git curl node npm webdis chromium chromedriver shellcheck $(if $(KUBERNETES_TOOLS),,micromamba)
+FULL_TOOLS := $(TEST_TOOLS) git curl node npm webdis chromium chromedriver nginx systemd-analyze shellcheck $(if $(KUBERNETES_TOOLS),,micromamba)
 
 # These are older than the check with shellcheck, which every other script gets.
 EXEMPT_SCRIPTS := .ci/run $(addprefix scripts/,check-profile.sh install-envoy.sh install-prometheus.sh setup-rust.sh test-dist.sh)

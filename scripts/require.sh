@@ -19,6 +19,7 @@ declare -A packages=(
     [node]=nodejs
     [pip]=python3-pip
     [redis-cli]=redis-tools
+    [systemd-analyze]=systemd
 )
 # What Debian doesn't have, or not in a version that will do.
 declare -A sources=(
@@ -28,6 +29,8 @@ declare -A sources=(
 
 is_present() {
     case $1 in
+        # Only root has sbin on its PATH.
+        nginx) PATH=$PATH:/usr/sbin command -v nginx >/dev/null ;;
         pip) python3 -m pip --version >/dev/null 2>&1 ;;
         *) command -v "$1" >/dev/null ;;
     esac

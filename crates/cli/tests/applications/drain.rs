@@ -1,0 +1,30 @@
+//! A payment that is still running when `run` is told to stop.
+
+use std::net::SocketAddr;
+
+use testkit::{Barrier, Client, Origin, PATIENCE, Pending, Protocol, Request, Response};
+
+/// The seconds that `run` gives Envoy to end, after the drain.
+pub const ENVOY_END: u64 = 5;
+
+pub struct Held {
+    barrier: Barrier,
+    pending: Pending,
+}
+
+impl Held {
+    pub async fn begin(origin: &Origin, run: SocketAddr, request: &Request) -> Self {
+        let barrier = origin.hold("/");
+        let pending = Client::connect(run, Protocol::Http1).await.start(request).await.unwrap();
+        barrier.wait_arrived(1, PATIENCE).await;
+        Self { barrier, pending }
+    }
+
+    /// Lets the service answer, and checks that the client gets that answer.
+    pub async fn finish(self) -> Response {
+        self.barrier.open();
+        let response = self.pending.finish().await.unwrap();
+        assert!(response.ran(), "{response:?}");
+        response
+    }
+}

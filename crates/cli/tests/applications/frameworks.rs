@@ -1,0 +1,114 @@
+//! Django, FastAPI and Express behind nginx and `run`.
+
+use testkit::{PATIENCE, Redis, poll_until, unique_key};
+
+use crate::application::Application;
+use crate::claims::{a_payment_runs_once_across_a_refresh, payment, serves_its_clients};
+use crate::issuer::Issuer;
+use crate::nginx::Nginx;
+use crate::site::{Answer, Site};
+
+const UPLOADS: [&str; 2] = ["--max-body", "2MiB"];
+
+#[tokio::test]
+async fn fastapi_works_with_keys_from_a_file() {
+    let issuer = Issuer::new();
+    works_with_tokens(&Application::fastapi().await, &issuer, &issuer.key_set()).await;
+}
+
+#[tokio::test]
+async fn express_works_with_keys_from_a_url() {
+    let issuer = Issuer::new();
+    let keys = Nginx::with_only(&format!("root {}", issuer.key_set().trim_end_matches("/jwks.json"))).await;
+    works_with_tokens(&Application::express().await, &issuer, &format!("{}/jwks.json", keys.url)).await;
+}
+
+#[tokio::test]
+async fn django_works_with_its_admin_login_and_sessions() {
+    let django = Application::django().await;
+    let site = Site::start(&django, &[["--scope", "cookie:sessionid"], UPLOADS].concat()).await;
+    let (alice, bob, key) =
+        (Session::log_in(&site, "alice").await, Session::log_in(&site, "bob").await, unique_key());
+    let first = alice.check_out(&site, &key, "theme=light").await;
+    assert_eq!(first.json()["user"], "alice");
+    assert_eq!(alice.check_out(&site, &key, "theme=dark").await.text, first.text);
+    assert_eq!(django.runs("payments").await, 1);
+    assert_eq!(bob.check_out(&site, &key, "theme=light").await.json()["user"], "bob");
+    assert_eq!(django.runs("payments").await, 2);
+
+    serves_its_clients(&site, ("cookie", &alice.cookies)).await;
+}
+
+#[tokio::test]
+async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() {
+    let (django, redis, issuer) = (Application::django().await, Redis::start().await, Issuer::new());
+    let (jwks, url) = (issuer.key_set(), redis.blocking().url());
+    let site =
+        Site::start(&django, &[&Issuer::options(&jwks)[..], &["--redis", &url, "--timeout", "4s"]].concat())
+            .await;
+    a_payment_runs_once_across_a_refresh(&site, &issuer).await;
+
+    let (key, before) = (unique_key(), django.runs("payments").await);
+    let pay = || {
+        Answer::to(
+            payment(site.post("/api/payments?held"), &key).header("authorization", issuer.bearer("alice")),
+        )
+    };
+    pay().await.expect(504);
+    let refusal =
+        poll_until(PATIENCE, "the claim ends", async || Some(pay().await).filter(|it| it.status != 409))
+            .await;
+    let problem = refusal.expect(424).json();
+    site.operate(&["resolve", problem["instance"].as_str().unwrap(), "--status", "201", "--yes"]);
+    pay().await.expect(201);
+    assert_eq!(django.runs("payments").await, before + 1);
+}
+
+async fn works_with_tokens(application: &Application, issuer: &Issuer, jwks: &str) {
+    let site = Site::start(application, &[&Issuer::options(jwks)[..], &UPLOADS].concat()).await;
+    a_payment_runs_once_across_a_refresh(&site, issuer).await;
+    serves_its_clients(&site, ("authorization", &issuer.bearer("alice"))).await;
+}
+
+/// A browser that has logged in to Django.
+struct Session {
+    cookies: String,
+    csrf_token: String,
+}
+
+impl Session {
+    async fn log_in(site: &Site<'_>, user: &str) -> Self {
+        let page = Answer::to(site.get("/admin/login/")).await.expect(200);
+        let token = page
+            .text
+            .split_once(r#"name="csrfmiddlewaretoken" value=""#)
+            .unwrap()
+            .1
+            .split('"')
+            .next()
+            .unwrap();
+        let submit = |origin: &str| {
+            let form =
+                format!("csrfmiddlewaretoken={token}&username={user}&password=correct+horse&next=/admin/");
+            let post = site.post("/admin/login/").header("content-type", "application/x-www-form-urlencoded");
+            let cookie = format!("csrftoken={}", page.cookie("csrftoken"));
+            Answer::to(post.header("origin", origin).header("cookie", cookie).body(form))
+        };
+        // Django compares the origin with the scheme and the host that reach it.
+        submit(&site.nginx.url.replace("https:", "http:")).await.expect(403);
+        let login = submit(&site.nginx.url).await.expect(302);
+        let csrf_token = login.cookie("csrftoken");
+        let cookies = format!("csrftoken={csrf_token}; sessionid={}", login.cookie("sessionid"));
+        let index = Answer::to(site.get("/admin/").header("cookie", &cookies)).await.expect(200);
+        assert!(index.text.contains(&format!("<strong>{user}</strong>")), "{}", index.text);
+        Self { cookies, csrf_token }
+    }
+
+    async fn check_out(&self, site: &Site<'_>, key: &str, other_cookie: &str) -> Answer {
+        let request = payment(site.post("/api/checkout"), key)
+            .header("origin", &site.nginx.url)
+            .header("x-csrftoken", &self.csrf_token)
+            .header("cookie", format!("{other_cookie}; {}", self.cookies));
+        Answer::to(request).await.expect(201)
+    }
+}
