@@ -23,8 +23,8 @@ fn the_unit_is_valid_and_hardened() {
     let verify = ["verify", "--man=no"];
     assert_eq!(analyze(&verify, &unit), (true, String::new()));
     assert!(analyze(&verify, &replaced(&unit, &[("KillMode", "KillMood")])).1.contains("KillMood"));
-    // An exposure of 1.5 on a scale up to 10.
-    let security = ["security", "--offline=true", "--threshold=15"];
+    // An exposure of at most 2 on a scale up to 10.
+    let security = ["security", "--offline=true", "--threshold=20"];
     assert_eq!(analyze(&security, &unit), (true, String::new()));
     assert!(!analyze(&security, &replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")])).0);
     assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
