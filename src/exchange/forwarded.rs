@@ -39,6 +39,8 @@ impl Request {
     ) -> State {
         self.marks.remove(cx);
         cx.announce(&claim);
+        // Later filters can tell by it that the request is covered.
+        cx.publish_unfinished(&self.rule, &claim, protected);
         if claim.attempt > 1 {
             cx.push(Effect::SetRequestHeader(ATTEMPT_HEADER, claim.attempt.to_string()));
         }
@@ -119,7 +121,6 @@ impl Forwarded {
         }
         let reason = closed_reason(facts, false);
         if reason == Reason::Redirected {
-            cx.publish_unfinished(&lease.rule, &lease.claim, protected);
             cx.push(Effect::HandOver(Handover { lease, request_origin, started, protected }));
             return State::Done;
         }
