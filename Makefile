@@ -406,7 +406,7 @@ any-module:
 .PHONY: clippy
 clippy: any-module
 	$(ANY_MODULE) cargo clippy $(WORKSPACE) --all-targets -- -D warnings
-	$(ANY_MODULE) cargo clippy $(WORKSPACE) --test browser --test compat --test installed --test mesh -- -D warnings
+	$(ANY_MODULE) cargo clippy $(WORKSPACE) --test applications --test browser --test compat --test installed --test mesh -- -D warnings
 
 .PHONY: lint-workflows
 lint-workflows:

@@ -26,7 +26,7 @@ pub struct RuleArgs {
     #[arg(long, value_name = "PREFIX", value_parser = parse_prefix, display_order = 2)]
     pub path: Vec<String>,
     /// Let a request without a key pass unprotected, in place of 400.
-    #[arg(long)]
+    #[arg(long, display_order = 3)]
     pub optional_key: bool,
     /// How long the service may take for a request [default: 30s].
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]

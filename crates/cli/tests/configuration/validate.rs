@@ -40,5 +40,5 @@ fn explain_needs_a_known_code_and_nothing_to_check() {
     assert_eq!(failed.json()["error"], "--explain nonsense: there is no such code");
     run(&["validate", "--explain", "hedging", "envoy.yaml"]).expect(2, "cannot be used with");
     run(&["validate", "--explain", "hedging", "--strict"]).expect(2, "cannot be used with");
-    run(&["validate", "--strict"]).expect(2, "required arguments were not provided");
+    run(&["validate", "--strict"]).expect(2, "FILE is missing");
 }

@@ -9,7 +9,7 @@ use crate::records::command::{Config, run, run_with};
 fn a_wrong_argument_is_named() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
     let (url, taken, file) = (redis.url(), redis.addr().to_string(), config.file());
-    let embedded = config.put("embedded.json", testkit::default_plugin().to_string().as_bytes());
+    let embedded = testkit::files::project("envoy/embedded.yaml").display().to_string();
     let (broken, missing) = (config.put("broken.json", b"{\"rules\": 1}"), format!("{file}.d/missing"));
     let (short, words) =
         (config.put("short", b"s3cret-s3cret-s\n"), config.put("words", b"s3cret s3cret s3cret"));

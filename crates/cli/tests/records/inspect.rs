@@ -171,9 +171,8 @@ fn a_mistake_is_named_without_what_was_typed() {
         "no rule of this name; its rules are payments",
     );
     refuse(&["--redis-key", "other:1"], "key_prefix \"idem:\"");
-    let embedded = Config::whole(json!({"store": {"shared_data": {}}, "rules": [{"name": "payments",
-        "match": {"methods": ["POST"], "path": {"prefix": "/"}}, "scope": "shared"}]}));
-    run(&["inspect", "--redis", &redis.url(), "--config", &embedded.file(), "--key", "a"])
+    let embedded = testkit::files::project("envoy/embedded.yaml").display().to_string();
+    run(&["inspect", "--redis", &redis.url(), "--config", &embedded, "--key", "a"])
         .expect(2, "in the memory of the Envoy process");
     let wrong = Config::whole(json!({"store": {"redis": {"cluster": "c"}}, "rules": [], "rulez": []}));
     run(&["inspect", "--redis", &redis.url(), "--config", &wrong.file(), "--key", "a"]).expect(2, "rulez");

@@ -1,18 +1,18 @@
 //! Starts `idempotency run`, and follows what it prints.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::envoy::binary;
 use testkit::{
-    Client, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response, eventually,
+    Client, H1, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response, eventually,
     poll_until, send_once,
 };
 
-use crate::records::command::command;
+use crate::records::command::{command, run_in};
 
 pub struct Running {
     pub addr: SocketAddr,
@@ -27,10 +27,28 @@ impl Running {
     }
 
     pub async fn start_with(upstream: &str, arguments: &[&str], change: impl FnOnce(&mut Command)) -> Self {
-        let directory = tempfile::tempdir().unwrap();
         let mut command = command(&["run", "--upstream", upstream, "--listen", "127.0.0.1:0"]);
-        command.args(arguments).env("ENVOY_PATH", binary()).env("TMPDIR", directory.path());
+        command.args(arguments).env("ENVOY_PATH", binary());
         change(&mut command);
+        Self::from_command(command).await
+    }
+
+    /// Runs `init --upstream` with these options in the folder, and then `run` with none.
+    pub async fn init(folder: &Path, upstream: &str, options: &[&str]) -> Self {
+        run_in(folder, &[&["init", "--upstream", upstream, "--listen", "0"], options].concat())
+            .expect(0, "wrote");
+        Self::start_in(folder).await
+    }
+
+    pub async fn start_in(folder: &Path) -> Self {
+        let mut command = command(&["run", "--json"]);
+        command.current_dir(folder).env("ENVOY_PATH", binary());
+        Self::from_command(command).await
+    }
+
+    async fn from_command(mut command: Command) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        command.env("TMPDIR", directory.path());
         let process = Process::start(command, directory.path().join("output"));
         let mut running = Self { addr: ([127, 0, 0, 1], 0).into(), process, directory };
         running.addr = poll_until(PATIENCE, "the command listens", async || {
@@ -39,7 +57,7 @@ impl Running {
                 Some(event) => event["url"].as_str()?.to_owned(),
                 None => running.output().split_once('\n')?.0.strip_prefix("listening on ")?.to_owned(),
             };
-            url.strip_prefix("http://")?.parse().ok()
+            url.split_once("://")?.1.parse().ok()
         })
         .await;
         running
@@ -63,6 +81,10 @@ impl Running {
 
     pub async fn ask(&self, request: &Request) -> Response {
         send_once(self.addr, Protocol::Http1, request).await.unwrap()
+    }
+
+    pub async fn ask_raw(&self, bytes: &[u8]) -> Response {
+        send_raw(self.addr, bytes).await
     }
 
     /// Sends a request, and returns once the service is executing it.
@@ -115,11 +137,17 @@ impl Drop for Running {
     }
 }
 
+pub async fn send_raw(addr: SocketAddr, bytes: &[u8]) -> Response {
+    let mut connection = H1::connect(addr).await.unwrap();
+    connection.write_raw(bytes).await.unwrap();
+    connection.read_response().await.unwrap()
+}
+
 pub fn url(origin: &Origin) -> String {
     format!("http://{}", origin.addr())
 }
 
 /// Whether the process of a folder in /proc has ended. An orphan may stay a zombie.
-pub fn has_ended(process: &std::path::Path) -> bool {
+pub fn has_ended(process: &Path) -> bool {
     !std::fs::read_to_string(process.join("status")).is_ok_and(|status| !status.contains("State:\tZ"))
 }

@@ -47,7 +47,7 @@ pub struct Args {
     #[command(flatten)]
     rules: RuleArgs,
     /// Write the rule for this sender of webhooks or this API; repeat it for several.
-    #[arg(long, value_name = "NAME", value_parser = recipe::parser())]
+    #[arg(long, value_name = "NAME", value_parser = recipe::parser(), display_order = 4)]
     recipe: Vec<String>,
     /// Replace the file if it exists.
     #[arg(long, display_order = 100)]

@@ -1,0 +1,145 @@
+//! Callers that `run` knows by a verified token, or by a cookie.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use testkit::{
+    Origin, Port, Protocol, Reply, Request, deep_merge, eventually, new_payment, refusal, send_once,
+};
+
+use super::running::{Running, url};
+use crate::configuration::Scratch;
+
+const CLAIMS: [&str; 6] =
+    ["--scope", "jwt:sub", "--jwt-issuer", "https://issuer.test", "--jwt-audience", "shop"];
+
+struct Issuer(EcdsaKeyPair);
+
+impl Issuer {
+    fn new() -> Self {
+        let random = SystemRandom::new();
+        let document = EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap();
+        Self(EcdsaKeyPair::from_pkcs8(&ES256, document.as_ref(), &random).unwrap())
+    }
+
+    fn key_set(&self) -> String {
+        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "alg": "ES256", "x": BASE64.encode(x), "y": BASE64.encode(y) }] }).to_string()
+    }
+
+    /// Alice's credentials, with these claims changed.
+    fn bearer(&self, changed: &Value) -> String {
+        let mut claims =
+            json!({ "sub": "alice", "iss": "https://issuer.test", "aud": "shop", "exp": now() + 600 });
+        deep_merge(&mut claims, changed);
+        let signed = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), BASE64.encode(claims.to_string()));
+        format!(
+            "Bearer {signed}.{}",
+            BASE64.encode(self.0.sign(&SystemRandom::new(), signed.as_bytes()).unwrap())
+        )
+    }
+}
+
+fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+}
+
+fn with(request: &Request, credentials: &str) -> Request {
+    request.clone().header("authorization", credentials)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
+    let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
+    scratch.put("keys.json", &issuer.key_set());
+    let options = [&CLAIMS[..], &["--jwks", "keys.json", "--path", "/pay/", "--optional-key"]].concat();
+    let running = Running::init(scratch.path(), &url(&origin), &options).await;
+
+    let ((key, payment), token) = (new_payment("/pay/x"), issuer.bearer(&json!({})));
+    let first = running.ask(&with(&payment, &token)).await;
+    assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
+    let renewed = issuer.bearer(&json!({ "exp": now() + 900 })).replace("Bearer", "bearer");
+    assert!(running.ask(&with(&payment, &renewed).account("bob")).await.replays(&first));
+
+    let payload = token.split('.').nth(1).unwrap();
+    let refused = [
+        Issuer::new().bearer(&json!({})),
+        issuer.bearer(&json!({ "exp": now() - 5 })),
+        issuer.bearer(&json!({ "iss": "https://other.test" })),
+        issuer.bearer(&json!({ "aud": "other" })),
+        issuer.bearer(&json!({ "sub": "" })),
+        format!("Bearer {}.{payload}.", BASE64.encode(r#"{"alg":"none"}"#)),
+        "Basic YWxpY2U6".to_owned(),
+    ];
+    let in_query = format!("/pay/x?access_token={}", &token[7..]);
+    for path in ["/pay/x", "//pay/x", "/x/../pay/x", "/pay%2Fx", "/PAY/x", "/%70ay;a/x", &in_query] {
+        for request in [Request::post(path).key(&key).body("amount=1"), Request::post(path)] {
+            for request in
+                refused.iter().map(|it| with(&request, it)).chain([request.clone().header("sub", "alice")])
+            {
+                let response = running.ask(&request).await;
+                assert_eq!(
+                    (response.kind(), response.header("www-authenticate")),
+                    (refusal(401, "invalid-scope"), Some("Bearer")),
+                    "{request:?}"
+                );
+            }
+        }
+    }
+    assert_eq!(origin.requests().len(), 1);
+
+    assert!(running.ask(&with(&payment, &issuer.bearer(&json!({ "sub": "bob" })))).await.ran());
+    assert!(running.ask(&with(&Request::post("/pay/x"), &token)).await.ran());
+    for uncovered in
+        [Request::get("/pay/x"), Request::post("/login"), with(&Request::post("/login"), &refused[0])]
+    {
+        assert!(running.ask(&uncovered).await.ran(), "{uncovered:?}");
+    }
+    assert_eq!(origin.requests().last().unwrap().header("authorization"), Some(&*refused[0]));
+    let says_why = |event: &Value| event["token_failure"] == "Jwt is expired";
+    eventually("the reason is printed", async || running.events("request").iter().any(says_why)).await;
+    assert!(running.events("warning").is_empty() && !running.output().contains(payload));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_a_server_gives_later_are_used() {
+    let (origin, port, issuer) = (Origin::start().await, Port::new(), Issuer::new());
+    let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
+    let running = Running::start(&url(&origin), &[&CLAIMS[..], &["--jwks", &keys]].concat()).await;
+    running.wait_output("gives no keys, so covered requests get 401").await;
+    let (key, payment) = new_payment("/pay");
+    let payment = with(&payment, &issuer.bearer(&json!({})));
+    assert_eq!(running.ask(&payment).await.status, 401);
+
+    let server = Origin::serve(port.listen());
+    server.respond("/.well-known/jwks.json", Reply::ok(issuer.key_set()));
+    eventually("the payment runs", async || running.ask(&payment).await.ran()).await;
+    assert!(running.ask(&payment).await.is_replay() && origin.executions_of(&key) == 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
+    let origin = Origin::start().await;
+    let running = Running::start(&url(&origin), &["--scope", "cookie:sid", "--max-body", "3MiB"]).await;
+    running.wait_output("a replay outlives a logout").await;
+    let (key, payment) = new_payment("/pay");
+    let ask = async |protocol, lines: &[&str]| {
+        let request = lines
+            .iter()
+            .fold(payment.clone().body(vec![b'a'; 3 << 20]), |to, line| to.header("cookie", line));
+        send_once(running.addr, protocol, &request).await.unwrap()
+    };
+    let first = ask(Protocol::Http1, &["sid=s3cret; theme=dark"]).await;
+    for protocol in [Protocol::Http1, Protocol::Http2] {
+        assert!(ask(protocol, &["csrf=new", "sid=s3cret"]).await.replays(&first));
+        for lines in [&["sid=s3cret", "sid=other"][..], &["theme=dark"]] {
+            assert_eq!(ask(protocol, lines).await.kind(), refusal(400, "invalid-scope"), "{lines:?}");
+        }
+    }
+    assert_eq!(origin.executions_of(&key), 1);
+    assert!(ask(Protocol::Http1, &["sid=other"]).await.ran());
+    assert!(!running.output().contains("s3cret") && !running.output().contains("per_connection_buffer"));
+}
