@@ -200,8 +200,8 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     let authority = authority.to_ascii_lowercase();
     let (name, port) = split_port(&authority);
     let has_colon = name.contains(&b':') && !name.ends_with(b"]");
-    // A request with an ambiguous host is refused.
-    if pattern == "*" || has_colon || authority.iter().any(|byte| b"@,/\\?#% ".contains(byte)) {
+    // A request with an ambiguous host, or with none, is refused.
+    if pattern == "*" || authority.is_empty() || has_colon || authority.iter().any(|byte| b"@,/\\?#% ".contains(byte)) {
         return true;
     }
     let name = name.strip_suffix(b".").unwrap_or(name);

@@ -239,7 +239,7 @@ fn hosts_match_without_case_and_without_the_port() {
         (exact("a.example"), b"b.example", false),
         (exact("a.example"), b"a.example.evil", false),
         (exact("a.example"), b"a.example:80x", true),
-        (exact("a.example"), b"", false),
+        (exact("a.example"), b"", true),
         (exact("a.example:8443"), b"a.example:8443", true),
         (exact("a.example:8443"), b"a.example:80", false),
         (exact("a.example:8443"), b"a.example", false),

@@ -83,8 +83,14 @@ fn needs_trust(name: &str) -> bool {
     is_forwarded && !["x-forwarded-for", "x-forwarded-proto"].contains(&&*name)
 }
 
+/// Whether a scope has `x-forwarded-for`, in which Envoy puts the peer's address.
+pub fn has_peer_as_caller(config: &Config) -> bool {
+    let is_peer = |part: &ScopePart| matches!(part, ScopePart::Header(name) if name == "x-forwarded-for");
+    config.active_rules().any(|rule| matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(is_peer)))
+}
+
 /// The forwarding headers that rules read, such as `x-forwarded-user` of an authenticating proxy.
-fn forwarded_names(config: &Config) -> BTreeSet<&str> {
+pub fn forwarded_names(config: &Config) -> BTreeSet<&str> {
     let is_plain =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let names = config.active_rules().flat_map(header_names);

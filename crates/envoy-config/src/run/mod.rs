@@ -23,7 +23,7 @@ use idempotency::config::Config;
 
 pub use self::clusters::Redis;
 pub use self::jwt::{Jwt, Keys};
-pub use self::listener::Trust;
+pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
 use self::routes::{Limit, RoutesFile};
 use crate::address::Address;
 use crate::blocks::{Admin, Bootstrap, FilterFile, Node, Plugin, Scalar, Seconds, Store, Vm, WasmFilter};

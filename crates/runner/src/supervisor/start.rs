@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use envoy_configuration::run::{Trust, forwarded_names, has_peer_as_caller};
 use idempotency_console::reachable;
 
 use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
@@ -54,6 +55,7 @@ impl Supervisor<'_> {
         self.report_warnings(&[]);
         self.warn_of_open_ports();
         self.warn_of_missing_keys();
+        self.warn_of_forwarding_headers();
         if network::reach(&self.setup.options.proxy.upstream).is_err() {
             self.report_contact(Contact::NoConnection);
         }
@@ -69,6 +71,18 @@ impl Supervisor<'_> {
             self.warn(&format!(
                 "{server} gives no keys, so covered requests get 401: start it, or correct --jwks"
             ));
+        }
+    }
+
+    fn warn_of_forwarding_headers(&self) {
+        let (proxy, config) = (&self.setup.options.proxy, &self.plugin.config);
+        if has_peer_as_caller(config) {
+            self.warn("x-forwarded-for gets the peer's address, so all clients behind one proxy are one caller: use another scope");
+        }
+        if matches!(proxy.trust, Trust::Unstated) && !proxy.listen.ip().is_loopback() {
+            for name in forwarded_names(config) {
+                self.warn(&format!("every peer can set {name}, which a rule reads: name your proxy with --trusted-proxy"));
+            }
         }
     }
 

@@ -30,7 +30,7 @@ const RULE_OPTIONS: [&str; 6] = ["path", "optional_key", "max_body", "on_abandon
 /// if the client had given up on the first attempt. Ctrl-C lets running requests finish.
 ///
 /// Without --scope and --config, it uses the idempotency.yaml that `init` has written into the current folder. An option on
-/// the command line overrides that of a file.
+/// the command line overrides the same one under `run` in a file, and none of its rules.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -94,7 +94,7 @@ fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, Confi
         }
         (None, None) if rules.makes_rules() => {
             return Err(Failure::usage(
-                "--scope is missing, which these options need: a file has rules of its own",
+                "--scope is missing: these options make a rule, and no file is read then. If you have a file, edit its rules",
             ));
         }
         (None, None) => config_file::find("--scope or --config", output)?,

@@ -53,6 +53,8 @@ fn request_cases() -> Vec<Case> {
         [{ "scope": [a, b] }, { "scope": [b, a] }, scope],
         [{}, { "scope": [a, { "constant": "c" }] }, scope],
         [{}, { "scope": "shared" }, scope],
+        [{}, { "scope": [{ "cookie": "session" }] }, scope],
+        [{}, { "require_caller": true }, ""],
         [{}, { "scope": [{ "header": "X-A" }] }, ""],
         [{ "scope": [{ "authorization": true }] }, { "scope": [{ "peer_certificate": "subject" }] }, scope],
         [claim("one"), claim("other"), scope],
