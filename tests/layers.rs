@@ -25,6 +25,7 @@ const CRATES: &[&str] = &[
     "redis-client",
     "native-store",
     "native",
+    "sql-store",
     "store-service",
     "records",
     "console",

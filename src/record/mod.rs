@@ -1,7 +1,7 @@
 //! Records and their state transitions.
 //!
-//! Every store applies these rules in one atomic step: the shared-data table and the tests' reference call these
-//! functions, the Redis scripts say the same in Lua. The rules know no clock and no store.
+//! Every store applies these rules in one atomic step: the shared-data table, the SQL stores ([`row`]) and the tests'
+//! reference call these functions, the Redis scripts say the same in Lua. The rules know no clock and no store.
 //!
 //! | found, beside an operation | claim | renew | complete / fail | release |
 //! |---|---|---|---|---|
@@ -17,6 +17,8 @@ pub mod codec;
 pub mod compression;
 pub mod encryption;
 mod provenance;
+#[doc(hidden)]
+pub mod row;
 
 use std::fmt;
 use std::time::Duration;

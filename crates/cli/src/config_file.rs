@@ -10,8 +10,8 @@ use idempotency_runner::{Completed, Provided, ProvidedStore, Proxy, check_files}
 
 use crate::args::member::{Member, Mistake};
 use crate::args::proxy::ProxyArgs;
-use crate::args::redis::RedisArgs;
 use crate::args::rules::parse_timeout;
+use crate::args::store::StoreArgs;
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -32,7 +32,7 @@ pub struct ConfigFile {
 #[derive(Clone, Default)]
 pub struct RunOptions {
     pub proxy: ProxyArgs,
-    pub redis: RedisArgs,
+    pub store: StoreArgs,
     pub timeout: Option<Duration>,
     pub is_transparent: bool,
 }
@@ -83,7 +83,7 @@ impl ConfigFile {
             }
         }
         let provided = Provided {
-            store: if store == ProvidedStore::None { self.run.redis.provided() } else { store },
+            store: if store == ProvidedStore::None { self.run.store.provided() } else { store },
             timeout: self.run.timeout,
             verifies_tokens: self.run.proxy.jwks.is_some(),
             ..Provided::default()
@@ -95,7 +95,7 @@ impl ConfigFile {
 
     /// Checks the rules as `run` would with these options.
     pub fn judge(&self, proxy: &Proxy) -> Result<Completed, Vec<ConfigError>> {
-        Provided::new(proxy, self.run.redis.provided()).judge(&self.plugin)
+        Provided::new(proxy, self.run.store.provided()).judge(&self.plugin)
     }
 
     pub fn mistakes(&self, errors: &[ConfigError]) -> Failure {
@@ -121,7 +121,7 @@ impl RunOptions {
     fn from_member(member: &mut Member<'_>) -> Self {
         Self {
             proxy: ProxyArgs::read(member),
-            redis: RedisArgs::read(member),
+            store: StoreArgs::read(member),
             timeout: member.value("timeout", parse_timeout),
             is_transparent: member.flag("transparent"),
         }
@@ -131,7 +131,7 @@ impl RunOptions {
     pub fn or(self, file: Self) -> Self {
         Self {
             proxy: self.proxy.or(file.proxy),
-            redis: self.redis.or(file.redis),
+            store: self.store.or(file.store),
             timeout: self.timeout.or(file.timeout),
             is_transparent: self.is_transparent || file.is_transparent,
         }
@@ -140,10 +140,10 @@ impl RunOptions {
     /// Checks that the options fit together.
     pub fn proxy(&self) -> Result<Proxy, Mistake> {
         let proxy = self.proxy.proxy(self.timeout, self.is_transparent)?;
-        if proxy.console.is_some() && !self.redis.is_named() {
+        if proxy.console.is_some() && !self.store.is_named() {
             return Err(Mistake::new(
                 "console",
-                "it can't read the records in Envoy's memory: add --redis URL",
+                "it can't read the records in Envoy's memory: add --store records.db",
             ));
         }
         Ok(proxy)

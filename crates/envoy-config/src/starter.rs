@@ -81,7 +81,7 @@ pub enum Caller {
 impl Memory {
     pub fn plain(size: Size) -> Self {
         let notes = [
-            "In Envoy's memory, until it stops; `idempotency run --redis URL` uses Redis instead.",
+            "In Envoy's memory, until it stops; `idempotency run --store records.db` keeps the records.",
             "It takes max_records / record_ttl new keys per second, and up to max_bytes of memory.",
         ];
         Self { size, notes: notes.map(str::to_owned) }

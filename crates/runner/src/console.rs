@@ -36,7 +36,9 @@ pub struct Console {
 impl ReservedConsole {
     pub fn bind(address: SocketAddr, redis: Option<&Redis>, plugin: &Plugin) -> Result<Self, Error> {
         let (Some(redis), Some(store)) = (redis, plugin.config.redis()) else {
-            return Err(Error::usage("--console can't read the records in Envoy's memory: add --redis URL"));
+            return Err(Error::usage(
+                "--console can't read the records in Envoy's memory: add --store records.db",
+            ));
         };
         let listener = Listener::bind(address, None, Vec::new())
             .map_err(|error| network::unavailable("--console", address, &error))?;

@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use idempotency_records::session::{PASSWORD, URL};
+use idempotency_sql_store as sql;
 use rustix::process::{Pid, Signal};
 
 use crate::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
@@ -47,7 +48,8 @@ impl Envoy {
             "--log-format",
             "%v",
         ]);
-        command.env_remove(URL).envs(redis_password.map(|password| (PASSWORD, password)));
+        command.env_remove(URL).env_remove(sql::URL).env_remove(sql::PASSWORD);
+        command.envs(redis_password.map(|password| (PASSWORD, password)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // The terminal sends Ctrl-C to a whole group, and Envoy would drop its requests at once.
         command.process_group(0);

@@ -19,6 +19,7 @@ use crate::redis::Redis;
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
 pub const ADMIN_SOCKET: &str = "admin.sock";
+pub const STORE_SOCKET: &str = "store.sock";
 /// The file into which Envoy writes the address of its admin interface.
 pub const ADMIN_ADDRESS: &str = "admin-address";
 const MODULE: &str = "idempotency.wasm";
@@ -140,6 +141,7 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
             certificate: folder.join(CERTIFICATE),
             renewals: folder.join(RENEWALS),
             admin_socket: folder.join(ADMIN_SOCKET),
+            store_socket: folder.join(STORE_SOCKET),
             roots: folder.join(ROOTS),
         },
     }

@@ -1,6 +1,7 @@
 //! Why the runner can't start, can't apply a change, or didn't stop in order.
 
 use idempotency_manifest::InputError;
+use idempotency_sql_store as sql;
 
 /// Its message is for the user, and says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +15,7 @@ pub struct Error {
 pub enum ErrorKind {
     /// An option, a file or the machine is not as needed.
     Usage,
-    /// Redis can't be reached or used.
+    /// The store can't be reached or used.
     Store,
     /// A change of the configuration would be unsafe.
     Refused,
@@ -53,6 +54,16 @@ impl From<idempotency_records::Error> for Error {
             Invalid => Self::usage(error.message),
             Store | Denied => Self::store(error.message),
             Refused | Changed => Self::refused(error.message),
+        }
+    }
+}
+
+impl From<sql::Error> for Error {
+    fn from(error: sql::Error) -> Self {
+        if error.kind == sql::ErrorKind::Invalid {
+            Self::usage(error.message)
+        } else {
+            Self::store(error.message)
         }
     }
 }

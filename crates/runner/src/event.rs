@@ -9,6 +9,7 @@ use idempotency::config::Config;
 use idempotency_console::WriteAudit;
 
 use crate::access_log::{Contact, Request};
+use crate::database::Database;
 use crate::error::Error;
 use crate::redis::Redis;
 
@@ -39,6 +40,8 @@ pub enum Event<'a> {
         upstream: &'a Address,
         contact: Contact,
     },
+    /// The database works again, after a warning that it doesn't.
+    StoreRecovered,
     Reloaded {
         file: &'a str,
     },
@@ -78,6 +81,7 @@ pub struct Started<'a> {
     pub upstream: &'a Address,
     pub config: &'a Config,
     pub redis: Option<&'a Redis>,
+    pub database: Option<&'a Database>,
 }
 
 /// What Envoy still has to do.

@@ -3,7 +3,7 @@
 //!
 //! For `run --upstream http://127.0.0.1:8080 --config idempotency.yaml --redis redis://127.0.0.1`, [`run`] does this:
 //!
-//! 1. `redis` checks that the filter can work with that Redis.
+//! 1. `redis` checks that the filter can work with that Redis. For a file or PostgreSQL, `database` is the store service.
 //! 2. `completion` adds to the user's file what the runner provides, such as the store.
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
@@ -17,6 +17,7 @@ mod change;
 mod completion;
 mod console;
 mod credentials;
+mod database;
 mod envoy;
 mod envoy_binary;
 mod envoy_files;
@@ -38,11 +39,12 @@ pub use crate::admin::Admin;
 pub use crate::completion::{Completed, Provided, ProvidedStore};
 use crate::console::ReservedConsole;
 pub use crate::credentials::check_files;
+pub use crate::database::Database;
 use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::event::{Event, Reporter, Started, Work};
-pub use crate::options::{Options, Proxy, RedisOptions, Tokens};
+pub use crate::options::{DatabaseOptions, Options, Proxy, RedisOptions, StoreOptions, Tokens};
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 pub use crate::redis::Redis;
@@ -53,14 +55,16 @@ use crate::supervisor::{Supervisor, Watches};
 struct Setup<'a> {
     options: &'a Options,
     redis: Option<Redis>,
+    database: Option<Database>,
     probes: Option<Probes>,
 }
 
 /// Returns when Envoy has ended. Call it on the main thread, which Envoy never outlives.
 pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let proxy = &options.proxy;
-    let redis = options.redis.as_ref().map(Redis::connect).transpose()?;
-    let setup = Setup { options, redis, probes: proxy.probes.map(Probes::start).transpose()? };
+    let redis = options.redis().map(Redis::connect).transpose()?;
+    let mut setup =
+        Setup { options, redis, database: None, probes: proxy.probes.map(Probes::start).transpose()? };
     // Before Envoy reads the files, so that no change is missed.
     let watches = Watches::new(options);
     let redis = setup.redis.as_ref();
@@ -70,10 +74,14 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     network::check_free(proxy.listen, proxy.admin)?;
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find(&|event| reporter.event(event))?;
+    // After all checks, so that a start that fails leaves no new file.
+    setup.database = options.database().map(Database::open).transpose()?;
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?;
     let files = EnvoyFiles::create(&setup, &plugin)?;
+    let socket = files.path(envoy_files::STORE_SOCKET);
+    let _service = setup.database.as_ref().map(|database| database.serve(&socket)).transpose()?;
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
     let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
     Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, watches)

@@ -8,6 +8,7 @@ use envoy_configuration::address::Address;
 use envoy_configuration::run::{Certificate, Keys, Trust};
 use idempotency_manifest::File;
 use idempotency_records::session::Store;
+use idempotency_sql_store::Location;
 
 pub struct Options {
     pub proxy: Proxy,
@@ -16,7 +17,7 @@ pub struct Options {
     /// Where `config` is from, to apply its changes. `None` if it was made from arguments.
     pub config_path: Option<PathBuf>,
     /// `None` for the embedded store.
-    pub redis: Option<RedisOptions>,
+    pub store: Option<StoreOptions>,
     /// The filter as a Wasm module.
     pub module: &'static [u8],
 }
@@ -48,9 +49,30 @@ pub struct Tokens {
     pub audience: String,
 }
 
+pub enum StoreOptions {
+    Redis(Box<RedisOptions>),
+    Database(DatabaseOptions),
+}
+
+pub struct DatabaseOptions {
+    pub location: Location,
+    /// The size beyond which no new key is claimed.
+    pub size_limit: Option<u64>,
+}
+
 /// One Redis, as Envoy and as the runner reach it.
 pub struct RedisOptions {
     /// It has the user and the password, wherever they came from.
     pub address: Address,
     pub store: Store,
+}
+
+impl Options {
+    pub(crate) fn redis(&self) -> Option<&RedisOptions> {
+        if let Some(StoreOptions::Redis(redis)) = &self.store { Some(redis) } else { None }
+    }
+
+    pub(crate) const fn database(&self) -> Option<&DatabaseOptions> {
+        if let Some(StoreOptions::Database(database)) = &self.store { Some(database) } else { None }
+    }
 }

@@ -29,7 +29,9 @@ impl Plugin {
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
         let store = match &setup.redis {
-            None => ProvidedStore::None,
+            None => setup.options.database().map_or(ProvidedStore::None, |database| {
+                ProvidedStore::Database { size_limit: database.size_limit }
+            }),
             Some(redis) if redis.is_cluster => ProvidedStore::RedisCluster,
             Some(_) => ProvidedStore::Redis,
         };

@@ -1,17 +1,17 @@
 //! Accepts a connection, however long that takes.
 
+use std::io;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 /// The pause after a failed `accept`.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-pub async fn accept(listener: &TcpListener) -> TcpStream {
+pub async fn accept<T, F: Future<Output = io::Result<T>>>(attempt: impl Fn() -> F) -> T {
     loop {
-        match listener.accept().await {
-            Ok((socket, _)) => return socket,
+        match attempt().await {
+            Ok(accepted) => return accepted,
             // The usual cause, a lack of file descriptors, lasts for a while.
             Err(error) => {
                 log::warn!("can't accept a connection: {error}");

@@ -38,7 +38,7 @@ pub trait Probed: Send + Sync {
 pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn Probed>) {
     let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
-        let socket = accept(&listener).await;
+        let (socket, _) = accept(|| listener.accept()).await;
         open.retain(|task| !task.is_finished());
         if open.len() >= MAX_CONNECTIONS
             && let Some(oldest) = open.pop_front()

@@ -15,7 +15,8 @@ use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use idempotency::store::redis::service::{PATH, TIMEOUT_METADATA};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -42,8 +43,35 @@ struct Connection {
     has_admitted: AtomicBool,
 }
 
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    /// Returns whether the peer speaks HTTP/2.
+    fn prepare(&self, state: &State) -> impl Future<Output = bool> + Send;
+}
+
+impl Socket for TcpStream {
+    /// A peer that sends nothing, such as a TCP probe, is no refusal.
+    async fn prepare(&self, state: &State) -> bool {
+        // With Nagle's algorithm, a reply would wait for the acknowledgement of the one before it.
+        let _ = self.set_nodelay(true);
+        let mut bytes = [0; PREFACE.len()];
+        let Ok(length @ 1..) = self.peek(&mut bytes).await else { return false };
+        let is_http2 = bytes.get(..length) == PREFACE.get(..length);
+        if !is_http2 {
+            state.metrics.refuse(&NOT_HTTP2);
+        }
+        is_http2
+    }
+}
+
+impl Socket for UnixStream {
+    /// Only the Envoy of `run` reaches it.
+    async fn prepare(&self, _: &State) -> bool {
+        true
+    }
+}
+
 /// Serves a connection until it closes, is too old, or `stop` changes.
-pub async fn serve(socket: TcpStream, state: Arc<State>, mut stop: watch::Receiver<()>) {
+pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Receiver<()>) {
     let (patience, max_age) = (state.settings.limits.patience, state.settings.max_connection_age);
     let connection = Connection { state, is_retired: watch::Sender::new(false), has_admitted: false.into() };
     let has_admitted = || connection.has_admitted.load(Ordering::Relaxed);
@@ -57,11 +85,9 @@ pub async fn serve(socket: TcpStream, state: Arc<State>, mut stop: watch::Receiv
         }
     });
     tokio::select! {
-        is_http2 = connection.begins_http2(&socket) => if !is_http2 { return },
+        is_http2 = socket.prepare(&connection.state) => if !is_http2 { return },
         () = &mut retirement => return,
     }
-    // With Nagle's algorithm, a reply would wait for the acknowledgement of the one before it.
-    let _ = socket.set_nodelay(true);
     let service = service_fn(|request| ready(Ok::<_, Infallible>(connection.answer(request))));
     let mut http2 = pin!(
         Builder::new(TokioExecutor::new())
@@ -87,17 +113,6 @@ pub async fn serve(socket: TcpStream, state: Arc<State>, mut stop: watch::Receiv
 }
 
 impl Connection {
-    /// A peer that sends nothing, such as a TCP probe, is no refusal.
-    async fn begins_http2(&self, socket: &TcpStream) -> bool {
-        let mut bytes = [0; PREFACE.len()];
-        let Ok(length @ 1..) = socket.peek(&mut bytes).await else { return false };
-        let is_http2 = bytes.get(..length) == PREFACE.get(..length);
-        if !is_http2 {
-            self.state.metrics.refuse(&NOT_HTTP2);
-        }
-        is_http2
-    }
-
     fn answer(&self, request: Request<Incoming>) -> Response<Either<Frames, Empty<Bytes>>> {
         let admitted = self.admit(&request).map_err(|refusal| {
             self.state.metrics.refuse(&refusal);

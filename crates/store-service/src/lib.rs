@@ -1,18 +1,20 @@
-//! The store service: carries the filter's gRPC streams to Redis, and keeps no state of its own.
+//! The store service: carries the filter's gRPC streams to Redis or to a database, and keeps no state of its own.
 //!
 //! ```text
-//! server ─> connection ─> stream ─> message ─> script ─> the Redis client
+//! server ─> connection ─> stream ─> message ─> script ─> store: Redis or SQL
 //!   └─> admin               └──────── reply <──────────────────┘
 //! ```
 //!
 //! `idempotency::store::redis::service` has the protocol. The service never repeats a command, and needs no clock for safety: each
-//! command carries the time after which Redis ignores it.
+//! command carries the time after which the store ignores it.
 
 #![forbid(unsafe_code)]
 
 mod accept;
 mod admin;
 mod connection;
+mod database;
+mod local;
 mod message;
 mod metrics;
 mod probe;
@@ -23,10 +25,13 @@ mod script;
 mod server;
 mod settings;
 mod state;
+mod store;
 mod stream;
 mod token;
 
 pub use self::admin::{Probed, serve_probes};
+pub use self::local::Local;
 pub use self::server::{block_on, serve};
 pub use self::settings::{Limits, Settings};
+pub use self::store::Store;
 pub use self::token::Token;

@@ -1,12 +1,11 @@
 //! Finds out whether Redis answers, and whether it allows what the filters need.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use idempotency::store::redis::resp::{Value, decode};
 use idempotency::store::redis::{Cause, Fault};
-use idempotency_redis_client::Outcome;
+use idempotency_redis_client::{Outcome, Redis};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -27,12 +26,12 @@ enum Condition {
 }
 
 /// Probes Redis for as long as the service runs. A refusal also makes the client connect again, before a filter meets it.
-pub async fn watch(state: Arc<State>, has_lost_redis: watch::Sender<bool>) {
+pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<bool>) {
     let (mut before, mut number) = (None, 0_u64);
     loop {
         // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
         let key = format!("{}{number:064x}", state.settings.key_prefix);
-        let probed = probe(&state, &key).await;
+        let probed = probe(state, redis, &key).await;
         if probed.is_err() {
             // In a cluster, another shard may work.
             number = number.wrapping_add(1);
@@ -40,7 +39,7 @@ pub async fn watch(state: Arc<State>, has_lost_redis: watch::Sender<bool>) {
         let condition = match probed {
             Ok(()) => Condition::Works,
             // A shard that is down doesn't make the others unreachable.
-            Err(cause) if state.redis.is_reachable(TIMEOUT).await => Condition::Refuses(cause),
+            Err(cause) if redis.is_reachable(TIMEOUT).await => Condition::Refuses(cause),
             Err(_) => Condition::Silent,
         };
         let is_up = condition != Condition::Silent;
@@ -56,12 +55,12 @@ pub async fn watch(state: Arc<State>, has_lost_redis: watch::Sender<bool>) {
 }
 
 /// Until the instance is ready, this writes and waits for the replicas.
-async fn probe(state: &State, key: &str) -> Result<(), Cause> {
+async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
     if state.has_written.load(Ordering::Relaxed) {
-        return ask(state, &["EVAL", SCRIPT, "1", key]).await.map(drop);
+        return ask(redis, &["EVAL", SCRIPT, "1", key]).await.map(drop);
     }
-    ask(state, &["EVALSHA", NO_DIGEST, "1", key]).await?;
-    if ask(state, &["EVAL", SCRIPT, "1", key, "1"]).await?.ends_with(b"hashes\r\n") {
+    ask(redis, &["EVALSHA", NO_DIGEST, "1", key]).await?;
+    if ask(redis, &["EVAL", SCRIPT, "1", key, "1"]).await?.ends_with(b"hashes\r\n") {
         log::warn!(
             "Redis: this user can't write compact records, so the filters need store.redis.format: hash"
         );
@@ -69,8 +68,8 @@ async fn probe(state: &State, key: &str) -> Result<(), Cause> {
     Ok(())
 }
 
-async fn ask(state: &State, words: &[&str]) -> Result<Vec<u8>, Cause> {
-    let Outcome::Reply(reply) = state.redis.probe(words, TIMEOUT).await else { return Err(Cause::NoAnswer) };
+async fn ask(redis: &Redis, words: &[&str]) -> Result<Vec<u8>, Cause> {
+    let Outcome::Reply(reply) = redis.probe(words, TIMEOUT).await else { return Err(Cause::NoAnswer) };
     let Ok((Value::Error(error), _)) = decode(&reply) else { return Ok(reply) };
     match Fault::of_error(error) {
         Fault::NoScript => Ok(reply),

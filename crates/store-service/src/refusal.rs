@@ -75,6 +75,16 @@ pub const NEWER_SCRIPT: OfCommand = Refusal {
     code: UNKNOWN_SCRIPT,
     text: "a script is unknown, probably that of a newer module: update the store service first",
 };
+pub const OLDER_SCRIPT: OfCommand = Refusal {
+    reason: NEWER_SCRIPT.reason,
+    code: UNKNOWN_SCRIPT,
+    text: "a database serves only the modules of 0.3.0 and later: update the module",
+};
+pub const MALFORMED_CALL: OfCommand = Refusal {
+    reason: UNKNOWN_COMMAND.reason,
+    code: UNKNOWN_SCRIPT,
+    text: "a command doesn't have the arguments of its operation",
+};
 pub const OTHER_PREFIX: OfCommand = Refusal {
     reason: "wrong_prefix",
     code: WRONG_PREFIX,
@@ -83,7 +93,7 @@ pub const OTHER_PREFIX: OfCommand = Refusal {
 pub const OVERLOADED: OfCommand = Refusal {
     reason: "overloaded",
     code: NOT_SENT,
-    text: "a command waited for its turn until its timeout: Redis is slow, or the service needs more instances",
+    text: "a command waited for its turn until its timeout: the store is slow, or the service needs more instances",
 };
 pub const REPLIES_TOO_LARGE: OfCommand = Refusal {
     reason: "replies_too_large",

@@ -1,6 +1,5 @@
 //! Says in the log and in gauges whether Redis can lose records, with the filter's own check.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use idempotency::store::redis::eviction::{self, Report, WITHOUT_AOF};
 use idempotency::store::redis::resp::{Value, decode};
 use idempotency::store::redis::version::TOO_OLD;
 use idempotency::store::redis::{Eviction, EvictionWatch};
-use idempotency_redis_client::Outcome;
+use idempotency_redis_client::{Outcome, Redis};
 use tokio::time::{Instant, sleep};
 
 use crate::probe::{RETRY_PAUSE, TIMEOUT};
@@ -17,7 +16,7 @@ use crate::state::State;
 
 const PAUSE: Duration = Duration::from_secs(600);
 
-pub async fn watch(state: Arc<State>) {
+pub async fn watch(state: &State, redis: &Redis) {
     let (mut servers, start) = (EvictionWatch::new(PAUSE), Instant::now());
     let now = || Timestamp::default().after(start.elapsed());
     let mut is_known_as_old = false;
@@ -27,7 +26,7 @@ pub async fn watch(state: Arc<State>) {
         }
         while let Some(range) = servers.asking() {
             let was_without_aof = servers.is_without_aof();
-            let report = ask(&state, range).await;
+            let report = ask(state, redis, range).await;
             if report.as_ref().is_some_and(|report| report.ignores_min_replicas) && !is_known_as_old {
                 is_known_as_old = true;
                 log::warn!("Redis: {TOO_OLD}");
@@ -48,9 +47,9 @@ pub async fn watch(state: Arc<State>) {
     }
 }
 
-async fn ask(state: &State, range: usize) -> Option<Report> {
+async fn ask(state: &State, redis: &Redis, range: usize) -> Option<Report> {
     let command = eviction::argv(&state.settings.key_prefix, range, 1);
-    let Outcome::Reply(reply) = state.redis.probe(&command, TIMEOUT).await else { return None };
+    let Outcome::Reply(reply) = redis.probe(&command, TIMEOUT).await else { return None };
     let (Value::Array(words), _) = decode(&reply).ok()? else { return None };
     // The nonce and the time come first.
     eviction::read(words.get(2..)?)

@@ -1,29 +1,46 @@
 //! Decides whether a command may run: one of this project's scripts, on a key with the prefix.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::refusal::{NEWER_SCRIPT, OTHER_PREFIX, OfCommand, UNKNOWN_COMMAND};
 
-static DIGESTS: LazyLock<BTreeSet<&[u8]>> = LazyLock::new(|| {
+static SCRIPTS: LazyLock<BTreeMap<&[u8], Script>> = LazyLock::new(|| {
     let lines = include_str!("scripts.txt").lines().filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| line.rsplit(' ').next()).map(str::as_bytes).collect()
+    let parse = |line: &'static str| {
+        let mut words = line.split(' ');
+        let script = Script { version: words.next()?, name: words.next()? };
+        Some((words.next()?.as_bytes(), script))
+    };
+    lines.filter_map(parse).collect()
 });
 
+/// A line of `scripts.txt`.
+#[derive(Debug, Clone, Copy)]
+pub struct Script {
+    version: &'static str,
+    name: &'static str,
+}
+
+impl Script {
+    /// What a database does in its place. `None` for the versions whose arguments are not those of docs/dev/store-protocol.md.
+    pub fn operation(self) -> Option<&'static str> {
+        (!["0.1.0", "0.2.0"].contains(&self.version)).then(|| self.name.trim_start_matches("compact-"))
+    }
+}
+
 /// Every listed script touches only its one key, and names that begin with that key. None takes a key from its arguments.
-pub fn check(words: &[&[u8]], key_prefix: &str) -> Result<(), OfCommand> {
-    let (is_known, key) = match words {
-        [b"EVALSHA", name, b"1", key, ..] => (DIGESTS.contains(name), key),
+pub fn check(words: &[&[u8]], key_prefix: &str) -> Result<Script, OfCommand> {
+    let (script, key) = match words {
+        [b"EVALSHA", name, b"1", key, ..] => (SCRIPTS.get(name), key),
         // Another text for a given digest is a second preimage, which is out of reach even for SHA-1.
         [b"EVAL", text, b"1", key, ..] => {
-            (DIGESTS.contains(hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text)).as_bytes()), key)
+            (SCRIPTS.get(hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text)).as_bytes()), key)
         }
         _ => return Err(UNKNOWN_COMMAND),
     };
-    if !is_known {
-        return Err(NEWER_SCRIPT);
-    }
-    if key.starts_with(key_prefix.as_bytes()) { Ok(()) } else { Err(OTHER_PREFIX) }
+    let script = *script.ok_or(NEWER_SCRIPT)?;
+    if key.starts_with(key_prefix.as_bytes()) { Ok(script) } else { Err(OTHER_PREFIX) }
 }

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use idempotency_redis_client::Redis;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -17,9 +16,10 @@ use crate::metrics::Counted;
 use crate::refusal::TOO_MANY_CONNECTIONS;
 use crate::settings::Settings;
 use crate::state::State;
-use crate::{admin, connection, probe, risks};
+use crate::store::Store;
+use crate::{admin, connection, database, probe, risks};
 
-/// Envoy may choose this instance again, and all instances may have lost Redis. Each move then costs a connection.
+/// Envoy may choose this instance again, and all instances may have lost the store. Each move then costs a connection.
 const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves the filter on `listener`, and probes and metrics on `admin`. After `stop`, it returns when the last stream has left.
@@ -30,11 +30,11 @@ const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 pub fn serve<'a>(
     listener: TcpListener,
     admin: Option<TcpListener>,
-    redis: Redis,
+    store: Store,
     settings: Settings,
     stop: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, ()> {
-    Box::pin(serve_until(listener, admin, redis, settings, stop))
+    Box::pin(serve_until(listener, admin, store, settings, stop))
 }
 
 /// Runs the future of [`serve`]. Tokio's event loop is generic too, so it is compiled where it is called.
@@ -45,16 +45,15 @@ pub fn block_on(runtime: &Runtime, service: BoxFuture<'_, ()>) {
 async fn serve_until(
     listener: TcpListener,
     admin: Option<TcpListener>,
-    redis: Redis,
+    store: Store,
     settings: Settings,
     stop: BoxFuture<'_, ()>,
 ) {
-    let state = Arc::new(State::new(settings, redis));
+    let state = Arc::new(State::new(settings, store));
     let mut background = JoinSet::new();
-    let (connections, has_lost_redis) = (watch::Sender::new(()), watch::Sender::new(false));
-    background.spawn(dismiss_filters(has_lost_redis.subscribe(), connections.clone()));
-    background.spawn(probe::watch(Arc::clone(&state), has_lost_redis));
-    background.spawn(risks::watch(Arc::clone(&state)));
+    let (connections, has_lost_store) = (watch::Sender::new(()), watch::Sender::new(false));
+    background.spawn(dismiss_filters(has_lost_store.subscribe(), connections.clone()));
+    background.spawn(watch_store(Arc::clone(&state), has_lost_store));
     if let Some(admin) = admin {
         background.spawn(admin::serve_probes(admin, Arc::clone(&state) as _));
     }
@@ -73,10 +72,19 @@ async fn serve_until(
     log::info!("stopped");
 }
 
+async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
+    match &state.store {
+        Store::Redis(redis) => {
+            tokio::join!(probe::watch(&state, redis, has_lost_store), risks::watch(&state, redis));
+        }
+        Store::Database(engine) => database::watch(&state, engine, has_lost_store).await,
+    }
+}
+
 /// Each connection holds a receiver of `connections` until it has closed.
 async fn accept_filters(listener: TcpListener, state: &Arc<State>, connections: &watch::Sender<()>) {
     loop {
-        let socket = accept(&listener).await;
+        let (socket, _) = accept(|| listener.accept()).await;
         let Some(counted) = Counted::below(&state.metrics.connections, state.settings.limits.connections)
         else {
             state.metrics.refuse(&TOO_MANY_CONNECTIONS);
@@ -90,10 +98,10 @@ async fn accept_filters(listener: TcpListener, state: &Arc<State>, connections: 
     }
 }
 
-/// Asks the filters to move for as long as Redis is lost. If another instance still reaches it, the requests there see no outage,
+/// Asks the filters to move for as long as the store is lost. If another instance still reaches it, the requests there see no outage,
 /// and would take over the leases that can't be renewed here.
-async fn dismiss_filters(mut has_lost_redis: watch::Receiver<bool>, connections: watch::Sender<()>) {
-    while has_lost_redis.wait_for(|is_lost| *is_lost).await.is_ok() {
+async fn dismiss_filters(mut has_lost_store: watch::Receiver<bool>, connections: watch::Sender<()>) {
+    while has_lost_store.wait_for(|is_lost| *is_lost).await.is_ok() {
         connections.send_replace(());
         sleep(DISMISSAL_PAUSE).await;
     }

@@ -5,24 +5,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
-use idempotency_redis_client::Redis;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::admin::Probed;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
+use crate::store::Store;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub struct State {
     pub settings: Settings,
-    pub redis: Redis,
+    pub store: Store,
     pub metrics: Metrics,
     pub commands: Budget,
     pub command_bytes: Budget,
     pub reply_bytes: Budget,
     pub has_reached_redis: AtomicBool,
-    /// Redis has once allowed everything that a filter needs.
+    /// The store has once allowed everything that a filter needs.
     pub has_written: AtomicBool,
     pub is_stopping: AtomicBool,
 }
@@ -34,9 +34,9 @@ pub struct Budget(Arc<Semaphore>);
 pub type Part = OwnedSemaphorePermit;
 
 impl State {
-    pub fn new(settings: Settings, redis: Redis) -> Self {
+    pub fn new(settings: Settings, store: Store) -> Self {
         Self {
-            redis,
+            store,
             metrics: Metrics::new(),
             commands: Budget::new(settings.limits.commands),
             command_bytes: Budget::new(settings.limits.command_bytes),
@@ -50,12 +50,14 @@ impl State {
 }
 
 impl Probed for State {
-    /// A later outage of Redis is no reason: it would take all instances away, and their return would prolong it.
+    /// A later outage of the store is no reason: it would take all instances away, and their return would prolong it.
     fn unreadiness(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("stopping")
         } else if self.has_written.load(Ordering::Relaxed) {
             None
+        } else if matches!(self.store, Store::Database(_)) {
+            Some("the database has not accepted a write yet: the log says why")
         } else if self.has_reached_redis.load(Ordering::Relaxed) {
             Some("Redis has not accepted a write yet: the log says why")
         } else {

@@ -1,4 +1,4 @@
-//! One stream of the filter: hands its commands to Redis, and sends the replies back.
+//! One stream of the filter: hands its commands to the store, and sends the replies back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +69,7 @@ impl Stream {
     }
 
     async fn read(&self, body: Incoming, queue: &mpsc::Sender<PendingReply>) -> Result<(), OfStream> {
-        let State { settings, metrics, redis, commands, command_bytes, .. } = &*self.state;
+        let State { settings, metrics, store, commands, command_bytes, .. } = &*self.state;
         // The error for a command without a reply should arrive before the filter gives the whole stream up.
         let limit = self
             .filter_timeout
@@ -87,18 +87,25 @@ impl Stream {
                 let (reply, pending) = oneshot::channel();
                 place.send(pending);
                 let is_in_time = if arrived_at.elapsed() < limit { Ok(()) } else { Err(OVERLOADED) };
-                if let Err(refusal) = script::check(&words, &settings.key_prefix).and(is_in_time) {
-                    let _ = reply.send(Reply::refusal(refusal, metrics));
-                    continue;
-                }
+                let checked = script::check(&words, &settings.key_prefix);
+                let script = match checked.and_then(|script| is_in_time.map(|()| script)) {
+                    Ok(script) => script,
+                    Err(refusal) => {
+                        let _ = reply.send(Reply::refusal(refusal, metrics));
+                        continue;
+                    }
+                };
                 let (state, reply_bytes, parts) =
                     (Arc::clone(&self.state), reply_bytes.clone(), (turn, Arc::clone(&part)));
                 let on_outcome = move |outcome| {
                     drop(parts);
                     state.metrics.duration.observe(arrived_at.elapsed().as_secs_f64());
-                    let _ = reply.send(Reply::of(outcome, &state, &reply_bytes));
+                    let _ = reply.send(match outcome {
+                        Ok(outcome) => Reply::of(outcome, &state, &reply_bytes),
+                        Err(refusal) => Reply::refusal(refusal, &state.metrics),
+                    });
                 };
-                redis.send(&words, limit, Box::new(on_outcome));
+                store.send(script, &words, limit, on_outcome);
             }
         }
         Ok(())

@@ -201,7 +201,11 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     let (name, port) = split_port(&authority);
     let has_colon = name.contains(&b':') && !name.ends_with(b"]");
     // A request with an ambiguous host, or with none, is refused.
-    if pattern == "*" || authority.is_empty() || has_colon || authority.iter().any(|byte| b"@,/\\?#% ".contains(byte)) {
+    if pattern == "*"
+        || authority.is_empty()
+        || has_colon
+        || authority.iter().any(|byte| b"@,/\\?#% ".contains(byte))
+    {
         return true;
     }
     let name = name.strip_suffix(b".").unwrap_or(name);

@@ -56,3 +56,4 @@ pub use self::operation::Operation;
 pub use self::pipeline::Pipeline;
 pub use self::scheduler::{Attempt, Scheduler};
 pub use self::script::SCRIPTS;
+pub use self::transfer::MAX_RESPONSE_BYTES;

@@ -58,6 +58,10 @@ impl<'a> Member<'a> {
         self.text(name).map(|path| self.beside(&path))
     }
 
+    pub const fn folder(&self) -> &'a Path {
+        self.folder
+    }
+
     pub fn beside(&self, path: &str) -> PathBuf {
         self.folder.join(path)
     }

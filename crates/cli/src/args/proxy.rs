@@ -52,7 +52,7 @@ pub struct ProxyArgs {
     /// Serve /healthz, /readyz and /metrics, and nothing else, at this address.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
     admin_listen: Option<SocketAddr>,
-    /// Also serve the console, in which to find and resolve failed requests. It needs Redis. Without an address, it takes a free
+    /// Also serve the console, in which to find and resolve failed requests. It needs --store. Without an address, it takes a free
     /// port of 127.0.0.1.
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = ANY_PORT, value_parser = parse_local, help_heading = OPERATION)]
     pub console: Option<SocketAddr>,

@@ -12,6 +12,7 @@ use idempotency_runner::{ProvidedStore, RedisOptions};
 use redis::ConnectionInfo;
 use serde_json::json;
 
+use super::is_given;
 use super::member::Member;
 use crate::exit::Failure;
 
@@ -81,11 +82,21 @@ impl RedisArgs {
         Self { redis: url.into_iter().map(str::to_owned).collect(), ..Self::default() }
     }
 
+    /// The same options with another address.
+    pub fn with_url(&self, url: Option<&str>) -> Self {
+        Self { redis: Self::from_url(url).redis, ..self.clone() }
+    }
+
+    pub fn or_password_file(self, file: Option<PathBuf>) -> Self {
+        Self { redis_password_file: self.redis_password_file.or(file), ..self }
+    }
+
+    pub fn has_address_of(&self, other: &Self) -> bool {
+        self.redis == other.redis || !(self.is_named() || other.is_named())
+    }
+
     pub fn read(member: &mut Member<'_>) -> Self {
-        let url = member.value("redis", |text| match parse_for_envoy(text)?.password {
-            Some(_) => Err(IN_FILE),
-            None => Ok(text.to_owned()),
-        });
+        let url = member.value("redis", |text| check_for_file(text).map(|()| text.to_owned()));
         Self {
             cluster: member.flag("cluster"),
             redis_user: member.text("redis_user"),
@@ -101,7 +112,7 @@ impl RedisArgs {
 
     /// What [`Self::read`] reads. `place` gives each path as the file needs it.
     pub fn settings(&self, place: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, Failure> {
-        if self.envoy_address()?.is_some_and(|address| address.password.is_some()) {
+        if self.is_named() && self.envoy_address()?.is_some_and(|address| address.password.is_some()) {
             return Err(Failure::usage(format!("--redis: {IN_FILE}")));
         }
         let path = |path: &Option<PathBuf>| {
@@ -129,11 +140,8 @@ impl RedisArgs {
         self.redis.iter().any(|text| !text.is_empty() || is_in_arguments())
     }
 
-    /// These options, completed by those of a file. Another address gets none of the file's credentials.
+    /// These options, completed by those of a file, whose address they take.
     pub fn or(self, file: Self) -> Self {
-        if self.is_named() && self.redis != file.redis {
-            return self;
-        }
         Self {
             redis: file.redis,
             cluster: self.cluster || file.cluster,
@@ -150,11 +158,7 @@ impl RedisArgs {
 
     /// The kind of store, as far as the options tell.
     pub fn provided(&self) -> ProvidedStore {
-        match (self.is_named(), self.cluster) {
-            (false, _) => ProvidedStore::None,
-            (true, false) => ProvidedStore::Redis,
-            (true, true) => ProvidedStore::RedisCluster,
-        }
+        if self.cluster { ProvidedStore::RedisCluster } else { ProvidedStore::Redis }
     }
 
     /// The checks of [`Self::for_envoy`] that need no password.
@@ -184,12 +188,12 @@ impl RedisArgs {
     }
 
     fn envoy_address(&self) -> Result<Option<Address>, Failure> {
-        let option = if is_in_arguments() { "--redis" } else { URL };
+        let option = ["--redis", "--store"].into_iter().find(|option| is_given(option)).unwrap_or(URL);
         match self.redis.as_slice() {
             _ if self.sentinel.is_some() => {
                 Err(Failure::usage("--sentinel: Envoy's Redis client can't ask Sentinels"))
             }
-            _ if !self.is_named() => self.refuse_other_options().map(|()| None),
+            _ if !self.is_named() => Ok(None),
             [text] => envoy_address(option, text).map(Some),
             _ => Err(Failure::usage("--redis: give one address; for a cluster, that of any node")),
         }
@@ -220,9 +224,13 @@ impl RedisArgs {
         Ok(address)
     }
 
-    fn refuse_other_options(&self) -> Result<(), Failure> {
+    pub fn refuse_other_options(&self) -> Result<(), Failure> {
         let files = [&self.redis_password_file, &self.tls.redis_ca, &self.tls.redis_client_cert];
-        if self.cluster || self.redis_user.is_some() || files.iter().any(|file| file.is_some()) {
+        if self.cluster
+            || self.sentinel.is_some()
+            || self.redis_user.is_some()
+            || files.iter().any(|file| file.is_some())
+        {
             return Err(Failure::usage("the options for Redis need its address: add --redis URL"));
         }
         Ok(())
@@ -298,7 +306,7 @@ impl TlsFiles {
 
 /// Whether the addresses are in the list of processes, and not only in the environment.
 fn is_in_arguments() -> bool {
-    std::env::args_os().any(|word| word == "--redis" || word.as_encoded_bytes().starts_with(b"--redis="))
+    is_given("--redis") || is_given("--store")
 }
 
 /// The servers in lists of addresses. A `user` or a `password` replaces that of each URL.
@@ -332,6 +340,10 @@ fn servers(
 /// The address in a URL, if Envoy's Redis client can reach it.
 pub fn envoy_address(option: &str, text: &str) -> Result<Address, Failure> {
     parse_for_envoy(text).map_err(|why| Failure::usage(format!("{option}: {why}")))
+}
+
+pub fn check_for_file(text: &str) -> Result<(), &'static str> {
+    if parse_for_envoy(text)?.password.is_some() { Err(IN_FILE) } else { Ok(()) }
 }
 
 fn parse_for_envoy(text: &str) -> Result<Address, &'static str> {

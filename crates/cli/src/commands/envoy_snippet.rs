@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use envoy_configuration::address::{Address, Protocol};
-use envoy_configuration::blocks::{self, Link, Login, Nodes, Password, Peer, Scalar, Store, Tls};
+use envoy_configuration::blocks::{self, Endpoints, Link, Login, Nodes, Password, Peer, Scalar, Store, Tls};
 use envoy_configuration::snippet::{self, Snippet};
 use idempotency::config::{Config, RedisConfig, StoreConfig, shown};
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
@@ -125,9 +125,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let module = args.module.clone().unwrap_or_else(|| module(built));
     let store = match (config.redis().filter(|_| !is_native), service) {
         (None, _) => None,
-        (Some(redis), Some(address)) => {
-            Some(Store::Service { name: redis.cluster.clone(), nodes: Nodes::new([&address]) })
-        }
+        (Some(redis), Some(address)) => Some(Store::Service {
+            name: redis.cluster.clone(),
+            nodes: Endpoints::Nodes(Nodes::new([&address])),
+        }),
         (Some(redis), None) => Some(redis_store(args, redis, topology)?),
     };
     if snippet::has_direct_rule(&config) && !args.whole {

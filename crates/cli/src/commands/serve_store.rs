@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use idempotency::config::DEFAULT_KEY_PREFIX;
-use idempotency_store_service::{Limits, Settings, Token, block_on, serve};
+use idempotency_runner::DatabaseOptions;
+use idempotency_sql_store::Purpose;
+use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -13,19 +15,18 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::duration::parse_duration;
-use crate::args::redis::RedisArgs;
+use crate::args::store::{StoreArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 const TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 
-/// Serve Redis to filters that reach it through an ordinary HTTP/2 cluster, as in a mesh.
+/// Serve PostgreSQL or Redis to filters that reach it through an ordinary HTTP/2 cluster, as in a mesh.
 ///
-/// The service keeps no state, and runs only the filter's scripts. Filters must send the token in IDEMPOTENCY_STORE_TOKEN, or
+/// The service keeps no state, and carries out only the filter's operations. Filters must send the token in IDEMPOTENCY_STORE_TOKEN, or
 /// during a rotation the one in IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("redis", |redis| redis.required(true)))]
 pub struct Args {
     /// The IP address and port for the filters, such as 0.0.0.0:9000. Port 0 takes a free one.
     #[arg(long, value_name = "ADDRESS")]
@@ -36,7 +37,7 @@ pub struct Args {
     /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix`.
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_KEY_PREFIX)]
     key_prefix: String,
-    /// Answer a claim or a result only when this many replicas have it. It must cover every replica that can be promoted.
+    /// Answer a claim or a result only when this many replicas of Redis have it. It must cover every replica that can be promoted.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
     min_replicas: u32,
     /// Require no token, because a mesh's mTLS and policy keep everyone else away from --listen.
@@ -49,7 +50,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     max_connection_age: Duration,
     #[command(flatten)]
-    redis: RedisArgs,
+    store: StoreArgs,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
@@ -66,7 +67,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // The usual soft limit of 1,024 files is below the bound for connections.
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
-    let redis = args.redis.open(args.min_replicas)?;
+    let store = args.open()?;
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     let service = runtime.block_on(async {
@@ -83,13 +84,34 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 _ = interrupt.recv() => {}
             }
         };
-        Ok::<_, Failure>(serve(listener, admin, redis, settings, Box::pin(stop)))
+        Ok::<_, Failure>(serve(listener, admin, store, settings, Box::pin(stop)))
     })?;
     block_on(&runtime, service);
     Ok(Exit::Ok)
 }
 
 impl Args {
+    fn open(&self) -> Result<Store, Failure> {
+        let DatabaseOptions { location, size_limit } = match self.store.target()? {
+            Some(Target::Redis(redis)) => return redis.open(self.min_replicas).map(Store::Redis),
+            Some(Target::Database(database)) => database,
+            None => {
+                return Err(Failure::usage(
+                    "--store or --redis is required: give the URL of PostgreSQL or Redis",
+                ));
+            }
+        };
+        if self.min_replicas > 0 {
+            return Err(Failure::usage(
+                "--min-replicas: only for Redis; PostgreSQL has synchronous_standby_names",
+            ));
+        }
+        let opened = location.serve(Purpose::Service, size_limit).map_err(idempotency_runner::Error::from)?;
+        log::info!("records are in {location}{}", if opened.is_new { ", in a new table" } else { "" });
+        opened.risks.iter().for_each(|risk| log::warn!("the database: {risk}"));
+        Ok(Store::Database(opened.engine))
+    }
+
     fn tokens(&self) -> Result<Vec<Token>, Failure> {
         let mut tokens = Vec::new();
         for name in [TOKEN, SECOND_TOKEN] {

@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use idempotency::config::ConfigError;
 use idempotency_lint::{Judgement, Options, Styles, explain, validate_with};
 use idempotency_manifest::{File, Plugin};
-use idempotency_records::session::URL;
 use idempotency_runner::{Completed, Provided};
 
 use crate::args::member::Mistake;
-use crate::args::redis::RedisArgs;
+use crate::args::store::StoreArgs;
 use crate::config_file::{self, RunOptions};
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
@@ -53,11 +52,14 @@ pub struct Args {
     /// Check a plugin configuration as under `run --redis URL`, whatever store it has. No server is asked.
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
+    /// The same for `run --store`.
+    #[arg(long, value_name = "FILE|URL", conflicts_with = "redis")]
+    store: Option<String>,
     /// Print the meaning and the remedy of a finding's code, and check no file.
     #[arg(
         long,
         value_name = "CODE",
-        conflicts_with_all = ["files", "against", "strict", "allow", "separately", "require_module", "redis"]
+        conflicts_with_all = ["files", "against", "strict", "allow", "separately", "require_module", "redis", "store"]
     )]
     explain: Option<String>,
 }
@@ -80,8 +82,8 @@ fn explain_code(code: &str, output: &Output) -> Result<Exit, Failure> {
 }
 
 fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let redis = RedisArgs::from_url(args.redis.as_deref());
-    redis.check_for_envoy()?;
+    let store = StoreArgs::from_urls(args.store.as_deref(), args.redis.as_deref());
+    store.check_for_run()?;
     let options = Options {
         files: if args.files.is_empty() {
             vec![config_file::find("FILE", output)?]
@@ -94,7 +96,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         separately: args.separately,
         require_module: args.require_module,
     };
-    let validation = validate_with(&options, &|file, plugin| judge(file, plugin, &redis))?;
+    let validation = validate_with(&options, &|file, plugin| judge(file, plugin, &store))?;
     if output.json {
         output.print_json(&validation.to_json());
     } else {
@@ -104,20 +106,21 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// What `run` makes of a file that has its options, or whose store the command line replaces.
-fn judge(file: &File, plugin: &Plugin, redis: &RedisArgs) -> Option<Judgement> {
+fn judge(file: &File, plugin: &Plugin, store: &StoreArgs) -> Option<Judgement> {
     let judged = match plugin.run() {
-        Some(_) => provided(file, plugin, redis).and_then(|provided| provided.judge(plugin)),
-        None if redis.is_named() => Provided { store: redis.provided(), ..Provided::default() }.judge(plugin),
+        Some(_) => provided(file, plugin, store).and_then(|provided| provided.judge(plugin)),
+        None if store.is_named() => Provided { store: store.provided(), ..Provided::default() }.judge(plugin),
         None => return None,
     };
     Some(judged.map(|Completed { json, warnings, .. }| (json, warnings)))
 }
 
-fn provided(file: &File, plugin: &Plugin, redis: &RedisArgs) -> Result<Provided, Vec<ConfigError>> {
-    let of_environment = RedisArgs::from_url(std::env::var(URL).ok().as_deref());
-    let given = RunOptions { redis: redis.clone().or(of_environment), ..RunOptions::default() };
+fn provided(file: &File, plugin: &Plugin, store: &StoreArgs) -> Result<Provided, Vec<ConfigError>> {
+    let given =
+        RunOptions { store: store.clone().or(StoreArgs::from_environment()), ..RunOptions::default() };
     let options = given.or(RunOptions::read(file, plugin)?);
     let proxy = options.check().map_err(|mistake| vec![mistake.of_file()])?;
-    options.redis.check_for_envoy().map_err(|it| vec![Mistake::new("redis", it.message).of_file()])?;
-    Ok(Provided::new(&proxy, options.redis.provided()))
+    let setting = if plugin.run().is_some_and(|run| run.get("redis").is_some()) { "redis" } else { "store" };
+    options.store.check_for_run().map_err(|it| vec![Mistake::new(setting, it.message).of_file()])?;
+    Ok(Provided::new(&proxy, options.store.provided()))
 }

@@ -8,18 +8,18 @@ use idempotency_records::session::{Session, Store};
 use idempotency_runner::ProvidedStore;
 
 use crate::args::duration::parse_duration;
-use crate::args::redis::RedisArgs;
+use crate::args::store::{StoreArgs, Target, for_reading};
 use crate::config_file::{self, ConfigFile};
 use crate::exit::Failure;
 use crate::output::Output;
 
 /// The way to Redis, and how long to wait for it.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Redis")]
+#[command(next_help_heading = "Records", mut_args = for_reading)]
 #[group(skip)]
 pub struct Args {
     #[command(flatten)]
-    pub redis: RedisArgs,
+    pub redis: StoreArgs,
     /// How long to wait for a connection, and for each answer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     timeout: Duration,
@@ -55,16 +55,20 @@ impl Args {
             None if wanted.is_needed || wanted.filter.is_some() => {
                 config_file::find("--config FILE", output)?
             }
-            None => return Ok(Source { store: self.redis.store(self.timeout)?, rules: None }),
+            None => {
+                let Some(Target::Redis(redis)) = self.redis.target()? else {
+                    return Err(Failure::usage("not Redis"));
+                };
+                return Ok(Source { store: redis.store(self.timeout)?, rules: None });
+            }
         };
         let file = ConfigFile::read(&path, wanted.filter)?;
-        let redis = self.redis.clone().or(file.run.redis.clone());
-        if !redis.is_named() {
+        let Some(Target::Redis(redis)) = self.redis.clone().or(file.run.store.clone()).target()? else {
             return Err(Failure::usage(format!(
                 "--redis URL is missing, and {} has no `redis` under `run`. Records in Envoy's memory can't be read from outside",
                 path.display()
             )));
-        }
+        };
         Ok(Source { rules: Some(Rules::new(path, &file)?), store: redis.store(self.timeout)? })
     }
 }

@@ -34,5 +34,5 @@ pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, V
 pub use scalar::{Scalar, Seconds};
 pub use service::{HttpVersion, Limits, Service};
 pub use socket::{Nodes, Socket};
-pub use store::Store;
+pub use store::{Endpoints, Store};
 pub use tls::{ClientCertificate, Peer, Tls};

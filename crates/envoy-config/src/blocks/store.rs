@@ -3,6 +3,7 @@
 use askama::Template;
 
 use super::link::Link;
+use super::scalar::Scalar;
 use super::socket::Nodes;
 use super::tls::Tls;
 
@@ -20,6 +21,21 @@ pub enum Store {
     /// `idempotency serve-store`.
     Service {
         name: String,
-        nodes: Nodes,
+        nodes: Endpoints,
     },
+}
+
+/// Where the store service is.
+#[derive(Template)]
+#[template(path = "blocks/endpoints.yaml", escape = "none")]
+pub enum Endpoints {
+    Nodes(Nodes),
+    /// The path of a Unix socket.
+    Pipe(Scalar),
+}
+
+impl Endpoints {
+    fn cluster_type(&self) -> &'static str {
+        if let Self::Nodes(nodes) = self { nodes.cluster_type() } else { "STATIC" }
+    }
 }

@@ -26,7 +26,9 @@ pub use self::jwt::{Jwt, Keys};
 pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
 use self::routes::{Limit, RoutesFile};
 use crate::address::Address;
-use crate::blocks::{Admin, Bootstrap, FilterFile, Node, Plugin, Scalar, Seconds, Store, Vm, WasmFilter};
+use crate::blocks::{
+    Admin, Bootstrap, Endpoints, FilterFile, Node, Plugin, Scalar, Seconds, Store, Vm, WasmFilter,
+};
 use crate::limits::route_timeout;
 
 /// Everything that stays the same while Envoy runs.
@@ -44,7 +46,7 @@ pub struct Run {
     pub admin: Option<SocketAddr>,
     /// The service.
     pub upstream: Address,
-    /// `None` for the embedded store.
+    /// `None` for the embedded store, and for a database.
     pub redis: Option<Redis>,
     /// After this time, the listeners end a request that hangs, unless its route has a time of its own.
     pub idle_timeout: Duration,
@@ -75,6 +77,8 @@ pub struct Paths {
     /// A folder: Envoy reads the certificate again when a file is moved into it.
     pub renewals: PathBuf,
     pub admin_socket: PathBuf,
+    /// The store service that the runner has for a database.
+    pub store_socket: PathBuf,
     /// The authorities that the machine trusts.
     pub roots: PathBuf,
 }
@@ -87,6 +91,10 @@ impl Run {
         };
         let redis = self.redis.as_ref().zip(self.config.redis());
         let link = redis.map(|(redis, store)| clusters::link(redis, store, &self.paths.roots));
+        let database = self.config.redis().map(|store| Store::Service {
+            name: store.cluster.clone(),
+            nodes: Endpoints::Pipe(Scalar::from_path(&self.paths.store_socket)),
+        });
         let service = clusters::service(&self.upstream, &self.paths.roots);
         let key_server = self.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         let bootstrap = Bootstrap {
@@ -95,7 +103,7 @@ impl Run {
             key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),
             has_grpc: self.has_grpc(),
             execution: Some(listener::execution(self)),
-            store: link.map(Store::Link),
+            store: link.map(Store::Link).or(database),
             ..Bootstrap::new("# Made by `idempotency run`.", listener::ingress(self), service)
         };
         bootstrap.to_string()

@@ -1,24 +1,22 @@
 //! Completes a configuration with what the command provides: the store, the way of detached executions, and verified callers.
 
 mod scopes;
+mod store;
 
 use std::time::Duration;
 
-use envoy_configuration::defaults::{RATE, RECORD_TTL, Size, TIMEOUT};
+use envoy_configuration::defaults::TIMEOUT;
 use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, ConfigWarning, Rule, camel_case};
 use idempotency_manifest::{self as manifest, Plugin};
 use serde_json::{Map, Value, json};
 
 pub use self::scopes::metadata_key;
+pub use self::store::ProvidedStore;
+use self::store::{complete_store, with_timeout};
 use crate::options::Proxy;
 
-/// The names that the parts of Envoy's configuration give to these clusters.
+/// The name that the parts of Envoy's configuration give to this cluster.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";
-const LINK_CLUSTER: &str = "redis-link";
-/// It leaves time for the TLS handshake with a remote Redis, which the filter's own default doesn't.
-const REDIS_TIMEOUT: &str = "1s";
-/// The settings of `store.redis` that name a server, which is the job of `--redis`.
-const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
 /// The beginning of a warning about a limit that the command raises itself.
 const SMALL_BUFFER: &str = "Envoy holds 1 MiB of a request by default";
 
@@ -31,15 +29,6 @@ pub struct Provided {
     pub timeout: Option<Duration>,
     pub is_upstream_tls: bool,
     pub verifies_tokens: bool,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum ProvidedStore {
-    /// The file's, or a default one in memory.
-    #[default]
-    None,
-    Redis,
-    RedisCluster,
 }
 
 /// A configuration that the filter accepts.
@@ -76,9 +65,9 @@ impl Provided {
             let json = Value::Object(top).to_string();
             config::load_with_warnings(json.as_bytes()).map(|loaded| (json, loaded))
         };
-        // A short `lock_ttl` or `wait_timeout` only allows the filter's own timeout for Redis.
+        // A short `lock_ttl` or `wait_timeout` only allows the filter's own timeout for the store.
         let (json, (config, mut warnings)) =
-            load(with_redis_timeout(top.clone())).or_else(|_| load(top)).map_err(|errors| errors.0)?;
+            load(with_timeout(top.clone())).or_else(|_| load(top)).map_err(|errors| errors.0)?;
         warnings.retain(|warning| !warning.message.starts_with(SMALL_BUFFER));
         Ok(Completed { json, config, warnings })
     }
@@ -113,40 +102,6 @@ fn is_provided(error: &ConfigError) -> bool {
     let is_missing = error.kind == ConfigErrorKind::Missing;
     let is_ours = ["store", "store.redis.cluster", "execute_cluster"].contains(&error.path.as_str());
     is_missing && (is_ours || error.path.ends_with(".execute_timeout"))
-}
-
-fn complete_store(top: &mut Object, provided: ProvidedStore) -> Result<(), ConfigError> {
-    let written = top.get("store").and_then(|store| store.get("redis")).and_then(Value::as_object);
-    let mut settings = written.cloned().unwrap_or_default();
-    if let Some(name) = SERVER_SETTINGS.iter().find(|name| get(&settings, name).is_some()) {
-        let why = "not for `run`: remove it, and name the server with --redis URL";
-        return Err(invalid(&format!("store.redis.{name}"), why));
-    }
-    match provided {
-        ProvidedStore::None if written.is_some() => {
-            return Err(invalid("store", "it is Redis: add --redis URL"));
-        }
-        ProvidedStore::None => {
-            let size = Size::sustaining(RATE, RECORD_TTL);
-            top.entry("store").or_insert_with(|| json!({ "shared_data": size }));
-        }
-        ProvidedStore::Redis | ProvidedStore::RedisCluster => {
-            settings.insert("cluster".to_owned(), json!(LINK_CLUSTER));
-            settings.entry("format").or_insert(json!("compact"));
-            if provided == ProvidedStore::RedisCluster {
-                settings.entry("streams").or_insert(json!(16));
-            }
-            top.insert("store".to_owned(), json!({ "redis": settings }));
-        }
-    }
-    Ok(())
-}
-
-fn with_redis_timeout(mut top: Object) -> Object {
-    if let Some(Value::Object(redis)) = top.get_mut("store").and_then(|store| store.get_mut("redis")) {
-        redis.entry("timeout").or_insert(json!(REDIS_TIMEOUT));
-    }
-    top
 }
 
 fn complete_execution(top: &mut Object, timeout: Duration, is_tls: bool) -> Result<(), ConfigError> {

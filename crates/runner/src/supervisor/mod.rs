@@ -52,6 +52,8 @@ pub struct Supervisor<'a> {
     longest: Duration,
     /// The latest contact with the service, so that an outage is reported once.
     contact: Contact,
+    /// The same for the database.
+    trouble: Option<String>,
     /// While Envoy loads a configuration, its log is kept here, as the reason of a failure.
     held_log: Option<Vec<String>>,
     /// The filter has logged something, so this Envoy can run it.
@@ -103,6 +105,7 @@ impl<'a> Supervisor<'a> {
             version: 0,
             longest,
             contact: Contact::Answered,
+            trouble: None,
             held_log: Some(Vec::new()),
             has_filter_run: false,
             uncovered: Pace::default(),
@@ -155,8 +158,20 @@ impl<'a> Supervisor<'a> {
             if limit.is_some_and(|limit| start.elapsed() > limit) {
                 return Err(Interruption::Deadline);
             }
+            self.report_trouble();
             self.relay(TICK)?;
         }
+    }
+
+    fn report_trouble(&mut self) {
+        let Some(database) = &self.setup.database else { return };
+        let trouble = database.trouble();
+        match &trouble {
+            same if *same == self.trouble => {}
+            Some(why) => self.warn(&format!("{why}; requests with a new key get 503")),
+            None => self.reporter.event(Event::StoreRecovered),
+        }
+        self.trouble = trouble;
     }
 
     fn warn(&self, message: &str) {

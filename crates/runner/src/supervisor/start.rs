@@ -46,6 +46,7 @@ impl Supervisor<'_> {
             upstream: &self.setup.options.proxy.upstream,
             config: &self.plugin.config,
             redis: self.setup.redis.as_ref(),
+            database: self.setup.database.as_ref(),
         }));
         // The service is protected without it, too.
         self.console = opened.transpose().unwrap_or_else(|error| {
@@ -81,7 +82,9 @@ impl Supervisor<'_> {
         }
         if matches!(proxy.trust, Trust::Unstated) && !proxy.listen.ip().is_loopback() {
             for name in forwarded_names(config) {
-                self.warn(&format!("every peer can set {name}, which a rule reads: name your proxy with --trusted-proxy"));
+                self.warn(&format!(
+                    "every peer can set {name}, which a rule reads: name your proxy with --trusted-proxy"
+                ));
             }
         }
     }

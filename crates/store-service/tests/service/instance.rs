@@ -41,7 +41,13 @@ impl Instance {
             max_connection_age,
             limits,
         };
-        tokio::spawn(serve(listener, Some(admin), redis, settings, Box::pin(std::future::pending())));
+        tokio::spawn(serve(
+            listener,
+            Some(admin),
+            idempotency_store_service::Store::Redis(redis),
+            settings,
+            Box::pin(std::future::pending()),
+        ));
         instance
     }
 

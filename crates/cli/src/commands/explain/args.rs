@@ -62,4 +62,7 @@ pub struct Args {
     /// Explain it as under `run --redis URL`, whatever store the file has. No server is asked.
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
+    /// The same for `run --store`.
+    #[arg(long, value_name = "FILE|URL", conflicts_with = "redis")]
+    pub store: Option<String>,
 }

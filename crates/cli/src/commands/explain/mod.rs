@@ -35,7 +35,7 @@ use self::refusal::Refusal;
 use self::report::{Answer, Claimed, Report, Verdict};
 use self::request::Request;
 use self::rules::{judge_rules, why_bypassed};
-use crate::args::redis::RedisArgs;
+use crate::args::store::StoreArgs;
 use crate::config_file::{self, ConfigFile};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -45,9 +45,9 @@ pub use self::args::Args;
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let path = args.file.clone().map_or_else(|| config_file::find("FILE", output), Ok)?;
     let file = ConfigFile::read(&path, args.filter.as_deref())?;
-    let redis = RedisArgs::from_url(args.redis.as_deref());
-    redis.check_for_envoy()?;
-    let mut config = file.load(redis.provided())?.config;
+    let store = StoreArgs::from_urls(args.store.as_deref(), args.redis.as_deref());
+    store.check_for_run()?;
+    let mut config = file.load(store.provided())?.config;
     // There is no reader here, and the body gives the same result on either way.
     config.body_from = idempotency::config::BodyFrom::Envoy;
     let request = Request::new(args)?;

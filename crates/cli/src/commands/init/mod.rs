@@ -17,8 +17,9 @@ use serde_json::json;
 use self::recipe::Rules;
 use crate::args::duration::parse_duration;
 use crate::args::proxy::ProxyArgs;
-use crate::args::redis::{RedisArgs, for_envoy};
+use crate::args::redis::for_envoy;
 use crate::args::rules::RuleArgs;
+use crate::args::store::StoreArgs;
 use crate::config_file::{ConfigFile, NAME, TRANSPARENT};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -28,8 +29,8 @@ const MOST_RECORDS: u64 = 1 << 24;
 
 /// Write a short configuration with comments.
 ///
-/// With --upstream, the file also has the options of `run`, and the other subcommands need no flag in its folder. Without it,
-/// the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id unless you give another.
+/// With --upstream, the file also has the options of `run`, and the other subcommands need no flag in its folder. The records
+/// are then in records.db beside it, unless you give --store. Without --upstream, the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id unless you give another.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -37,7 +38,7 @@ const MOST_RECORDS: u64 = 1 << 24;
     mut_args = |arg| arg.env(None),
     after_help = "Examples:\n  \
     idempotency init --upstream http://127.0.0.1:8080 --scope header:x-account-id --path /api/\n  \
-    idempotency init --upstream http://127.0.0.1:8080 --recipe stripe --path /hooks/stripe --redis 127.0.0.1:6379\n  \
+    idempotency init --upstream http://127.0.0.1:8080 --recipe stripe --path /hooks/stripe\n  \
     idempotency init --scope header:x-account-id --rate 50"
 )]
 pub struct Args {
@@ -56,10 +57,10 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
     /// How many new keys per second the store in memory must sustain [default: 10, or less if a recipe keeps them beyond a day].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with = "redis")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with_all = ["upstream", "store", "redis"])]
     rate: Option<u32>,
     #[command(flatten)]
-    redis: RedisArgs,
+    store: StoreArgs,
     #[command(flatten)]
     proxy: ProxyArgs,
 }
@@ -74,8 +75,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         yaml.clone()
     } else {
         write(args, &yaml)?;
-        let is_forgetful = rules.has_webhooks() && !args.redis.is_named();
-        let note = if is_forgetful { format!("{}\n", recipe::NEEDS_REDIS) } else { String::new() };
+        let is_forgetful = rules.has_webhooks() && !args.has_run();
+        let note = if is_forgetful { format!("{}\n", recipe::NEEDS_STORE) } else { String::new() };
         format!("wrote {name}\n{note}next: {}\n", args.next_command(&name))
     };
     if output.json {
@@ -118,21 +119,26 @@ fn check(name: &str, yaml: &str) -> Result<Config, Failure> {
 }
 
 impl Args {
+    /// Whether the file gets the member `run`, which names the store.
+    fn has_run(&self) -> bool {
+        self.proxy != ProxyArgs::default() || self.store != StoreArgs::default()
+    }
+
     /// `is_inline` says that no rule has a time limit of its own.
     fn head(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
-        if memory.size.max_records > MOST_RECORDS && !self.redis.is_named() {
+        if memory.size.max_records > MOST_RECORDS && !self.has_run() {
             let remedy = if self.recipe.is_empty() { "shorten --record-ttl" } else { "lower it" };
             return Err(Failure::usage(format!(
                 "--rate: that takes {} records, and the embedded store holds {MOST_RECORDS}: {remedy}, or leave \
-                 out --rate and use `idempotency run --redis URL`",
+                 out --rate and use `idempotency run --store records.db`",
                 memory.size.max_records
             )));
         }
-        Ok(Head { run: self.run_settings(is_inline)?, memory: (!self.redis.is_named()).then_some(memory) })
+        Ok(Head { run: self.run_settings(is_inline)?, memory: (!self.has_run()).then_some(memory) })
     }
 
     fn run_settings(&self, is_inline: bool) -> Result<Vec<RunSetting>, Failure> {
-        if self.proxy == ProxyArgs::default() && self.redis == RedisArgs::default() {
+        if !self.has_run() {
             return Ok(Vec::new());
         }
         self.proxy.proxy(None, true).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
@@ -140,7 +146,7 @@ impl Args {
         let place =
             |path: &Path| std::path::absolute(path).ok().filter(|_| !is_here).unwrap_or(path.to_owned());
         let mut settings = self.proxy.settings(place);
-        settings.extend(self.redis.settings(place)?);
+        settings.extend(self.store.settings(place)?);
         settings.extend(self.rules.timeout.filter(|_| is_inline).map(|timeout| RunSetting {
             about: "How long the service may take to begin its response to a covered request.",
             name: "timeout",

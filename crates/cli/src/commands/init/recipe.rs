@@ -16,8 +16,8 @@ use crate::exit::Failure;
 /// The part of a recipe's scope that `--scope` replaces.
 const CALLER: &str = "{ header: x-account-id }";
 
-pub const NEEDS_REDIS: &str = "A sender delivers an event again for days, and a restart empties this store: \
-                               for webhooks, use `idempotency run --redis URL`.";
+pub const NEEDS_STORE: &str = "A sender delivers an event again for days, and a restart empties this store: \
+                               for webhooks, use `idempotency run --store records.db`.";
 
 /// The chosen recipes.
 pub struct Rules(Vec<Rule>);
@@ -158,9 +158,9 @@ impl Rules {
         };
         let per_day = size.keys_per_day(self.record_ttl());
         let restart = if self.has_webhooks() {
-            NEEDS_REDIS
+            NEEDS_STORE
         } else {
-            "A restart empties this store; `idempotency run --redis URL` uses Redis instead."
+            "A restart empties this store; `idempotency run --store records.db` keeps the records."
         };
         let capacity =
             format!("In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory.");

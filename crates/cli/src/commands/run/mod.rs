@@ -14,8 +14,9 @@ use idempotency_runner::Options;
 
 use self::report::Report;
 use crate::args::proxy::ProxyArgs;
-use crate::args::redis::{RedisArgs, for_envoy};
+use crate::args::redis::for_envoy;
 use crate::args::rules::RuleArgs;
+use crate::args::store::StoreArgs;
 use crate::config_file::{self, ConfigFile, RunOptions};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -36,7 +37,7 @@ const RULE_OPTIONS: [&str; 6] = ["path", "optional_key", "max_body", "on_abandon
     mut_args = for_envoy,
     mut_args = |arg| if RULE_OPTIONS.contains(&arg.get_id().as_str()) { arg.conflicts_with("config") } else { arg },
     after_help = "Examples:\n  \
-    idempotency run --upstream http://127.0.0.1:8080 --scope header:x-account-id\n  \
+    idempotency run --upstream http://127.0.0.1:8080 --scope header:x-account-id --store records.db\n  \
     idempotency run --upstream http://127.0.0.1:8000 --scope cookie:sessionid --path /api/\n  \
     idempotency run --upstream http://127.0.0.1:50051 --scope header:x-account-id --grpc\n  \
     idempotency run --config /etc/idempotency/idempotency.yaml"
@@ -48,7 +49,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", conflicts_with = "scope")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    redis: RedisArgs,
+    store: StoreArgs,
     #[command(flatten)]
     proxy: ProxyArgs,
 }
@@ -64,7 +65,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn options(args: &Args, output: &Output) -> Result<Options, Failure> {
     let given = RunOptions {
         proxy: args.proxy.clone(),
-        redis: args.redis.clone(),
+        store: args.store.clone(),
         timeout: args.rules.timeout,
         is_transparent: false,
     };
@@ -74,7 +75,7 @@ fn options(args: &Args, output: &Output) -> Result<Options, Failure> {
         let is_in_file = file.has_run() && args.proxy == ProxyArgs::default();
         if is_in_file { file.mistakes(&[mistake.of_file()]) } else { Failure::usage(mistake.of_flag()) }
     })?;
-    Ok(Options { proxy, config: file.file, config_path, redis: run.redis.for_envoy()?, module: wasm::MODULE })
+    Ok(Options { proxy, config: file.file, config_path, store: run.store.for_run()?, module: wasm::MODULE })
 }
 
 /// The rules, and their path unless they are made from the options.

@@ -2,23 +2,50 @@
 
 use envoy_configuration::defaults::RATE;
 use idempotency::config::{Config, OnAbandoned, RecordFormat, StoreConfig};
-use idempotency_runner::Redis;
+use idempotency_runner::{Database, Started};
+use idempotency_sql_store::Location;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
-pub fn store(redis: Option<&Redis>) -> String {
-    match redis {
-        Some(redis) if redis.is_cluster => format!("records are in the Redis Cluster at {}", redis.address),
-        Some(redis) => format!("records are in Redis at {}", redis.address),
-        None => {
-            "records are in memory, so a retry after a restart runs again; --redis URL keeps them".to_owned()
+/// The name of the store in JSON, and the line that says where the records are.
+pub fn store(started: &Started<'_>) -> (&'static str, String) {
+    match (started.redis, started.database) {
+        (Some(redis), _) if redis.is_cluster => {
+            ("redis", format!("records are in the Redis Cluster at {}", redis.address))
         }
+        (Some(redis), _) => ("redis", format!("records are in Redis at {}", redis.address)),
+        (None, Some(Database { location, is_new, size_limit, .. })) => {
+            let (name, what) = if matches!(location, Location::File(_)) {
+                ("sqlite", "file")
+            } else {
+                ("postgres", "table")
+            };
+            let age = if *is_new { "a new" } else { "an existing" };
+            let limit = size_limit.map(|bytes| format!(", up to {}", size(bytes))).unwrap_or_default();
+            (name, format!("records are in {location} ({age} {what}{limit})"))
+        }
+        (None, None) => (
+            "embedded",
+            "records are in memory, so a retry after a restart runs again; --store records.db keeps them"
+                .to_owned(),
+        ),
     }
 }
 
-/// The ways in which Redis can lose records.
-pub fn risks(redis: Option<&Redis>) -> impl Iterator<Item = String> {
-    redis.into_iter().flat_map(|redis| &redis.risks).map(|risk| format!("warning: Redis: {risk}"))
+fn size(bytes: u64) -> String {
+    if bytes.is_multiple_of(1 << 30) {
+        format!("{} GiB", bytes >> 30)
+    } else {
+        format!("{} MiB", bytes >> 20)
+    }
+}
+
+/// The ways in which the store can lose records.
+pub fn risks(started: &Started<'_>) -> impl Iterator<Item = String> {
+    let of_redis = started.redis.into_iter().flat_map(|redis| &redis.risks).map(|risk| ("Redis", risk));
+    let of_database =
+        started.database.into_iter().flat_map(|database| &database.risks).map(|risk| ("the store", risk));
+    of_redis.chain(of_database).map(|(name, risk)| format!("warning: {name}: {risk}"))
 }
 
 /// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
@@ -30,9 +57,9 @@ const fn redis_record_bytes(format: RecordFormat) -> f64 {
 }
 
 /// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
-pub fn capacity(redis: Option<&Redis>, config: &Config) -> (Option<f64>, Option<String>) {
+pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Option<String>) {
     let sentence = |rate: f64, note: &str| format!("the store sustains {rate:.1} new keys per second {note}");
-    let (Some(redis), Some(store)) = (redis, config.redis()) else {
+    let Some(store) = config.redis() else {
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
         return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));
     };
@@ -43,7 +70,7 @@ pub fn capacity(redis: Option<&Redis>, config: &Config) -> (Option<f64>, Option<
     let record_bytes = redis_record_bytes(store.format);
     let limits = [
         (
-            redis.max_bytes.map(|bytes| bytes as f64 / record_bytes),
+            redis.and_then(|redis| redis.max_bytes).map(|bytes| bytes as f64 / record_bytes),
             "with responses of 1 KiB (maxmemory of Redis)",
         ),
         (
@@ -54,7 +81,12 @@ pub fn capacity(redis: Option<&Redis>, config: &Config) -> (Option<f64>, Option<
     ];
     let known = limits.into_iter().filter_map(|(records, note)| Some((rate_of(records?), note)));
     if let Some((rate, note)) = known.min_by(|one, other| one.0.total_cmp(&other.0)) {
+        // The quotas of a database follow from its limit.
+        let note = if redis.is_some() { note } else { "with responses of 1 KiB (--store-limit)" };
         return (Some(rate), Some(sentence(rate, note)));
+    }
+    if redis.is_none() {
+        return (None, None);
     }
     let rate = f64::from(RATE);
     let needed = rate / rate_of(GIBIBYTE / record_bytes);
@@ -65,7 +97,9 @@ pub fn capacity(redis: Option<&Redis>, config: &Config) -> (Option<f64>, Option<
 pub fn after_a_crash(config: &Config) -> Option<String> {
     let taking_over = config.enforced_rules().filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
     let mishap = match config.store {
-        StoreConfig::Redis(_) => "Envoy crashes during a request, or loses Redis for longer than lock_ttl",
+        StoreConfig::Redis(_) => {
+            "Envoy crashes during a request, or loses the store for longer than lock_ttl"
+        }
         StoreConfig::SharedData(_) => "Envoy crashes during a request",
     };
     let Some(lease) = taking_over.map(|rule| rule.lock_ttl).min() else {

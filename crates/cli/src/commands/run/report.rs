@@ -63,6 +63,9 @@ impl Reporter for Report {
             Event::Started(started) => self.started(&started),
             Event::Request(request) => self.request(&request),
             Event::Contact { upstream, contact } => self.contact(upstream, contact),
+            Event::StoreRecovered => {
+                self.print("store_recovered", json!({}), &format!("{GOOD}the store works again{GOOD:#}"));
+            }
             Event::Reloaded { file } => self.reloaded(file),
             Event::NotReloaded(error) => self.not_reloaded(error),
             Event::Warning(message) => self.warning(message),
@@ -116,16 +119,17 @@ impl Report {
     }
 
     fn started(&self, started: &Started<'_>) {
-        let Started { listen, is_tls, admin, probes, console, upstream, config, redis } = *started;
+        let Started { listen, is_tls, admin, probes, console, upstream, config, .. } = *started;
         let (url, upstream) = (format!("{}://{listen}", hint::scheme(is_tls)), upstream.to_string());
         let [admin, probes] =
             [admin, probes].map(|address| address.map(|address| format!("http://{address}")));
         let address = reachable(listen);
         let curl = config.enforced_rules().find_map(|rule| hint::curl(rule, address, is_tls));
         let grpcurl = config.enforced_rules().find_map(|rule| hint::grpcurl(rule, address, is_tls));
-        let (rate, capacity) = capacity(redis, config);
-        let mut notes = vec![store(redis)];
-        notes.extend(risks(redis));
+        let (rate, capacity) = capacity(started);
+        let (store, place) = store(started);
+        let mut notes = vec![place];
+        notes.extend(risks(started));
         notes.extend(capacity.into_iter().chain(after_a_crash(config)).chain(after_a_disconnect(config)));
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
@@ -150,7 +154,8 @@ impl Report {
             "admin_listen": probes,
             "console": console,
             "upstream": upstream,
-            "store": if redis.is_some() { "redis" } else { "embedded" },
+            "store": store,
+            "database": started.database.map(|it| json!({ "location": it.location.to_string(), "is_new": it.is_new })),
             "sustained_keys_per_second": rate,
             "curl": curl,
             "grpcurl": grpcurl,

@@ -1,0 +1,8 @@
+{%- match self %}
+{%- when Self::Nodes(nodes) -%}
+{{ nodes }}
+{%- when Self::Pipe(path) -%}
+- endpoint:
+    address:
+      pipe: { path: {{ path }} }
+{%- endmatch %}

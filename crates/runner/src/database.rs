@@ -1,0 +1,52 @@
+//! The SQLite file or the PostgreSQL in which the runner keeps the records, and the service through which Envoy reaches it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use idempotency_sql_store::{Engine, Location, Opened, Purpose};
+use idempotency_store_service::Local;
+
+use crate::error::Error;
+use crate::options::DatabaseOptions;
+
+/// All that was acknowledged is safe without an orderly end.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct Database {
+    pub location: Location,
+    /// Whether it was created at this start.
+    pub is_new: bool,
+    /// The size beyond which no new key is claimed.
+    pub size_limit: Option<u64>,
+    /// The ways in which it can lose records, each as a sentence about "it".
+    pub risks: Vec<String>,
+    /// `None` once it is closed.
+    engine: Option<Engine>,
+}
+
+impl Database {
+    pub(crate) fn open(options: &DatabaseOptions) -> Result<Self, Error> {
+        let location = options.location.clone();
+        let Opened { engine, is_new, size_limit, risks } =
+            location.serve(Purpose::Run, options.size_limit)?;
+        Ok(Self { location, is_new, size_limit, risks, engine: Some(engine) })
+    }
+
+    pub(crate) fn serve(&self, socket: &Path) -> Result<Option<Local>, Error> {
+        let started = self.engine.clone().map(|engine| Local::start(socket, engine)).transpose();
+        started.map_err(|error| Error::usage(format!("can't open {}: {error}", socket.display())))
+    }
+
+    /// Why requests get 503 at the moment, if they do.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        Some(self.engine.as_ref()?.trouble()?.message)
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        if let Some(engine) = self.engine.take() {
+            engine.close(CLOSE_TIMEOUT);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! What a database has to do. It knows rows, and no rule.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use idempotency::clock::Timestamp;
+use idempotency::record::row::Now;
+
+use crate::error::Error;
+use crate::key::Key;
+
+/// A connection to a database.
+pub trait Backend: Send {
+    /// Returns the row of each key as of one moment, also an expired one, and the time.
+    fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error>;
+
+    /// Writes the rows that still have their expected version, in one transaction, and says which those were. It returns when
+    /// the commit is safe. The keys are distinct and ascending.
+    ///
+    /// It writes nothing, and fails with `Conflict`, if more than `within` has passed since the time of the latest read.
+    fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error>;
+
+    /// Deletes up to `most` rows that have expired by `now`, and returns their number.
+    fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error>;
+
+    /// Returns rows without their responses in the order of their keys, also expired ones, and the time.
+    fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error>;
+
+    /// About how many rows there are.
+    fn estimate_rows(&mut self) -> Result<u64, Error>;
+
+    /// Why there is no room for new records, if there is none.
+    fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error>;
+}
+
+pub struct Wanted<'a> {
+    pub key: &'a Key,
+    /// Which bytes of its response.
+    pub bytes: Range<usize>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Row {
+    /// It is random, and new with each write. A counter would repeat after the row was deleted.
+    pub version: i64,
+    pub expires: Timestamp,
+    pub head: Vec<u8>,
+    /// Those of the wanted bytes that the response has.
+    pub piece: Vec<u8>,
+}
+
+pub struct Swap<'a> {
+    pub key: &'a Key,
+    /// `None` if there was no row.
+    pub expected: Option<i64>,
+    pub version: i64,
+    pub expires: Timestamp,
+    pub open_since: Option<Timestamp>,
+    pub head: Vec<u8>,
+    /// `None` keeps the row's.
+    pub response: Option<&'a [u8]>,
+}
+
+pub struct Page<'a> {
+    /// As [`Key::range`] gives it. The keys of a longer prefix may lie within it too.
+    pub range: &'a [Key; 2],
+    /// The last key of the previous page.
+    pub after: Option<&'a Key>,
+    /// Whether completed records are left out. An index has the others.
+    pub only_open: bool,
+    pub most: usize,
+}
+
+#[derive(Debug, Clone)]
+pub struct Listed {
+    pub key: Key,
+    pub expires: Timestamp,
+    pub head: Vec<u8>,
+}
+
+impl Page<'_> {
+    /// The least bytes that a key of the page may have.
+    pub(crate) fn start(&self) -> Vec<u8> {
+        let [first, _] = self.range;
+        self.after.map_or_else(|| first.0.clone(), |after| [&*after.0, &[0]].concat())
+    }
+}
+
+/// A number as a database has it.
+pub fn signed(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
+}
+
+pub fn timestamp(millis: i64) -> Timestamp {
+    Timestamp::from_millis(millis.try_into().unwrap_or_default())
+}

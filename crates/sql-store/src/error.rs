@@ -1,0 +1,35 @@
+//! Why a database did not do what it was asked.
+
+/// Its message is for the operator, and has nothing of a record.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub kind: ErrorKind,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The operator has named something that is no store of this version, or that is in use.
+    Invalid,
+    /// It can't be reached, or has failed. A write may have been made.
+    Unavailable,
+    /// Nothing was written, and another attempt may succeed at once.
+    Conflict,
+    /// Nothing was written, because there is no room.
+    Full,
+}
+
+impl Error {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into() }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Invalid, message)
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Unavailable, message)
+    }
+}

@@ -1,0 +1,30 @@
+//! The key of a row.
+
+use idempotency::request::key::{hex, parse_hex};
+
+/// The length of a store key in hexadecimal digits.
+const DIGITS: usize = 64;
+
+/// The `key_prefix`, and the 32 bytes of a store key. Its name has those as digits, like a key of Redis.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key(pub(crate) Vec<u8>);
+
+impl Key {
+    /// `None` unless the name ends with the digits of a store key.
+    pub fn parse(name: &[u8]) -> Option<Self> {
+        let (prefix, digits) = name.split_at_checked(name.len().checked_sub(DIGITS)?)?;
+        Some(Self([prefix, &parse_hex(digits)?].concat()))
+    }
+
+    /// The first and the last key of this prefix whose digits begin like these.
+    pub fn range(prefix: &str, digits: &str) -> Option<[Self; 2]> {
+        let missing = DIGITS.checked_sub(digits.len())?;
+        let end = |digit: &str| Self::parse([prefix, digits, &digit.repeat(missing)].concat().as_bytes());
+        Some([end("0")?, end("f")?])
+    }
+
+    pub fn name(&self) -> String {
+        let (prefix, hash) = self.0.split_at(self.0.len().saturating_sub(DIGITS / 2));
+        [&String::from_utf8_lossy(prefix), &*hex(hash)].concat()
+    }
+}

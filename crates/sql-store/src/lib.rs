@@ -1,0 +1,34 @@
+//! Keeps the filter's records in SQLite or PostgreSQL.
+//!
+//! ```text
+//! wire ─> engine ─> batch: read rows and clock ─> record::row decides ─> compare and swap ─> commit ─> reply
+//!                            └──────────────────── a Backend: sqlite, postgres ────────────────────┘
+//! ```
+//!
+//! The filter speaks to it as to Redis: [`Call`] takes a script's name for that of an operation. The [`Engine`] is one thread, and its
+//! batch is whatever has arrived during the previous commit. SQL holds no rule: a [`Backend`] reads, swaps, pages and sweeps. The record
+//! commands open a [`Location`] themselves, and make their changes through [`execute`].
+
+#![forbid(unsafe_code)]
+#![allow(clippy::disallowed_methods, reason = "a database works in real time")]
+
+mod backend;
+mod batch;
+mod engine;
+mod error;
+mod key;
+mod location;
+mod postgres;
+mod sqlite;
+mod uploads;
+mod wire;
+
+pub use self::backend::{Backend, Listed, Page, Row, Swap, Wanted};
+pub use self::batch::{Batches, Job, execute};
+pub use self::engine::{Engine, OnOutcome, Outcome, Reopen};
+pub use self::error::{Error, ErrorKind};
+pub use self::key::Key;
+pub use self::location::{Location, Opened, Purpose, URL};
+pub use self::postgres::{PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA};
+pub use self::sqlite::{DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};
+pub use self::wire::{Call, encode_reply};

@@ -1,0 +1,228 @@
+//! The records in a table of PostgreSQL, which any number of instances share. A batch takes two statements.
+
+mod clock;
+mod server;
+mod session;
+mod setup;
+mod tls;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use idempotency::clock::Timestamp;
+use idempotency::record::row::Now;
+use tokio_postgres::types::{FromSql, Type};
+
+use self::clock::Reading;
+pub use self::server::{PASSWORD, Postgres};
+use self::session::{Parameter, Session};
+use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
+use crate::error::{Error, ErrorKind};
+use crate::key::Key;
+
+pub const SCHEMA: &str = include_str!("schema.sql");
+const SWAP: &str = include_str!("swap.sql");
+/// Each row of a statement that begins so has the time. Without a record, there is one row with nothing else.
+const WITH_TIME: &str = "SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint, correction, found.* FROM idempotency_v1.clock LEFT JOIN";
+const READ: &str = "(
+    SELECT place, version, expires, head, piece FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, start, bytes, place),
+    LATERAL (SELECT version, expires, head, substr(response, start + 1, bytes) AS piece FROM idempotency_v1.records
+        WHERE key = wanted.key OFFSET 0) AS one
+) AS found ON true";
+/// A row that was claimed again in the meantime is locked, or no longer expired.
+const SWEEP: &str = "DELETE FROM idempotency_v1.records WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM idempotency_v1.records WHERE expires <= $1 ORDER BY expires LIMIT $2 FOR UPDATE SKIP LOCKED
+)) AND expires <= $1 RETURNING 1";
+const SIZE: &str =
+    "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
+/// The bytes of the rows in `$1` percent of the pages, with about what their headers and the indexes add.
+const SAMPLE: &str = "SELECT coalesce(sum(octet_length(head) + octet_length(response) + 200), 0)::bigint
+    FROM idempotency_v1.records TABLESAMPLE SYSTEM ($1)";
+const SAMPLED_BYTES: f64 = 4e6;
+
+/// The latest reading of the server's clock. It outlasts a connection, as a jump at a failover does.
+type Latest = Arc<Mutex<Option<Reading>>>;
+
+pub struct Connection {
+    session: Session,
+    latest: Latest,
+    /// Whether this connection has created the tables.
+    pub is_new: bool,
+    pub risks: Vec<String>,
+}
+
+/// Makes the connections of one engine.
+pub struct Connector {
+    server: Postgres,
+    timeout: Duration,
+    has_connected: bool,
+    latest: Latest,
+}
+
+impl Connector {
+    pub fn new(server: Postgres, timeout: Duration) -> Self {
+        Self { server, timeout, has_connected: false, latest: Latest::default() }
+    }
+
+    /// Only the first connection creates the tables. If they are missing later, the records are too.
+    pub fn connect(&mut self) -> Result<Connection, Error> {
+        let connection = Connection::open(&self.server, self.timeout, !self.has_connected)?;
+        self.has_connected = true;
+        Ok(Connection { latest: Arc::clone(&self.latest), ..connection })
+    }
+}
+
+impl Connection {
+    pub fn open(server: &Postgres, timeout: Duration, may_create: bool) -> Result<Self, Error> {
+        let session = Session::open(server, timeout)?;
+        let (is_new, risks) = setup::prepare(&session, server, may_create)?;
+        Ok(Self { session, latest: Latest::default(), is_new, risks })
+    }
+
+    /// Runs a statement that continues [`WITH_TIME`]. Returns the rows that have a record, and the time.
+    fn query_with_time(
+        &self,
+        rest: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<(Vec<tokio_postgres::Row>, Now), Error> {
+        let asked = Instant::now();
+        let mut rows = self.session.query(&[WITH_TIME, rest].join(" "), parameters)?;
+        let reading = Reading {
+            server: column(first(&rows)?, 0)?,
+            correction: column(first(&rows)?, 1)?,
+            asked,
+            answered: Instant::now(),
+        };
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(correction) = latest.and_then(|before| reading.correction_since(&before)) {
+            let update = "UPDATE idempotency_v1.clock SET correction = $2 WHERE correction = $1";
+            self.session.write(update, &[(&reading.correction, Type::INT8), (&correction, Type::INT8)])?;
+            return Err(Error::new(
+                ErrorKind::Conflict,
+                format!("{}: its clock has jumped", self.session.name()),
+            ));
+        }
+        *latest = Some(reading);
+        rows.retain(|row| column::<Option<i64>>(row, 3) != Ok(None));
+        Ok((rows, Now { store: timestamp(reading.store()), wall: timestamp(reading.server).as_millis() }))
+    }
+
+    fn number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
+        Ok(column::<i64>(first(&self.session.query(statement, parameters)?)?, 0)?
+            .try_into()
+            .unwrap_or_default())
+    }
+}
+
+impl Backend for Connection {
+    fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
+        let small = |number: usize| i32::try_from(number).unwrap_or(i32::MAX - 1);
+        let keys: Vec<&[u8]> = wanted.iter().map(|it| &*it.key.0).collect();
+        let (starts, lengths): (Vec<i32>, Vec<i32>) =
+            wanted.iter().map(|it| (small(it.bytes.start), small(it.bytes.len()))).unzip();
+        let parameters: [Parameter<'_>; 3] =
+            [(&keys, Type::BYTEA_ARRAY), (&starts, Type::INT4_ARRAY), (&lengths, Type::INT4_ARRAY)];
+        let ((found, now), mut rows) = (self.query_with_time(READ, &parameters)?, vec![None; wanted.len()]);
+        for row in &found {
+            let place = usize::try_from(column::<i64>(row, 2)? - 1)
+                .ok()
+                .and_then(|place| rows.get_mut(place))
+                .ok_or_else(unexpected)?;
+            *place = Some(Row {
+                version: column(row, 3)?,
+                expires: timestamp(column(row, 4)?),
+                head: column(row, 5)?,
+                piece: column(row, 6)?,
+            });
+        }
+        Ok((rows, now))
+    }
+
+    fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error> {
+        fn each<'s, T>(swaps: &'s [Swap<'_>], field: impl Fn(&'s Swap<'_>) -> T) -> Vec<T> {
+            swaps.iter().map(field).collect()
+        }
+        let read_at =
+            self.latest.lock().unwrap_or_else(PoisonError::into_inner).ok_or_else(unexpected)?.server;
+        let rows = self.session.write(
+            SWAP,
+            &[
+                (&each(swaps, |it| &*it.key.0), Type::BYTEA_ARRAY),
+                (&each(swaps, |it| it.expected), Type::INT8_ARRAY),
+                (&each(swaps, |it| it.version), Type::INT8_ARRAY),
+                (&each(swaps, |it| signed(it.expires.as_millis())), Type::INT8_ARRAY),
+                (&each(swaps, |it| it.open_since.map(|time| signed(time.as_millis()))), Type::INT8_ARRAY),
+                (&each(swaps, |it| &*it.head), Type::BYTEA_ARRAY),
+                (&each(swaps, |it| it.response), Type::BYTEA_ARRAY),
+                (&read_at.saturating_add(signed(within.as_millis())), Type::INT8),
+            ],
+        )?;
+        let mut written = column::<Option<Vec<i64>>>(first(&rows)?, 0)?.unwrap_or_default();
+        written.sort_unstable();
+        Ok(each(swaps, |it| written.binary_search(&it.version).is_ok()))
+    }
+
+    fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error> {
+        Ok(self
+            .session
+            .query(SWEEP, &[(&signed(now.as_millis()), Type::INT8), (&signed(most), Type::INT8)])?
+            .len())
+    }
+
+    fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error> {
+        let open = if page.only_open { "AND open_since IS NOT NULL" } else { "" };
+        let select = format!(
+            "(SELECT key, expires, head FROM idempotency_v1.records WHERE key BETWEEN $1 AND $2 {open} ORDER BY key LIMIT $3)
+            AS found ON true ORDER BY key"
+        );
+        let [_, last] = page.range;
+        let (rows, now) = self.query_with_time(
+            &select,
+            &[(&page.start(), Type::BYTEA), (&last.0, Type::BYTEA), (&signed(page.most), Type::INT8)],
+        )?;
+        let listed = |row| {
+            Ok(Listed {
+                key: Key(column(row, 2)?),
+                expires: timestamp(column(row, 3)?),
+                head: column(row, 4)?,
+            })
+        };
+        Ok((rows.iter().map(listed).collect::<Result<_, Error>>()?, now))
+    }
+
+    fn estimate_rows(&mut self) -> Result<u64, Error> {
+        self.number("SELECT greatest(reltuples::bigint, pg_stat_get_live_tuples(oid)) FROM pg_class WHERE oid = 'idempotency_v1.records'::regclass", &[])
+    }
+
+    /// A table doesn't shrink, but uses the room of deleted rows again. So one that has reached the limit is full only while its rows are.
+    fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
+        let Some(limit) = limit else { return Ok(None) };
+        let sizes = self.session.query(SIZE, &[])?;
+        let (total, heap): (i64, i64) = (column(first(&sizes)?, 0)?, column(first(&sizes)?, 1)?);
+        if total < signed(limit) {
+            return Ok(None);
+        }
+        let share = (SAMPLED_BYTES / heap.max(1) as f64).min(1.0);
+        let live = self.number(SAMPLE, &[(&((share * 100.0) as f32), Type::FLOAT4)])? as f64 / share;
+        let name = self.session.name();
+        Ok((live >= limit as f64 * 0.75).then(|| {
+            format!(
+                "{name} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
+            )
+        }))
+    }
+}
+
+fn first(rows: &[tokio_postgres::Row]) -> Result<&tokio_postgres::Row, Error> {
+    rows.first().ok_or_else(unexpected)
+}
+
+fn column<'r, T: FromSql<'r>>(row: &'r tokio_postgres::Row, index: usize) -> Result<T, Error> {
+    row.try_get(index).map_err(|_| unexpected())
+}
+
+fn unexpected() -> Error {
+    Error::unavailable(
+        "PostgreSQL: the tables in the schema idempotency_v1 are not those that this version creates",
+    )
+}

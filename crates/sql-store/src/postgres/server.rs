@@ -1,0 +1,132 @@
+//! The URL of a server, as libpq reads it.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use percent_encoding::percent_decode_str;
+use tokio_postgres::Config;
+use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+
+use super::tls::{Tls, Verification};
+use crate::error::Error;
+
+/// The environment variable with the password.
+pub const PASSWORD: &str = "PGPASSWORD";
+const DEFAULT_PORT: u16 = 5432;
+
+/// It is displayed without its user, its password and its options.
+#[derive(Debug, Clone)]
+pub struct Postgres {
+    config: Config,
+    pub(super) tls: Tls,
+    /// It is read for each connection, so that a new password needs no restart.
+    pub password_file: Option<PathBuf>,
+}
+
+impl Postgres {
+    /// Files in the URL are relative to `folder`.
+    pub(crate) fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
+        let (base, query) = text.split_once('?').unwrap_or((text, ""));
+        let (mut tls, mut mode, mut others) = (Tls::default(), None, Vec::new());
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let value = percent_decode_str(value).decode_utf8_lossy();
+            match name {
+                "sslmode" => mode = Some(value),
+                "sslrootcert" => tls.authorities = (value != "system").then(|| folder.join(&*value)),
+                "sslcert" => tls.certificate = Some(folder.join(&*value)),
+                "sslkey" => tls.key = Some(folder.join(&*value)),
+                _ => others.push(pair),
+            }
+        }
+        let mut config: Config = format!("{base}?{}", others.join("&")).parse().map_err(|_| {
+            Error::invalid("expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE")
+        })?;
+        if config.get_hosts().is_empty() {
+            return Err(Error::invalid("the URL has no host; for a Unix socket, add ?host=FOLDER"));
+        }
+        if tls.certificate.is_some() != tls.key.is_some() {
+            return Err(Error::invalid("sslcert and sslkey need each other"));
+        }
+        let is_local = config.get_hosts().iter().all(is_local)
+            && config.get_hostaddrs().iter().all(|ip| ip.is_loopback());
+        let usual = if is_local && tls == Tls::default() { "prefer" } else { "verify-full" };
+        let ssl_mode;
+        (ssl_mode, tls.verification) = match mode.as_deref().unwrap_or(usual) {
+            "disable" => (SslMode::Disable, Verification::None),
+            "allow" | "prefer" => (SslMode::Prefer, Verification::None),
+            "require" if tls.authorities.is_none() => (SslMode::Require, Verification::None),
+            "require" | "verify-ca" => (SslMode::Require, Verification::Authority),
+            "verify-full" => (SslMode::Require, Verification::Name),
+            _ => {
+                return Err(Error::invalid(
+                    "sslmode: expected verify-full, verify-ca, require, prefer or disable",
+                ));
+            }
+        };
+        config.ssl_mode(ssl_mode);
+        if config.get_hosts().len() > 1 {
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+        }
+        if config.get_application_name().is_none() {
+            config.application_name("idempotency");
+        }
+        Ok(Self { config, tls, password_file: None })
+    }
+
+    /// Whether the URL has a password.
+    pub fn has_password(&self) -> bool {
+        self.config.get_password().is_some()
+    }
+
+    /// Checks the files for TLS.
+    pub fn check_files(&self) -> Result<(), Error> {
+        self.tls.connector().map(drop)
+    }
+
+    /// The settings of a connection, with the password of the file, the environment or the URL.
+    pub(super) fn config(&self) -> Result<Config, Error> {
+        let password = match &self.password_file {
+            Some(file) => {
+                let text = std::fs::read_to_string(file)
+                    .map_err(|error| Error::invalid(format!("{}: {error}", file.display())))?;
+                Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+            }
+            None => std::env::var(PASSWORD).ok().filter(|password| !password.is_empty()),
+        };
+        let mut config = self.config.clone();
+        if let Some(password) = password {
+            config.password(password);
+        }
+        Ok(config)
+    }
+
+    pub(super) fn user(&self) -> Option<&str> {
+        self.config.get_user()
+    }
+}
+
+impl fmt::Display for Postgres {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ports = self.config.get_ports();
+        let address = |(index, host): (usize, &Host)| {
+            let port = ports.get(index).or(ports.first()).unwrap_or(&DEFAULT_PORT);
+            match host {
+                Host::Tcp(name) if name.contains(':') => format!("[{name}]:{port}"),
+                Host::Tcp(name) => format!("{name}:{port}"),
+                Host::Unix(folder) => format!("{}:{port}", folder.display()),
+            }
+        };
+        let addresses: Vec<String> = self.config.get_hosts().iter().enumerate().map(address).collect();
+        write!(f, "postgres://{}/{}", addresses.join(","), self.config.get_dbname().unwrap_or_default())
+    }
+}
+
+fn is_local(host: &Host) -> bool {
+    match host {
+        Host::Tcp(name) => {
+            name == "localhost" || name.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        }
+        Host::Unix(_) => true,
+    }
+}

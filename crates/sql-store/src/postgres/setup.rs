@@ -1,0 +1,77 @@
+//! Finds or creates the tables, and says how the server can lose records.
+
+use tokio_postgres::error::SqlState;
+
+use super::server::Postgres;
+use super::session::{Failure, Session};
+use super::{SCHEMA, column, first};
+use crate::error::Error;
+
+const INSPECT: &str = r"
+SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'idempotency_v1' AND tablename = 'records'),
+    EXISTS (SELECT FROM pg_namespace WHERE nspname ~ '^idempotency_v\d+$' AND nspname <> 'idempotency_v1'),
+    EXISTS (SELECT FROM pg_namespace WHERE nspname = 'idempotency_v1'),
+    pg_is_in_recovery(), current_setting('fsync') = 'off',
+    current_setting('synchronous_commit') = 'off',
+    current_setting('synchronous_commit') = 'local' AND current_setting('synchronous_standby_names') <> '',
+    EXISTS (SELECT FROM pg_stat_replication) AND current_setting('synchronous_standby_names') = ''";
+
+/// In the order of the last columns of `INSPECT`.
+const RISKS: [&str; 4] = [
+    "it has fsync off, so a crash of its machine can lose records, and their keys run again: set fsync = on",
+    "it has synchronous_commit off. The store's own transactions switch it on",
+    "synchronous_commit is local, so a failover can lose records, and their keys run again: set it to on",
+    "its standbys are asynchronous, so a failover can lose records, and their keys run again: set synchronous_standby_names",
+];
+
+/// Returns whether the tables are new, and the risks. Only with `may_create` is their absence no failure.
+pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<(bool, Vec<String>), Error> {
+    let (name, rows) = (session.name(), session.query(INSPECT, &[])?);
+    let flag = |index| column::<bool>(first(&rows)?, index);
+    let (has_table, has_newer, has_schema, is_standby) = (flag(0)?, flag(1)?, flag(2)?, flag(3)?);
+    if has_newer {
+        return Err(Error::invalid(format!(
+            "{name}: a newer version of idempotency has its schema there: use that version. Nothing was changed"
+        )));
+    }
+    if is_standby && may_create {
+        return Err(Error::unavailable(format!("{name}: it is a standby: give the address of the primary")));
+    }
+    if !has_table && !may_create {
+        return Err(Error::invalid(format!(
+            "{name}: it has no table idempotency_v1.records: check the database. Only the start of `run` or `serve-store` creates it"
+        )));
+    }
+    let is_new = !has_table && create(session, server, has_schema)?;
+    let risks = (4..).zip(RISKS).filter(|(index, _)| flag(*index) == Ok(true));
+    Ok((is_new, risks.map(|(_, risk)| risk.to_owned()).collect()))
+}
+
+/// Returns whether this call has made them.
+fn create(session: &Session, server: &Postgres, has_schema: bool) -> Result<bool, Error> {
+    // PostgreSQL demands the right to create a schema even if that exists.
+    let script =
+        if has_schema { SCHEMA.split_once('\n').map_or(SCHEMA, |(_, tables)| tables) } else { SCHEMA };
+    let Err(Failure { state, error }) = session.run_script(script) else { return Ok(true) };
+    match state {
+        Some(SqlState::INSUFFICIENT_PRIVILEGE) => {
+            let user = server
+                .user()
+                .map_or_else(|| "THE_USER".to_owned(), |user| format!("\"{}\"", user.replace('"', "\"\"")));
+            Err(Error::invalid(format!(
+                "{}: this user may not create the tables. Have one who may run this, and start again:\n\n{SCHEMA}\n\
+                 GRANT USAGE ON SCHEMA idempotency_v1 TO {user};\n\
+                 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA idempotency_v1 TO {user};",
+                session.name()
+            )))
+        }
+        // Another instance was faster.
+        Some(
+            SqlState::UNIQUE_VIOLATION
+            | SqlState::DUPLICATE_TABLE
+            | SqlState::DUPLICATE_SCHEMA
+            | SqlState::DUPLICATE_OBJECT,
+        ) => prepare(session, server, false).map(|_| false),
+        _ => Err(error),
+    }
+}

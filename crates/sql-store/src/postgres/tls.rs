@@ -1,0 +1,125 @@
+//! TLS to the server, with what each `sslmode` verifies.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::error::Error;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tls {
+    pub verification: Verification,
+    /// `None` for those of the machine.
+    pub authorities: Option<PathBuf>,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+}
+
+/// What the server's certificate must have.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Verification {
+    None,
+    Authority,
+    /// The host's name as well.
+    #[default]
+    Name,
+}
+
+#[derive(Debug)]
+struct Verifier {
+    verification: Verification,
+    roots: RootCertStore,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Tls {
+    pub fn connector(&self) -> Result<MakeRustlsConnect, Error> {
+        let (provider, mut roots) = (Arc::new(ring::default_provider()), RootCertStore::empty());
+        match &self.authorities {
+            Some(file) => roots.add_parsable_certificates(certificates(file)?),
+            None if self.verification == Verification::None => (0, 0),
+            None => roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+        };
+        let verifier = Verifier {
+            verification: self.verification,
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let wrong = |error: rustls::Error| Error::invalid(format!("TLS: {error}"));
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(wrong)?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(MakeRustlsConnect::new(match self.certificate.as_deref().zip(self.key.as_deref()) {
+            Some((chain, key)) => {
+                let key = PrivateKeyDer::from_pem_file(key)
+                    .map_err(|error| Error::invalid(format!("{}: {error}", key.display())))?;
+                builder.with_client_auth_cert(certificates(chain)?, key).map_err(wrong)?
+            }
+            None => builder.with_no_client_auth(),
+        }))
+    }
+}
+
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let wrong = |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", file.display()));
+    let all: Vec<_> =
+        CertificateDer::pem_file_iter(file).and_then(Iterator::collect).map_err(|error| wrong(&error))?;
+    if all.is_empty() { Err(wrong(&"expected certificates as PEM")) } else { Ok(all) }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.verification != Verification::None {
+            let own = ParsedCertificate::try_from(own)?;
+            verify_server_cert_signed_by_trust_anchor(
+                &own,
+                &self.roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
+            if self.verification == Verification::Name {
+                verify_server_name(&own, name)?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

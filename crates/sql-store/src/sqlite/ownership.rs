@@ -1,0 +1,138 @@
+//! Creates a file, and makes sure that it is ours and that one process serves it.
+
+use std::fs::{self, OpenOptions, TryLockError};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use rusqlite::Connection;
+
+use super::clock::{Machine, Mark};
+use super::{APPLICATION_ID, File, SCHEMA, beside, check_identity, failure};
+use crate::error::Error;
+
+/// Where the header of an SQLite file has `user_version` and `application_id`.
+const VERSION_AT: usize = 60;
+const APPLICATION_AT: usize = 68;
+const HEADER_BYTES: u64 = 100;
+
+/// The right to serve a file.
+pub struct Ownership {
+    path: PathBuf,
+    pub is_new: bool,
+    /// It is on a file of its own, because on some systems it would meet SQLite's locks.
+    _lock: fs::File,
+    /// The store's time, which outlasts a connection.
+    clock: Arc<Mutex<Option<Mark>>>,
+}
+
+impl Ownership {
+    /// Call it before this process has the file open: to close a file ends all locks that the process has on it.
+    pub fn take(path: &Path, may_create: bool) -> Result<Self, Error> {
+        let wrong = |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", path.display()));
+        let is_new = path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            && may_create
+            && create(path)?;
+        let real = path.canonicalize().map_err(|error| super::missing(path, &error))?;
+        check_header(&real)?;
+        let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(beside(&real, "-lock"));
+        let lock = lock.map_err(|error| wrong(&format!("can't write beside it: {error}")))?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self { path: real, is_new, _lock: lock, clock: Arc::default() }),
+            Err(TryLockError::WouldBlock) => Err(wrong(
+                &"another `idempotency run` or `serve-store` has this file: stop it, or use PostgreSQL for several instances",
+            )),
+            Err(TryLockError::Error(error)) => Err(wrong(&format!("can't lock it: {error}"))),
+        }
+    }
+
+    pub fn open(&self) -> Result<File, Error> {
+        File::open_to_serve(&self.path, Arc::clone(&self.clock))
+    }
+
+    pub fn risks(&self) -> Vec<String> {
+        let is_shared = self.path.metadata().is_ok_and(|found| found.mode() & 0o077 != 0);
+        let shared =
+            is_shared.then_some("other users have access to it, and it has responses: `chmod 600` it");
+        shared.into_iter().chain(risk_of_file_system(&self.path)).map(str::to_owned).collect()
+    }
+}
+
+/// Returns whether this call has made it. The file appears whole or not at all, so an empty one is never ours.
+fn create(path: &Path) -> Result<bool, Error> {
+    let wrong =
+        |why: &dyn std::fmt::Display| Error::invalid(format!("can't create {}: {why}", path.display()));
+    if beside(path, "-wal").exists() {
+        return Err(wrong(
+            &"its -wal file is there without it: put the file back, or delete that one to begin without records",
+        ));
+    }
+    let folder = path.parent().unwrap_or(path);
+    // A temporary file is private to its owner, and SQLite gives its other files the same mode.
+    let draft = tempfile::Builder::new()
+        .prefix(".idempotency-")
+        .tempfile_in(folder)
+        .map_err(|error| wrong(&error.kind()))?;
+    let fill = || {
+        let (connection, Machine { wall, boot, uptime }) = (Connection::open(draft.path())?, Machine::read());
+        connection.execute_batch(&format!("BEGIN; {SCHEMA}"))?;
+        connection.execute("INSERT INTO clock VALUES (?1, ?1, ?2, ?3)", (wall, boot, uptime))?;
+        connection.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
+        connection.close().map_err(|(_, error)| error)
+    };
+    fill().map_err(|error| failure(path, &error))?;
+    draft.as_file().sync_all().map_err(|error| wrong(&error))?;
+    match draft.persist_noclobber(path) {
+        Ok(_) => fs::File::open(folder)
+            .and_then(|folder| folder.sync_all())
+            .map(|()| true)
+            .map_err(|error| wrong(&error)),
+        Err(lost) if lost.error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Err(lost) => Err(wrong(&lost.error)),
+    }
+}
+
+/// Looks without SQLite, which might recover or convert a file of another program.
+fn check_header(path: &Path) -> Result<(), Error> {
+    let mut header = Vec::new();
+    if path.is_file() {
+        let read = fs::File::open(path).and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut header));
+        if read.map_err(|error| super::missing(path, &error))? == 0 {
+            let path = path.display();
+            return Err(Error::invalid(format!(
+                "{path} is empty: restore it, or delete it to begin without records"
+            )));
+        }
+    }
+    let number = |at: usize| {
+        header.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| i32::from_be_bytes(*bytes))
+    };
+    let is_ours = header.starts_with(b"SQLite format 3\0") && number(APPLICATION_AT) == APPLICATION_ID;
+    check_identity(path, is_ours, number(VERSION_AT))
+}
+
+#[cfg(target_os = "linux")]
+fn risk_of_file_system(path: &Path) -> Option<&'static str> {
+    // The magic numbers of statfs(2).
+    const NETWORK: [u64; 7] =
+        [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x0102_1997, 0x00c3_6400, 0x6573_5546];
+    const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
+    const OVERLAY: u64 = 0x794c_7630;
+    let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
+    if NETWORK.contains(&kind) {
+        Some(
+            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk, or PostgreSQL",
+        )
+    } else if MEMORY.contains(&kind) {
+        Some("it is on a file system in memory, so a reboot loses the records: use a disk")
+    } else {
+        (kind == OVERLAY)
+            .then_some("it is in a container's own file system, which goes with the container: use a volume")
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn risk_of_file_system(_: &Path) -> Option<&'static str> {
+    None
+}

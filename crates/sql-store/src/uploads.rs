@@ -1,0 +1,80 @@
+//! The parts of large responses, until the last one arrives.
+//!
+//! They are in memory, because a row would be written anew for each. The record's outcome is on disk before them, and the filter sends
+//! again what a restart or another instance lacks.
+
+use std::collections::BTreeMap;
+
+use idempotency::clock::Timestamp;
+use idempotency::record::Owner;
+use idempotency::record::row::Head;
+
+use crate::key::Key;
+
+/// The bound of all responses that are on their way.
+const MAX_BYTES: usize = 128 << 20;
+
+#[derive(Default)]
+pub struct Uploads {
+    by_key: BTreeMap<Key, Parts>,
+    /// The sum of their totals.
+    reserved: usize,
+}
+
+struct Parts {
+    /// With `total`, it tells one response from another.
+    owner: Owner,
+    total: usize,
+    until: Timestamp,
+    bytes: Vec<u8>,
+}
+
+impl Uploads {
+    /// The parts of the response that this record waits for.
+    pub fn parts(&self, key: &Key, head: Option<&Head>) -> &[u8] {
+        let awaited = head.and_then(|head| Some((head.record.owner, head.upload?.total)));
+        let parts =
+            awaited.and_then(|it| self.by_key.get(key).filter(|parts| (parts.owner, parts.total) == it));
+        parts.map_or(&[], |parts| &parts.bytes)
+    }
+
+    /// Adds a part, unless there is no room. The first takes room for all, so that halves can't wait for each other.
+    pub fn add(&mut self, key: &Key, head: &Head, bytes: &[u8]) -> bool {
+        let Some(upload) = head.upload else { return false };
+        if self.parts(key, Some(head)).is_empty() {
+            self.remove(key);
+            if upload.total > MAX_BYTES - self.reserved {
+                return false;
+            }
+            self.reserved += upload.total;
+            let bytes = Vec::with_capacity(upload.total);
+            self.by_key.insert(
+                key.clone(),
+                Parts { owner: head.record.owner, total: upload.total, until: upload.until, bytes },
+            );
+        }
+        if let Some(parts) = self.by_key.get_mut(key) {
+            parts.until = upload.until;
+            parts.bytes.extend_from_slice(bytes);
+        }
+        true
+    }
+
+    /// Call it when the record has been written.
+    pub fn follow(&mut self, key: &Key, head: Option<&Head>) {
+        match head.and_then(|head| head.upload).filter(|_| !self.parts(key, head).is_empty()) {
+            Some(upload) => self.by_key.get_mut(key).into_iter().for_each(|parts| parts.until = upload.until),
+            None => self.remove(key),
+        }
+    }
+
+    /// Drops the parts for which no retry waits any longer.
+    pub fn expire(&mut self, now: Timestamp) {
+        self.by_key.retain(|_, parts| now < parts.until);
+        self.reserved = self.by_key.values().map(|parts| parts.total).sum();
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.reserved -= self.by_key.remove(key).map_or(0, |parts| parts.total);
+    }
+}

@@ -1,0 +1,211 @@
+//! The filter's calls and their replies. docs/dev/store-protocol.md has the arguments of each operation.
+
+use std::time::Duration;
+
+use idempotency::clock::Timestamp;
+use idempotency::config::OnAbandoned;
+use idempotency::record::row::{Claim, Reply, Request, Writer};
+use idempotency::record::{ClaimTerms, Owner, Provenance, Reason};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::{hex, parse_hex};
+use idempotency::store::redis::MAX_RESPONSE_BYTES;
+use idempotency::store::redis::resp::{push_bulk, push_length};
+
+use crate::batch::Job;
+use crate::key::Key;
+
+/// What a Redis says that evicts nothing, is no cluster, doesn't name its version, and flushes its writes.
+const DESCRIPTION: [&str; 6] = ["memory", "0", "noeviction", "0", "", "1"];
+
+pub struct Call {
+    /// It leads the reply.
+    pub nonce: u64,
+    /// `None` for the filter's check of how the store keeps records.
+    pub job: Option<Job>,
+}
+
+impl Call {
+    /// Reads the words from the key on. `None` if they are not those of this operation.
+    pub fn decode(operation: &str, words: &[&[u8]]) -> Option<Self> {
+        let [key, nonce, not_after, arguments @ ..] = words else { return None };
+        let job = match operation {
+            "eviction" => None,
+            _ => Some(Job {
+                key: Key::parse(key)?,
+                request: request(operation, arguments)?,
+                not_after: Timestamp::from_millis(number(not_after)?),
+            }),
+        };
+        Some(Self { nonce: number(nonce)?, job })
+    }
+}
+
+fn request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
+    Some(match (operation, arguments) {
+        ("claim", _) => Request::Claim(claim(arguments)?),
+        ("release", [own]) => Request::Release { owner: owner(own)? },
+        ("release", [own, b"probe"]) => Request::Probe { owner: owner(own)? },
+        ("download", [own, length, offset, bytes]) => Request::Download {
+            owner: owner(own)?,
+            length: size(length)?,
+            offset: size(offset)?,
+            bytes: size(bytes)?,
+        },
+        (_, [own, print, version, attempt, rest @ ..]) => {
+            let (owner, fingerprint) = (owner(own)?, fingerprint(print)?);
+            write(
+                operation,
+                Writer {
+                    owner,
+                    fingerprint,
+                    fingerprint_version: number(version)?,
+                    attempt: number(attempt)?,
+                },
+                rest,
+            )?
+        }
+        _ => return None,
+    })
+}
+
+/// The identity that may follow the arguments repeats two of them, for Lua's sake.
+fn claim(arguments: &[&[u8]]) -> Option<Claim> {
+    let [own, print, version, lock_ttl, life, on_abandoned, rule, trace, request, optional @ ..] = arguments
+    else {
+        return None;
+    };
+    let on_abandoned = match *on_abandoned {
+        b"takeover" => OnAbandoned::Takeover,
+        b"retain" => OnAbandoned::Retain,
+        _ => return None,
+    };
+    let (room, grace, suspects_outage) = match optional {
+        [] => (MAX_RESPONSE_BYTES, Duration::ZERO, false),
+        [room, grace, outage] | [room, grace, outage, _] => (number(room)?, millis(grace)?, *outage == b"1"),
+        _ => return None,
+    };
+    let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
+    let (owner, fingerprint) = (owner(own)?, fingerprint(print)?);
+    Some(Claim {
+        terms: ClaimTerms {
+            owner,
+            fingerprint,
+            lock_ttl: millis(lock_ttl)?,
+            record_ttl: millis(life)?,
+            on_abandoned,
+        },
+        fingerprint_version: number(version)?,
+        provenance: Provenance { rule: text(rule), trace: text(trace), request: text(request) },
+        room,
+        grace,
+        suspects_outage,
+    })
+}
+
+fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request> {
+    Some(match (operation, arguments) {
+        ("renew", [lock_ttl, life]) => {
+            Request::Renew { writer, lock_ttl: millis(lock_ttl)?, life: millis(life)? }
+        }
+        ("complete", [life, response] | [life, response, _]) => {
+            Request::Complete { writer, life: millis(life)?, response: response.to_vec() }
+        }
+        ("fail", [life, word, status]) => {
+            let mut reasons = [Reason::Status(number(status)?)].into_iter().chain(Reason::ALL);
+            Request::Fail {
+                writer,
+                life: millis(life)?,
+                reason: reasons.find(|reason| reason.as_str().as_bytes() == *word)?,
+            }
+        }
+        ("upload", [life, total, b"outcome", wait, tombstone]) => Request::Outcome {
+            writer,
+            life: millis(life)?,
+            total: size(total)?,
+            wait: millis(wait)?,
+            tombstone: tombstone.to_vec(),
+        },
+        ("upload", [life, total, b"part", offset, bytes]) => Request::Part {
+            writer,
+            life: millis(life)?,
+            total: size(total)?,
+            offset: size(offset)?,
+            bytes: bytes.to_vec(),
+        },
+        _ => return None,
+    })
+}
+
+/// The reply as RESP. `None` stands for that to the check of the store.
+pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8> {
+    let framed = |words: &[&[u8]]| {
+        let mut out = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 64);
+        push_length(&mut out, b'*', words.len() + 2);
+        [nonce, now.as_millis()].iter().for_each(|number| push_bulk(&mut out, number.to_string().as_bytes()));
+        words.iter().for_each(|word| push_bulk(&mut out, word));
+        out
+    };
+    let texts = |words: &[&str]| framed(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+    let Some(reply) = reply else { return texts(&DESCRIPTION) };
+    match reply {
+        Reply::Late => texts(&["late"]),
+        Reply::Unreadable => texts(&["unreadable"]),
+        Reply::Claimed { attempt } => texts(&["claimed", &attempt.to_string()]),
+        Reply::InFlight { fingerprint, elapsed, remaining, received } => {
+            let [elapsed, remaining] = [elapsed, remaining].map(|time| time.as_millis().to_string());
+            let (digits, received) = (hex(fingerprint.bytes()), received.map(|bytes| bytes.to_string()));
+            texts(
+                &["in_flight", &digits, &elapsed, &remaining]
+                    .into_iter()
+                    .chain(received.as_deref())
+                    .collect::<Vec<_>>(),
+            )
+        }
+        Reply::Abandoned { fingerprint } => texts(&["abandoned", &hex(fingerprint.bytes())]),
+        Reply::Completed { fingerprint, response } => {
+            framed(&[b"completed", hex(fingerprint.bytes()).as_bytes(), response])
+        }
+        Reply::Large { fingerprint, owner, length } => {
+            texts(&["large", &hex(fingerprint.bytes()), &hex(owner.bytes()), &length.to_string()])
+        }
+        Reply::Failed { fingerprint, reason } => {
+            let (digits, status) =
+                (hex(fingerprint.bytes()), (reason.status() != 0).then(|| reason.status().to_string()));
+            texts(
+                &["failed", &digits, reason.as_str()]
+                    .into_iter()
+                    .chain(status.as_deref())
+                    .collect::<Vec<_>>(),
+            )
+        }
+        Reply::Applied => texts(&["applied"]),
+        Reply::Tombstone => texts(&["tombstone"]),
+        Reply::Stale => texts(&["stale"]),
+        Reply::Received(bytes) => texts(&["received", &bytes.to_string()]),
+        Reply::NoOutcome => texts(&["no_outcome"]),
+        Reply::Part(bytes) => framed(&[b"part", bytes]),
+        Reply::Changed => texts(&["changed"]),
+        Reply::Gone => texts(&["gone"]),
+        Reply::Alive => texts(&["alive"]),
+    }
+}
+
+fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn size(word: &[u8]) -> Option<usize> {
+    number(word).filter(|bytes| *bytes <= MAX_RESPONSE_BYTES)
+}
+
+fn millis(word: &[u8]) -> Option<Duration> {
+    number(word).map(Duration::from_millis)
+}
+
+fn owner(word: &[u8]) -> Option<Owner> {
+    hex::FromHex::from_hex(word).ok().map(Owner::from_bytes)
+}
+
+fn fingerprint(word: &[u8]) -> Option<Fingerprint> {
+    parse_hex(word).map(Fingerprint::from_bytes)
+}

@@ -1,0 +1,30 @@
+//! Says in the log, the readiness and a gauge how the database fares.
+
+use std::sync::atomic::Ordering;
+
+use idempotency_sql_store::{Engine, ErrorKind};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::probe::RETRY_PAUSE;
+use crate::state::State;
+
+/// The engine probes by itself.
+pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender<bool>) {
+    let mut before = None;
+    loop {
+        let (trouble, has_written) = (engine.trouble(), engine.has_written());
+        let is_lost =
+            trouble.as_ref().is_some_and(|it| matches!(it.kind, ErrorKind::Unavailable | ErrorKind::Invalid));
+        has_lost_store.send_replace(is_lost);
+        state.metrics.redis_up.set((has_written && !is_lost).into());
+        state.has_written.store(has_written, Ordering::Relaxed);
+        if (has_written || trouble.is_some()) && before.as_ref() != Some(&trouble) {
+            match before.insert(trouble) {
+                Some(why) => log::warn!("{why}"),
+                None => log::info!("the database answers"),
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,59 @@
+//! The service within `run`: a thread that serves one Envoy on a Unix socket.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use idempotency_sql_store::Engine;
+use tokio::net::UnixListener;
+use tokio::sync::{oneshot, watch};
+
+use crate::accept::accept;
+use crate::connection;
+use crate::settings::{Limits, Settings};
+use crate::state::State;
+use crate::store::Store;
+
+/// It serves until it is dropped.
+pub struct Local(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl Local {
+    /// There is no token, so the socket belongs in a private folder.
+    pub fn start(socket: &Path, engine: Engine) -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listener = runtime.block_on(async { UnixListener::bind(socket) })?;
+        let (open, closed) = oneshot::channel();
+        let thread = thread::Builder::new().name("idempotency-rpc".to_owned()).spawn(move || {
+            runtime.spawn(accept_filters(listener, engine));
+            let _ = runtime.block_on(closed);
+        })?;
+        Ok(Self(Some((open, thread))))
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        if let Some((open, thread)) = self.0.take() {
+            drop(open);
+            let _ = thread.join();
+        }
+    }
+}
+
+async fn accept_filters(listener: UnixListener, engine: Engine) {
+    // There is no other instance to which a filter could move.
+    let settings = Settings {
+        key_prefix: String::new(),
+        tokens: Vec::new(),
+        drain_time: Duration::ZERO,
+        max_connection_age: Duration::MAX,
+        limits: Limits::default(),
+    };
+    let (state, never) = (Arc::new(State::new(settings, Store::Database(engine))), watch::Sender::new(()));
+    loop {
+        let (socket, _) = accept(|| listener.accept()).await;
+        tokio::spawn(connection::serve(socket, Arc::clone(&state), never.subscribe()));
+    }
+}

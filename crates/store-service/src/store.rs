@@ -1,0 +1,53 @@
+//! Where the service sends a command.
+
+use std::time::Duration;
+
+use idempotency_redis_client::{Outcome, Redis};
+use idempotency_sql_store::{self as sql, Call, Engine};
+
+use crate::refusal::{MALFORMED_CALL, OLDER_SCRIPT, OfCommand};
+use crate::script::Script;
+
+/// The filter knows this word of Redis for a store without room.
+const FULL: &[u8] = b"-OOM the store has no room\r\n";
+
+pub enum Store {
+    Redis(Redis),
+    Database(Engine),
+}
+
+impl Store {
+    /// Calls `on_outcome` once, also with a refusal. `words` are those of a command that runs `script`.
+    pub(crate) fn send(
+        &self,
+        script: Script,
+        words: &[&[u8]],
+        limit: Duration,
+        on_outcome: impl FnOnce(Result<Outcome, OfCommand>) + Send + 'static,
+    ) {
+        match self {
+            Self::Redis(redis) => redis.send(words, limit, Box::new(|outcome| on_outcome(Ok(outcome)))),
+            Self::Database(engine) => match decode(script, words) {
+                Ok(call) => {
+                    engine.submit(call, limit, Box::new(|outcome| on_outcome(Ok(as_of_redis(outcome)))))
+                }
+                Err(refusal) => on_outcome(Err(refusal)),
+            },
+        }
+    }
+}
+
+fn decode(script: Script, words: &[&[u8]]) -> Result<Call, OfCommand> {
+    let operation = script.operation().ok_or(OLDER_SCRIPT)?;
+    // The command, the script and the number of keys come first.
+    words.get(3..).and_then(|words| Call::decode(operation, words)).ok_or(MALFORMED_CALL)
+}
+
+fn as_of_redis(outcome: sql::Outcome) -> Outcome {
+    match outcome {
+        sql::Outcome::Reply(bytes) => Outcome::Reply(bytes),
+        sql::Outcome::Full => Outcome::Reply(FULL.to_vec()),
+        sql::Outcome::Unsent => Outcome::Unsent,
+        sql::Outcome::Unknown => Outcome::Missing,
+    }
+}

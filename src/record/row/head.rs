@@ -1,0 +1,179 @@
+//! All of a record but its response and its expiry, and its bytes in a row.
+//!
+//! | bytes | hold, with numbers big-endian |
+//! |---|---|
+//! | 1 | the format, 1 |
+//! | 16, 32, 1 | the owner, the fingerprint and its version |
+//! | 4, 8, 8 | the attempt, and when it was claimed: on the store's clock, and since 1970 |
+//! | 1 | the state |
+//! | 8 | `i`, in flight: the end of the lease |
+//! | 1, 2 | `f`, failed: the code of the reason, and the service's status |
+//! | 4 | `c`, completed: the length of the response |
+//! | 4, 8, 4 | `u`, completed while its response is uploaded: that of the tombstone, how long retries wait, the whole length |
+//! | | the rule, the trace and the request id, each after 2 bytes of length |
+//! | 8 | only if an operator has resolved it: when; then the former state, who and why, as texts |
+
+use std::time::Duration;
+
+use super::Reply;
+use crate::clock::Timestamp;
+use crate::record::{Owner, Provenance, Reason, Record, RecordState};
+use crate::request::fingerprint::Fingerprint;
+
+const FORMAT: u8 = 1;
+/// It has room for the usual texts.
+const USUAL_BYTES: usize = 192;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Head {
+    /// It has the length of the response.
+    pub record: Record<usize>,
+    pub fingerprint_version: u8,
+    /// `created` in milliseconds since 1970.
+    pub claimed_at: u64,
+    pub provenance: Provenance,
+    /// Set while the response is a tombstone that the whole one is to replace.
+    pub upload: Option<Upload>,
+    pub resolution: Option<Resolution>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Upload {
+    /// Retries wait for the response until this time.
+    pub until: Timestamp,
+    pub total: usize,
+}
+
+/// An operator's decision on how an execution ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Resolution {
+    /// In milliseconds since 1970. The store sets it.
+    pub at: u64,
+    /// The state before it.
+    pub from: String,
+    pub by: String,
+    pub note: String,
+}
+
+impl Head {
+    #[must_use]
+    pub const fn state_word(&self) -> &'static str {
+        match self.record.state {
+            RecordState::InFlight { .. } => "in_flight",
+            RecordState::Completed { .. } => "completed",
+            RecordState::Failed { .. } => "failed",
+        }
+    }
+
+    /// Since when it has been without a response. Operators look for those records.
+    #[must_use]
+    pub fn open_since(&self) -> Option<Timestamp> {
+        self.response_length().is_none().then_some(self.record.created)
+    }
+
+    #[must_use]
+    pub const fn response_length(&self) -> Option<usize> {
+        if let RecordState::Completed { response } = self.record.state { Some(response) } else { None }
+    }
+
+    pub(super) fn in_flight(&self, remaining: Duration, received: Option<usize>, now: Timestamp) -> Reply {
+        let Record { fingerprint, created, .. } = self.record;
+        Reply::InFlight { fingerprint, elapsed: now.since(created), remaining, received }
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let Record { fingerprint, owner, attempt, created, state, .. } = &self.record;
+        let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
+        let mut out = Vec::with_capacity(USUAL_BYTES);
+        out.push(FORMAT);
+        out.extend_from_slice(owner.bytes());
+        out.extend_from_slice(fingerprint.bytes());
+        out.push(self.fingerprint_version);
+        out.extend(attempt.to_be_bytes());
+        out.extend(created.as_millis().to_be_bytes());
+        out.extend(self.claimed_at.to_be_bytes());
+        match (state, self.upload) {
+            (RecordState::InFlight { lease_until }, _) => {
+                out.push(b'i');
+                out.extend(lease_until.as_millis().to_be_bytes());
+            }
+            (RecordState::Failed { reason }, _) => {
+                out.extend([b'f', reason.code()]);
+                out.extend(reason.status().to_be_bytes());
+            }
+            (RecordState::Completed { response }, upload) => {
+                out.push(if upload.is_some() { b'u' } else { b'c' });
+                out.extend(length(*response));
+                if let Some(Upload { until, total }) = upload {
+                    out.extend(until.as_millis().to_be_bytes());
+                    out.extend(length(total));
+                }
+            }
+        }
+        let Provenance { rule, trace, request } = &self.provenance;
+        push_texts(&mut out, [rule, trace, request]);
+        if let Some(Resolution { at, from, by, note }) = &self.resolution {
+            out.extend(at.to_be_bytes());
+            push_texts(&mut out, [from, by, note]);
+        }
+        out
+    }
+
+    /// `None` for another format, and for bytes that are missing or left over.
+    #[must_use]
+    pub fn decode(bytes: &[u8], expires: Timestamp) -> Option<Self> {
+        let rest = &mut bytes.strip_prefix(&[FORMAT])?;
+        let time = |rest: &mut &[u8]| take(rest).map(u64::from_be_bytes).map(Timestamp::from_millis);
+        let length = |rest: &mut &[u8]| usize::try_from(u32::from_be_bytes(take(rest)?)).ok();
+        let (owner, fingerprint) = (Owner::from_bytes(take(rest)?), Fingerprint::from_bytes(take(rest)?));
+        let ([fingerprint_version], attempt) = (take(rest)?, u32::from_be_bytes(take(rest)?));
+        let (created, claimed_at) = (time(rest)?, u64::from_be_bytes(take(rest)?));
+        let [letter] = take(rest)?;
+        let state = match letter {
+            b'i' => RecordState::InFlight { lease_until: time(rest)? },
+            b'f' => {
+                let [code] = take(rest)?;
+                RecordState::Failed { reason: Reason::from_code(code, u16::from_be_bytes(take(rest)?))? }
+            }
+            b'c' | b'u' => RecordState::Completed { response: length(rest)? },
+            _ => return None,
+        };
+        let upload =
+            if letter == b'u' { Some(Upload { until: time(rest)?, total: length(rest)? }) } else { None };
+        let provenance =
+            Provenance { rule: take_text(rest)?, trace: take_text(rest)?, request: take_text(rest)? };
+        let resolution = if rest.is_empty() {
+            None
+        } else {
+            let at = u64::from_be_bytes(take(rest)?);
+            Some(Resolution { at, from: take_text(rest)?, by: take_text(rest)?, note: take_text(rest)? })
+        };
+        let record = Record { fingerprint, owner, attempt, created, expires, state };
+        rest.is_empty().then_some(Self {
+            record,
+            fingerprint_version,
+            claimed_at,
+            provenance,
+            upload,
+            resolution,
+        })
+    }
+}
+
+fn push_texts(out: &mut Vec<u8>, texts: [&String; 3]) {
+    for text in texts {
+        let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
+        out.extend(length.to_be_bytes());
+        out.extend(text.bytes().take(length.into()));
+    }
+}
+
+fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    rest.split_off(..N)?.try_into().ok()
+}
+
+fn take_text(rest: &mut &[u8]) -> Option<String> {
+    let length = usize::from(u16::from_be_bytes(take(rest)?));
+    Some(String::from_utf8_lossy(rest.split_off(..length)?).into_owned())
+}

@@ -1,0 +1,274 @@
+//! A record as a row of a database, and what each request does to it.
+//!
+//! A database only reads rows and swaps them, so [`decide`] has all that the Lua scripts have for Redis: besides the rules of
+//! [`super`], the deadline, the fingerprint's version, the grace after an outage, responses in parts, and the operator's fence.
+
+mod head;
+mod rules;
+
+use std::ops::Range;
+use std::time::Duration;
+
+pub use self::head::{Head, Resolution, Upload};
+pub use self::rules::decide;
+use super::{ClaimTerms, Owner, Provenance, Reason};
+use crate::clock::Timestamp;
+use crate::request::fingerprint::Fingerprint;
+
+/// The most bytes of a response that one reply carries. A longer one is downloaded in parts.
+pub const MAX_PIECE_BYTES: usize = 256 << 10;
+
+/// A moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Now {
+    /// On the store's clock, which doesn't jump. Every decision is by this one.
+    pub store: Timestamp,
+    /// In milliseconds since 1970, for operators.
+    pub wall: u64,
+}
+
+/// What a key holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    /// No row, or an expired one.
+    Nothing,
+    /// A row that this version can't read. It never counts as absent.
+    Unreadable,
+    Head(Box<Head>),
+}
+
+/// What [`decide`] knows besides the request.
+#[derive(Debug, Clone, Copy)]
+pub struct Situation<'a> {
+    pub found: &'a Found,
+    /// The bytes of the response that [`Request::wanted`] names.
+    pub piece: &'a [u8],
+    /// The parts so far of the response that the record waits for. They may be lost at any time.
+    pub parts: &'a [u8],
+    pub now: Now,
+    /// After this time, the request's sender has given it up.
+    pub not_after: Timestamp,
+}
+
+/// Who writes, and what creates a lost record again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Writer {
+    pub owner: Owner,
+    pub fingerprint: Fingerprint,
+    pub fingerprint_version: u8,
+    pub attempt: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claim {
+    pub terms: ClaimTerms,
+    pub fingerprint_version: u8,
+    pub provenance: Provenance,
+    /// The longest response that the reply may have.
+    pub room: usize,
+    /// How long a live owner needs to write after an outage.
+    pub grace: Duration,
+    /// Whether the store may just have had one.
+    pub suspects_outage: bool,
+}
+
+/// A `life` is the time from now after which the record expires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    Claim(Claim),
+    Renew {
+        writer: Writer,
+        lock_ttl: Duration,
+        life: Duration,
+    },
+    Complete {
+        writer: Writer,
+        life: Duration,
+        response: Vec<u8>,
+    },
+    Fail {
+        writer: Writer,
+        life: Duration,
+        reason: Reason,
+    },
+    Release {
+        owner: Owner,
+    },
+    /// Asks whether the record has this owner, after a write that changes nothing.
+    Probe {
+        owner: Owner,
+    },
+    /// Completes the record with a tombstone. Retries `wait` for a response of `total` bytes.
+    Outcome {
+        writer: Writer,
+        life: Duration,
+        total: usize,
+        wait: Duration,
+        tombstone: Vec<u8>,
+    },
+    /// A part of that response.
+    Part {
+        writer: Writer,
+        life: Duration,
+        total: usize,
+        offset: usize,
+        bytes: Vec<u8>,
+    },
+    Download {
+        owner: Owner,
+        length: usize,
+        offset: usize,
+        bytes: usize,
+    },
+    /// An operator deletes the record.
+    Forget {
+        shown: Shown,
+    },
+    /// An operator completes it. The new `owner` makes the old one's writes stale.
+    Resolve {
+        shown: Shown,
+        owner: Owner,
+        life: Duration,
+        response: Vec<u8>,
+        resolution: Resolution,
+    },
+}
+
+/// The record that an operator has decided on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shown {
+    /// As [`Head::state_word`] has it.
+    pub state: &'static str,
+    pub owner: Owner,
+    pub attempt: u32,
+    /// Whether a lease that holds doesn't matter.
+    pub any_lease: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reply {
+    /// The request came after its deadline, and has done nothing.
+    Late,
+    Unreadable,
+    Claimed {
+        attempt: u32,
+    },
+    /// `received` is set while a response is on its way.
+    InFlight {
+        fingerprint: Fingerprint,
+        elapsed: Duration,
+        remaining: Duration,
+        received: Option<usize>,
+    },
+    Abandoned {
+        fingerprint: Fingerprint,
+    },
+    Completed {
+        fingerprint: Fingerprint,
+        response: Vec<u8>,
+    },
+    /// The response has to be downloaded.
+    Large {
+        fingerprint: Fingerprint,
+        owner: Owner,
+        length: usize,
+    },
+    Failed {
+        fingerprint: Fingerprint,
+        reason: Reason,
+    },
+    Applied,
+    /// Applied, but retries have been given the tombstone, which therefore stays.
+    Tombstone,
+    Stale,
+    /// How many bytes of an upload the store has.
+    Received(usize),
+    /// A part has come before its outcome.
+    NoOutcome,
+    Part(Vec<u8>),
+    /// The record is not the one that was shown, or whose download began.
+    Changed,
+    Gone,
+    /// The lease holds, so an operator must not change the record.
+    Alive,
+}
+
+/// What must be on disk before the reply is sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    None,
+    /// Writes the row as it is, or its absence. A row that can be read may not be safe yet, and a write that was given up may
+    /// still be on its way: this write waits for both.
+    Confirm,
+    Remove,
+    /// `None` keeps the row's response.
+    Put {
+        head: Box<Head>,
+        response: Option<Vec<u8>>,
+    },
+    /// Adds the request's bytes to the parts. Nothing is written.
+    KeepPart,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    pub reply: Reply,
+    pub change: Change,
+}
+
+impl Found {
+    /// Reads a row that expires at this time.
+    #[must_use]
+    pub fn from_row(head: &[u8], expires: Timestamp, now: Timestamp) -> Self {
+        if now >= expires {
+            return Self::Nothing;
+        }
+        Head::decode(head, expires).map_or(Self::Unreadable, |head| Self::Head(Box::new(head)))
+    }
+
+    #[must_use]
+    pub fn head(&self) -> Option<&Head> {
+        if let Self::Head(head) = self { Some(head) } else { None }
+    }
+}
+
+impl Request {
+    /// The bytes of the stored response that the reply may need.
+    #[must_use]
+    pub fn wanted(&self) -> Range<usize> {
+        if let Self::Claim(claim) = self {
+            0..claim.room.min(MAX_PIECE_BYTES)
+        } else if let Self::Download { offset, bytes, .. } = self {
+            *offset..offset.saturating_add((*bytes).min(MAX_PIECE_BYTES))
+        } else {
+            0..0
+        }
+    }
+
+    /// The bytes of a response that it brings.
+    #[must_use]
+    pub fn carried(&self) -> &[u8] {
+        match self {
+            Self::Complete { response: bytes, .. }
+            | Self::Resolve { response: bytes, .. }
+            | Self::Outcome { tombstone: bytes, .. }
+            | Self::Part { bytes, .. } => bytes,
+            Self::Claim(_)
+            | Self::Renew { .. }
+            | Self::Fail { .. }
+            | Self::Release { .. }
+            | Self::Probe { .. }
+            | Self::Download { .. }
+            | Self::Forget { .. } => &[],
+        }
+    }
+
+    /// The reply if its change can't be written. An error would hide another's record, and `on_store_error: allow` would run the
+    /// request again.
+    #[must_use]
+    pub fn reply_without_write(&self, found: &Found, now: Timestamp) -> Option<Reply> {
+        let Self::Claim(claim) = self else { return None };
+        let head = found.head().filter(|head| head.record.owner != claim.terms.owner)?;
+        Some(head.in_flight(claim.grace, None, now))
+    }
+}
