@@ -45,7 +45,7 @@ PARTS ?= dist dist-test install-test compat e2e-matrix fuzz native-miri native-a
 BUILD_TOOLS := cargo cc ar
 RUN_TOOLS := $(BUILD_TOOLS) $(if $(ENVOY_PATH),,python3 pip)
 TEST_TOOLS := $(BUILD_TOOLS) strip python3 pip redis-server openssl
-FULL_TOOLS := $(TEST_TOOLS) git curl node npm webdis chromium chromedriver nginx systemd-analyze shellcheck $(if $(KUBERNETES_TOOLS),,micromamba)
+FULL_TOOLS := $(TEST_TOOLS) git curl node npm webdis chromium chromedriver nginx postgres pgbouncer systemd-analyze shellcheck $(if $(KUBERNETES_TOOLS),,micromamba)
 
 # These are older than the check with shellcheck, which every other script gets.
 EXEMPT_SCRIPTS := .ci/run $(addprefix scripts/,check-profile.sh install-envoy.sh install-prometheus.sh setup-rust.sh test-dist.sh)
@@ -276,14 +276,14 @@ dist-test: setup ## check that dist/ is reproducible, and that its archive, imag
 
 ##@ Measure
 
-# Only the sections `console`, `mesh` and `verdicts` need the command, and they need no native module.
+# Only the sections `console`, `mesh`, `run` and `verdicts` need the command, and they need no native module.
 comma := ,
 BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
-BENCH_NEEDS = $(if $(filter console mesh verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out console mesh,$(BENCH_SECTIONS)),setup-webdis) \
-    $(if $(filter-out console mesh verdicts,$(BENCH_SECTIONS)),native)
+BENCH_NEEDS = $(if $(filter console mesh run verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out console mesh run,$(BENCH_SECTIONS)),setup-webdis) \
+    $(if $(filter-out console mesh run verdicts,$(BENCH_SECTIONS)),native)
 
 .PHONY: bench
-bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,scale,console,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE SUBJECTS=a,b WITHOUT=peer
+bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,run,scale,console,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE OLD_COMMAND=FILE SUBJECTS=a,b WITHOUT=peer
 	@$(if $(filter redis others,$(BENCH_SECTIONS)),scripts/build-releases.sh)
 	@cargo build --quiet --locked --profile optimized --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" dev/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \

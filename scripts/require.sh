@@ -18,6 +18,7 @@ declare -A packages=(
     [javac]=default-jdk-headless
     [node]=nodejs
     [pip]=python3-pip
+    [postgres]=postgresql
     [redis-cli]=redis-tools
     [systemd-analyze]=systemd
 )
@@ -30,7 +31,8 @@ declare -A sources=(
 is_present() {
     case $1 in
         # Only root has sbin on its PATH.
-        nginx) PATH=$PATH:/usr/sbin command -v nginx >/dev/null ;;
+        nginx | pgbouncer) PATH=$PATH:/usr/sbin command -v "$1" >/dev/null ;;
+        postgres) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || command -v postgres >/dev/null ;;
         pip) python3 -m pip --version >/dev/null 2>&1 ;;
         *) command -v "$1" >/dev/null ;;
     esac
@@ -53,6 +55,11 @@ done
 if [ "${#others[@]}" -eq 0 ] && [ "$EUID" -eq 0 ] && command -v apt-get >/dev/null; then
     echo "installing ${wanted[*]}" >&2
     apt-get update -qq >&2
+    if [[ " ${wanted[*]} " == *" postgresql "* ]]; then
+        # The tests start their own servers, so the package need not create and start one.
+        mkdir -p /etc/postgresql-common/createcluster.d
+        echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/no-main-cluster.conf
+    fi
     DEBIAN_FRONTEND=noninteractive exec apt-get install -y -qq --no-install-recommends "${wanted[@]}" >&2
 fi
 echo "These programs are missing: ${missing[*]}" >&2

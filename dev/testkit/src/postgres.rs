@@ -1,10 +1,12 @@
-//! A real PostgreSQL, with a blocking interface.
+//! A real PostgreSQL and PgBouncer, with a blocking interface.
 
-use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::Permissions;
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -70,6 +72,80 @@ impl Postgres {
         sql(&self.url(), statements)
     }
 
+    /// Changes a setting of the running server, and waits until new connections have it.
+    pub fn set(&self, name: &str, value: &str) {
+        self.sql(&format!("ALTER SYSTEM SET {name} = '{value}'"));
+        self.sql("SELECT pg_reload_conf()");
+        self.wait_for(&format!("current_setting('{name}') = '{value}'"));
+    }
+
+    /// Waits until a condition in SQL holds.
+    pub fn wait_for(&self, condition: &str) {
+        wait_until(PATIENCE, condition, || {
+            let holds = self.sql(&format!("SELECT {condition}")) == "t";
+            // Each question costs two processes.
+            std::thread::sleep(Duration::from_millis(if holds { 0 } else { 50 }));
+            holds.then_some(())
+        });
+    }
+
+    /// Runs the statements in a transaction that stays open until [`Postgres::release`].
+    pub fn hold(&self, statements: &str) -> Process {
+        let mut psql = program("psql", self.directory.path());
+        psql.args(["--no-psqlrc", &self.url(), "--command", &format!("{statements}; SELECT pg_sleep(600)")]);
+        let holder = Process::start(psql, self.directory.path().join("psql.log"));
+        self.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')");
+        holder
+    }
+
+    pub fn release(&self) {
+        self.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+    }
+
+    /// Writes a file into the data directory, such as `pg_hba.conf` or `server.key`.
+    pub fn put(&self, name: &str, text: &str) {
+        let path = self.directory.path().join("data").join(name);
+        std::fs::write(&path, text).expect("a file in the data directory");
+        std::fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("a private file");
+        give_away(&path);
+    }
+
+    /// Starts an asynchronous standby, whose name matches `synchronous_standby_names = '*'`.
+    pub fn standby(&self) -> Postgres {
+        let directory = own_directory();
+        let mut backup = program("pg_basebackup", directory.path());
+        backup.args(["--no-sync", "--no-manifest", "--checkpoint=fast", "--write-recovery-conf"]);
+        process::run(backup.args(["--pgdata=data", "--dbname", &self.url()]));
+        let standby = Postgres::serve(directory, &[]);
+        standby.wait_for("EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')");
+        standby
+    }
+
+    /// Sends SIGSTOP to all of its processes. Connections stay open.
+    pub fn pause(&self) {
+        self.process.pause();
+        self.signal_children(libc::SIGSTOP);
+    }
+
+    pub fn resume(&self) {
+        self.signal_children(libc::SIGCONT);
+        self.process.resume();
+    }
+
+    /// A stopped postmaster neither starts a child nor reaps one, so the ids stay valid.
+    fn signal_children(&self, signal: libc::c_int) -> Vec<u32> {
+        let stat = format!("/proc/{}/stat", self.process.pid());
+        let has_stopped =
+            || std::fs::read_to_string(&stat).is_ok_and(|it| it.contains(") T ") || it.contains(") Z "));
+        wait_until(PATIENCE, "the postmaster stops", || has_stopped().then_some(()));
+        let children = self.pids().split_off(1);
+        for child in &children {
+            // SAFETY: it is a system call without a pointer.
+            unsafe { libc::kill(child.cast_signed(), signal) };
+        }
+        children
+    }
+
     /// The postmaster and its children.
     pub fn pids(&self) -> Vec<u32> {
         let own = self.process.pid();
@@ -85,13 +161,8 @@ impl Postgres {
         if self.process.exited().is_some() {
             return;
         }
-        // A stopped postmaster neither starts a child nor reaps one, so the ids stay valid.
         self.process.pause();
-        let children = self.pids().split_off(1);
-        for child in &children {
-            // SAFETY: it is a system call without a pointer.
-            unsafe { libc::kill(child.cast_signed(), libc::SIGKILL) };
-        }
+        let children = self.signal_children(libc::SIGKILL);
         let has_ended = |pid: &u32| {
             std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| stat.contains(") Z "))
         };
@@ -109,6 +180,44 @@ impl Postgres {
 impl Drop for Postgres {
     fn drop(&mut self) {
         self.kill();
+        // A killed server leaves its segment of System V memory behind.
+        let segment = lock_file(self.directory.path())
+            .get(6)
+            .and_then(|line| line.split_whitespace().nth(1)?.parse().ok());
+        if let Some(id) = segment {
+            // SAFETY: this command reads no buffer.
+            unsafe { libc::shmctl(id, libc::IPC_RMID, std::ptr::null_mut()) };
+        }
+    }
+}
+
+/// A pooler in transaction mode, which gives each transaction to the next of its connections.
+pub struct PgBouncer {
+    _process: Process,
+    port: Port,
+    _directory: TempDir,
+}
+
+impl PgBouncer {
+    pub fn start(server: &Postgres) -> PgBouncer {
+        let (directory, port) = (own_directory(), Port::new());
+        let settings = format!(
+            "[databases]\n* = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\
+             unix_socket_dir =\nauth_type = any\npool_mode = transaction\nserver_round_robin = 1\nmin_pool_size = 3\n\
+             server_login_retry = 1\nserver_reset_query_always = 1\n",
+            server.addr().port(),
+            port.number()
+        );
+        std::fs::write(directory.path().join("pgbouncer.ini"), settings).expect("a temporary file");
+        let mut command = program("pgbouncer", directory.path());
+        command.arg("pgbouncer.ini");
+        let mut process = Process::start(command, directory.path().join("log"));
+        process.wait_ready(|| TcpStream::connect(port.addr()).is_ok()).unwrap_or_else(|why| panic!("{why}"));
+        PgBouncer { _process: process, port, _directory: directory }
+    }
+
+    pub fn url(&self) -> String {
+        format!("postgres://postgres@{}/postgres", self.port.addr())
     }
 }
 
@@ -127,21 +236,30 @@ fn serve(directory: &Path, addr: SocketAddr, settings: &[String]) -> Process {
     command.args(["-c", "dynamic_shared_memory_type=mmap"]);
     command.args(settings.iter().flat_map(|setting| ["-c", setting]));
     let mut process = Process::start(command, directory.join("log"));
-    let mut probe = program("pg_isready", directory);
-    probe.args(["--quiet", "--host=127.0.0.1", "--username=postgres", "--port", &port]);
+    let pid = process.pid().to_string();
+    let is_ready = || {
+        let lines = lock_file(directory);
+        lines.first() == Some(&pid) && lines.get(7).is_some_and(|status| status.starts_with("ready"))
+    };
+    process.wait_ready(is_ready).unwrap_or_else(|why| panic!("{why}"));
     process
-        .wait_ready(|| probe.status().is_ok_and(|status| status.success()))
-        .unwrap_or_else(|why| panic!("{why}"));
-    process
+}
+
+fn lock_file(directory: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(directory.join("data/postmaster.pid")).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
 }
 
 fn own_directory() -> TempDir {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    if is_root() {
-        std::os::unix::fs::chown(directory.path(), Some(NOBODY), Some(NOBODY))
-            .expect("a folder for PostgreSQL");
-    }
+    give_away(directory.path());
     directory
+}
+
+fn give_away(path: &Path) {
+    if is_root() {
+        std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).expect("a file for PostgreSQL");
+    }
 }
 
 /// A program of the newest PostgreSQL that Debian has installed, or else of `PATH`.
@@ -149,7 +267,10 @@ fn program(name: &str, directory: &Path) -> Command {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let newest =
         versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("postgres").exists()).max();
-    let mut command = Command::new(newest.map_or_else(|| PathBuf::from(name), |bin| bin.join(name)));
+    // Only root has sbin, with PgBouncer, on its PATH.
+    let found =
+        newest.into_iter().chain(["/usr/sbin".into()]).map(|bin| bin.join(name)).find(|it| it.exists());
+    let mut command = Command::new(found.unwrap_or_else(|| PathBuf::from(name)));
     command.current_dir(directory);
     if is_root() {
         command.uid(NOBODY).gid(NOBODY);
