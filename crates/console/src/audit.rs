@@ -2,13 +2,13 @@
 
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
-use idempotency_records::session::Store;
+use idempotency_records::store::Store;
 use idempotency_records::time::moment;
 use serde_json::{Value, json};
 
 use crate::clock;
 
-/// `is_confirmed` is false if Redis gave no answer, so that the change may or may not have been made. The line has no response.
+/// `is_confirmed` is false if the store gave no answer, so that the change may or may not have been made. The line has no response.
 pub fn line(
     store: &Store,
     change: &Change<'_>,

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use idempotency::config::Config;
-use idempotency_records::session::Store;
+use idempotency_records::store::Store;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::survey::Surveys;

@@ -1,6 +1,6 @@
 //! The pages behind `idempotency console`, on which an operator finds and resolves records.
 //!
-//! Each page connects to Redis as a command would, and uses the command's code. So the console holds no record, and can do nothing
+//! Each page connects to the store as a command would, and uses the command's code. So the console holds no record, and can do nothing
 //! that the command can't.
 
 #![forbid(unsafe_code)]
@@ -26,7 +26,7 @@ pub use self::console::{LoadConfig, Options, TRACE_ID, WriteAudit};
 pub use self::listener::{Listener, reachable};
 pub use self::traffic::ReadStats;
 
-/// The most pages that wait for Redis at the same time.
+/// The most pages that wait for the store at the same time.
 const MAX_PAGES: usize = 16;
 
 /// Serves the console on this thread. After `stop`, it returns when each change has its audit line.

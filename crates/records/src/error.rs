@@ -12,9 +12,9 @@ pub struct Error {
 pub enum ErrorKind {
     /// The operator has given something wrong.
     Invalid,
-    /// Redis can't be reached, or has failed.
+    /// The store can't be reached, or has failed.
     Store,
-    /// Redis has turned a command down, so it won't execute it later.
+    /// The store has turned a command down, so it won't execute it later.
     Denied,
     /// The change would be unsafe.
     Refused,

@@ -7,8 +7,10 @@ use idempotency::config::RecordFormat;
 use idempotency::record::Reason;
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 
+use crate::store::Kind;
+
 /// The supported format of a hash. It must match `record.lua`.
-const FORMAT: &str = "1";
+pub(crate) const FORMAT: &str = "1";
 
 /// Why a string is unreadable for a user who may read only hashes.
 pub const DENIED: &str = "it is not a hash, and the user needs the right +getrange to read compact records";
@@ -34,6 +36,21 @@ pub enum State {
 }
 
 impl State {
+    /// The times are in milliseconds on the store's clock.
+    pub(crate) const fn of_lease(until: u64, now: u64) -> Self {
+        let distance = Duration::from_millis(until.abs_diff(now));
+        if now < until { Self::InFlight { remaining: distance } } else { Self::Abandoned { since: distance } }
+    }
+
+    pub(crate) fn of_other_fingerprint() -> Self {
+        Self::Unreadable { why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}") }
+    }
+
+    /// Whether it is without a response.
+    pub const fn is_open(&self) -> bool {
+        matches!(self, Self::InFlight { .. } | Self::Abandoned { .. } | Self::Failed { .. })
+    }
+
     pub const fn word(&self) -> &'static str {
         match self {
             Self::InFlight { .. } => "in_flight",
@@ -44,7 +61,7 @@ impl State {
         }
     }
 
-    /// The value of the field `state` in Redis.
+    /// The state as a store has it.
     pub const fn stored(&self) -> &'static str {
         match self {
             Self::InFlight { .. } | Self::Abandoned { .. } => "in_flight",
@@ -63,6 +80,8 @@ impl State {
 
 #[derive(Debug, Clone)]
 pub struct Found {
+    pub store: Kind,
+    /// The `key_prefix` and the digits, in any store.
     pub redis_key: String,
     pub form: RecordFormat,
     pub state: State,
@@ -84,7 +103,7 @@ pub struct Found {
     /// The trace ID and request ID of the execution, if the request had them.
     pub trace: String,
     pub request: String,
-    /// Set while the response of a completed record is on its way to Redis: how much longer retries wait for it.
+    /// Set while the response of a completed record is on its way to the store: how much longer retries wait for it.
     pub response_pending: Option<Duration>,
     /// The encoded response, if it was requested.
     pub response: Option<Vec<u8>>,
@@ -142,19 +161,14 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
     } else if form == RecordFormat::Hash && format.as_deref() != Some(FORMAT) {
         State::Unreadable { why: format!("its format is not {FORMAT}") }
     } else if fingerprint_version != Some(FINGERPRINT_VERSION.to_string()) {
-        State::Unreadable { why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}") }
+        State::of_other_fingerprint()
     } else if !fingerprint.as_deref().is_some_and(is_hash) {
         unreadable("it has no fingerprint")
     } else if owner.is_none() || number(&attempt).is_none() || number(&created).is_none() {
         unreadable("a field is missing")
     } else {
         match (state.as_deref(), number(&lease_until), reason) {
-            (Some("in_flight"), Some(until), _) if now < until => {
-                State::InFlight { remaining: Duration::from_millis(until.saturating_sub(now)) }
-            }
-            (Some("in_flight"), Some(until), _) => {
-                State::Abandoned { since: Duration::from_millis(now.saturating_sub(until)) }
-            }
+            (Some("in_flight"), Some(until), _) => State::of_lease(until, now),
             (Some("completed"), _, _) if has_response => State::Completed,
             (Some("failed"), _, Some(reason)) => State::Failed { reason },
             (Some("completed"), _, _) => unreadable("its response is missing"),
@@ -166,6 +180,7 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
         .filter(|until| state == State::Completed && now < *until)
         .map(|until| Duration::from_millis(until.saturating_sub(now)));
     Found {
+        store: Kind::Redis,
         redis_key: key.to_owned(),
         form,
         state,

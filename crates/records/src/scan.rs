@@ -1,74 +1,57 @@
-//! Iterates over a store's records with SCAN.
+//! Passes over a store's records, and the digits by which operators name them.
 
-use idempotency::config::RecordFormat;
+use std::time::Duration;
 
 use crate::Error;
-use crate::fetch::{self, Read};
-use crate::session::{Node, Session, describe};
+use crate::record::Found;
 
 /// What the `instance` of a refusal has in front of its digits.
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
-/// The number of keys per SCAN call. Each call blocks Redis for a fraction of a millisecond.
-const STEP: usize = 500;
 /// The length of a store key in hex digits.
 pub const DIGITS: usize = 64;
 
-/// A pass over the keys of one server. It may find a record twice, as SCAN does.
-pub struct Scan {
-    pub node: Node,
-    pattern: String,
-    /// `None` after the last step.
-    cursor: Option<u64>,
-    /// The form of most records in the latest step.
-    likely: RecordFormat,
-    /// About how many keys the server has, and how many the steps have passed.
-    pub keys: u64,
-    pub passed: u64,
+/// The records that a scan must find. It may find others too.
+#[derive(Clone, Copy)]
+pub struct Selection<'a> {
+    /// The `key_prefix`.
+    pub prefix: &'a str,
+    /// The first digits of their store keys. All keys begin with the empty text.
+    pub beginnings: &'a [&'a str],
+    /// Whether only those that are failed, abandoned or in flight are needed.
+    pub only_open: bool,
 }
 
-impl Scan {
-    /// Begins a pass over each server, for the keys that begin with `prefix`.
-    pub fn of_each_server(session: Session, prefix: &str) -> Result<Vec<Self>, Error> {
-        let begin = |mut node: Node| {
-            let keys = node.query(&redis::cmd("DBSIZE")).unwrap_or_default();
-            let pattern = [&*escaped(prefix), "*"].concat();
-            Self { node, pattern, cursor: Some(0), likely: RecordFormat::Hash, keys, passed: 0 }
-        };
-        Ok(session.into_nodes()?.into_iter().map(begin).collect())
-    }
+/// What one step has found.
+#[derive(Default)]
+pub struct Read {
+    pub found: Vec<Found>,
+    /// Keys that had moved to another server.
+    pub moved: usize,
+}
 
-    pub const fn is_done(&self) -> bool {
-        self.cursor.is_none()
-    }
+/// A pass over the keys of one server. It may find a record twice.
+pub trait Scan {
+    fn server(&self) -> &str;
+
+    fn is_done(&self) -> bool;
+
+    /// Whether it makes use of [`Selection::only_open`], and finds no other records.
+    fn is_only_open(&self) -> bool;
+
+    /// How many keys the steps have passed, and about how many there are.
+    fn progress(&self) -> (u64, u64);
 
     /// Reads the wanted ones of the next records, without their responses.
-    pub fn step(&mut self, mut is_wanted: impl FnMut(&str) -> bool) -> Result<Read, Error> {
-        let Some(cursor) = self.cursor else { return Ok(Read::default()) };
-        let (next, keys) = self.keys_from(cursor)?;
-        self.cursor = (next != 0).then_some(next);
-        self.passed = self.passed.saturating_add(STEP as u64).min(self.keys);
-        let keys = keys.iter().filter_map(|key| str::from_utf8(key).ok());
-        let keys: Vec<&str> = keys.filter(|key| is_record_key(key) && is_wanted(key)).collect();
-        let read = fetch::read(&mut self.node, &keys, self.likely, false)?;
-        let compact = read.found.iter().filter(|found| found.form == RecordFormat::Compact).count();
-        self.likely = if compact > read.found.len() / 2 { RecordFormat::Compact } else { RecordFormat::Hash };
-        Ok(read)
-    }
+    fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error>;
 
-    fn keys_from(&mut self, cursor: u64) -> Result<(u64, Vec<Vec<u8>>), Error> {
-        let mut replies = self.node.query_each(|commands| {
-            commands.cmd("SCAN").arg(cursor).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(STEP);
-        })?;
-        let reply = replies.each.pop_front().transpose().map_err(|error| self.node.failure(&error))?;
-        let reply = reply.unwrap_or_default();
-        redis::from_redis_value_ref(&reply)
-            .map_err(|_| Error::store(format!("Redis at {}: SCAN: {}", self.node.name(), describe(&reply))))
-    }
+    /// Returns for how long the steps since the last call have kept the server from its other clients.
+    fn take_busy_time(&mut self) -> Duration;
 }
 
-/// Whether a key has the filter's format: a prefix and a hash.
-fn is_record_key(key: &str) -> bool {
-    key.len().checked_sub(DIGITS).and_then(|at| key.get(at..)).is_some_and(is_hexadecimal)
+impl<'a> Selection<'a> {
+    pub const fn all(prefix: &'a str) -> Self {
+        Self { prefix, beginnings: &[""], only_open: false }
+    }
 }
 
 /// Whether a text has only hexadecimal digits, in lower case.
@@ -87,16 +70,4 @@ pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
     let digits = key.strip_prefix(key_prefix).unwrap_or(key).to_ascii_lowercase();
     let is_part = (4..DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
     is_part.then(|| [key_prefix, &digits].concat())
-}
-
-/// Escapes text for a Redis glob pattern.
-fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if matches!(c, '*' | '?' | '[' | ']' | '\\' | '^' | '-') {
-            escaped.push('\\');
-        }
-        escaped.push(c);
-    }
-    escaped
 }

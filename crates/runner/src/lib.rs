@@ -70,7 +70,8 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let redis = setup.redis.as_ref();
     let plugin = Plugin::load(&options.config, &setup)?;
     rights::check(redis, &plugin.config)?;
-    let console = proxy.console.map(|address| ReservedConsole::bind(address, redis, &plugin)).transpose()?;
+    let reserve = |address| ReservedConsole::bind(address, redis, options.database(), &plugin);
+    let console = proxy.console.map(reserve).transpose()?;
     network::check_free(proxy.listen, proxy.admin)?;
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find(&|event| reporter.event(event))?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use idempotency::config::Config;
 use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token, WriteAudit};
 use idempotency_manifest::limits;
-use idempotency_runner::Admin;
+use idempotency_runner::{Admin, ProvidedStore};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
@@ -32,7 +32,7 @@ use crate::records::source::{self, Rules, Wanted};
         --trace-url 'https://jaeger.internal/trace/{trace_id}'")]
 pub struct Args {
     /// A plugin configuration, or a file that contains one: see `validate`. Without one, records can't be resolved
-    /// [default: idempotency.yaml, without --redis].
+    /// [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The filter to use, if that file has several.
@@ -77,9 +77,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let options = Options {
         store: source.store,
         key_prefix,
-        config: source.rules.map(|Rules { path, .. }| {
+        config: source.rules.map(|Rules { path, provided, .. }| {
             let filter = args.filter.clone();
-            Box::new(move || load(&path, filter.as_deref()).map_err(|failure| failure.message)) as _
+            Box::new(move || load(&path, filter.as_deref(), provided).map_err(|failure| failure.message)) as _
         }),
         stats,
         trace_url: args.trace_url.clone(),
@@ -118,8 +118,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn load(path: &Path, filter: Option<&str>) -> Result<Config, Failure> {
-    Ok(Rules::new(path.to_owned(), &ConfigFile::read(path, filter)?)?.config)
+fn load(path: &Path, filter: Option<&str>, provided: ProvidedStore) -> Result<Config, Failure> {
+    Ok(Rules::new(path.to_owned(), &ConfigFile::read(path, filter)?, provided)?.config)
 }
 
 fn read_token(file: &Path) -> Result<Token, Failure> {

@@ -1,6 +1,6 @@
 //! `idempotency inspect`: one record, in full.
 
-use idempotency_records::{fetch, seal};
+use idempotency_records::seal;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
@@ -13,7 +13,7 @@ use crate::records::{show, target};
 #[command(after_help = "Examples:\n  \
     idempotency inspect --redis redis://127.0.0.1 --config filter.json --rule payments \\\n      \
         --scope x-account-id=alice --key order-1\n  \
-    idempotency inspect --redis redis://127.0.0.1 urn:envoy-idempotency:records/eb19260d --show-body")]
+    idempotency inspect --store records.db urn:envoy-idempotency:records/eb19260d --show-body")]
 pub struct Args {
     /// Also show the stored body, which can contain anything that the service returns.
     #[arg(long)]
@@ -35,7 +35,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         None
     };
     let redis_key = args.target.key(&source)?;
-    let found = fetch::read_one(source.open()?.node_of(&redis_key)?, &redis_key)?;
+    let found = source.open()?.read(&redis_key)?;
     let Some(mut found) = found else {
         if output.json {
             output.print_json(&json!({ "redis_key": redis_key, "state": "absent" }));

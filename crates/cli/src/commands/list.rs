@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use idempotency::record::Reason;
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::pasted;
+use idempotency_records::scan::{Selection, pasted};
 use serde_json::json;
 
 use crate::args::duration::parse_duration;
@@ -60,7 +60,7 @@ pub struct Args {
     /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// Read the store and its key_prefix from this configuration [default: idempotency.yaml, without --redis].
+    /// Read the store and its key_prefix from this configuration [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -101,13 +101,15 @@ fn parse_reason(word: &str) -> Result<&'static str, String> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let is_complete = args.key_prefix.is_some() && args.source.redis.is_named();
+    let is_complete = args.key_prefix.is_some() && args.source.store.is_named();
     let path = args.config.as_deref().filter(|_| !is_complete);
     let source = args.source.source(source::Wanted { path, filter: None, is_needed: false }, output)?;
-    let prefix = args.beginning(args.key_prefix.as_deref().unwrap_or(source.key_prefix()))?;
+    let prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix());
+    let digits = args.beginning(prefix)?;
+    let selection = Selection { prefix, beginnings: &[&digits], only_open: args.wants_only_open() };
     let (mut found, mut groups, mut listed, mut unreadable) = (Vec::new(), Groups::new(), 0_usize, 0_usize);
     let mut denied = 0_usize;
-    let scanned = scan::scan(source.open()?, &prefix, |record| {
+    let scanned = scan::scan(source.open()?, selection, |record| {
         denied += usize::from(record.is_denied());
         unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if !args.wants(&record) {
@@ -162,7 +164,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         String::new()
     };
-    eprintln!("{listed} of {} records{limited}", scanned.records);
+    let open = if scanned.is_only_open { " that are not completed" } else { "" };
+    eprintln!("{listed} of {} records{open}{limited}", scanned.records);
     if unreadable > 0 {
         eprintln!("warning: {unreadable} unreadable: --state unreadable lists them");
     }
@@ -171,7 +174,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     if let (0, Some(digits)) = (listed, &args.digits) {
         return Err(Failure::findings(format!(
-            "no record's key begins with {digits}: it expired, was released, or is in another Redis"
+            "no record's key begins with {digits}: it expired, was released, or is in another {}",
+            source.store.kind().noun()
         )));
     }
     Ok(Exit::Ok)
@@ -181,15 +185,20 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 type Groups = BTreeMap<(String, String), (usize, Duration)>;
 
 impl Args {
-    /// What the names of the wanted records begin with.
+    /// What the store keys of the wanted records begin with.
     fn beginning(&self, prefix: &str) -> Result<String, Failure> {
-        let Some(digits) = &self.digits else { return Ok(prefix.to_owned()) };
+        let Some(digits) = &self.digits else { return Ok(String::new()) };
         let digits = pasted(digits);
         let whole = digits.strip_prefix(prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::usage(format!("{digits:?}: expected hexadecimal digits, such as eb19260d")));
         }
-        Ok([prefix, &*whole.to_ascii_lowercase()].concat())
+        Ok(whole.to_ascii_lowercase())
+    }
+
+    fn wants_only_open(&self) -> bool {
+        let is_open = |state: &Wanted| matches!(state, Wanted::Failed | Wanted::InFlight | Wanted::Abandoned);
+        !self.reason.is_empty() || (!self.state.is_empty() && self.state.iter().all(is_open))
     }
 
     fn wants(&self, found: &Found) -> bool {

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use idempotency::config::Rule;
 use idempotency_records::change::Change;
 use idempotency_records::record::Found;
-use idempotency_records::session::Session;
-use idempotency_records::{fetch, seal};
+use idempotency_records::seal;
+use idempotency_records::store::Records;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
@@ -56,15 +56,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.source.source(args.target.wanted(!args.release), output)?;
     let settings = args.target.settings(&source)?;
     let chosen = settings.as_ref().and_then(|settings| settings.rule.as_ref());
-    // With a known rule, mistakes in the response are named before Redis is asked.
+    // With a known rule, mistakes in the response are named before the store is asked.
     let mut answer = chosen.filter(|_| !args.release).map(|rule| args.answer.answer(rule)).transpose()?;
     let protection = seal::keys(
         settings.as_ref().filter(|_| !args.release).and_then(|settings| settings.protect.as_ref()),
     )?;
     let keys = args.target.keys(&source)?;
-    let mut session = source.open()?;
+    let mut records = source.open()?;
     if let (None, Some(settings), false) = (&answer, &settings, args.release) {
-        answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut session)?)?);
+        answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut *records)?)?);
     }
     let rule = answer.as_ref().map(|answer| &answer.rule).or(chosen);
     let refuses = |found: &Found| {
@@ -106,18 +106,18 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             more: serde_json::Value::Null,
         }
     };
-    change::run(&args.change, &job, &keys, &mut session, output)
+    change::run(&args.change, &job, &keys, &mut *records, output)
 }
 
 /// The one rule that the records name.
 fn rule_of_records<'a>(
     settings: &'a target::Settings,
     keys: &Keys,
-    session: &mut Session,
+    records: &mut dyn Records,
 ) -> Result<&'a Rc<Rule>, Failure> {
     let mut names = BTreeSet::new();
     for key in &keys.keys {
-        names.extend(fetch::read_one(session.node_of(key)?, key)?.map(|found| found.rule));
+        names.extend(records.read(key)?.map(|found| found.rule));
     }
     let why = match (names.pop_first(), names.is_empty()) {
         (None, _) => return Err(Failure::findings(format!("{}: no record", keys.keys.join(", ")))),

@@ -23,7 +23,7 @@ pub struct Keys {
 /// What one line names.
 struct Line {
     word: String,
-    /// The beginning of a key in Redis, if the word stands for one.
+    /// The beginning of a record's key, if the word stands for one.
     beginning: Option<String>,
 }
 

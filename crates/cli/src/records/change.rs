@@ -1,9 +1,8 @@
 //! Shows records, asks for a confirmation, and changes them.
 
-use idempotency_records::change::{Change, Signature, apply};
-use idempotency_records::fetch;
+use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
-use idempotency_records::session::Session;
+use idempotency_records::store::Records;
 use serde_json::json;
 
 use super::batch::Keys;
@@ -57,13 +56,13 @@ pub fn run(
     args: &Args,
     job: &Job<'_>,
     keys: &Keys,
-    session: &mut Session,
+    records: &mut dyn Records,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let several = keys.from_stdin;
     let (mut wanted, mut refused) = (Vec::new(), keys.ambiguous);
     for key in &keys.keys {
-        match read(args, job, key, session) {
+        match read(args, job, key, records) {
             Ok(found) => wanted.push(found),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
                 eprintln!("warning: {key}: {failure}");
@@ -94,8 +93,7 @@ pub fn run(
     for (index, found) in wanted.iter().enumerate() {
         progress.tell(|| format!("{index} of {} records", wanted.len()));
         let signature = Signature { by: &args.by, note: &args.note };
-        match apply(session.node_of(&found.redis_key)?, found, &job.change, signature).map_err(Failure::from)
-        {
+        match records.apply(found, &job.change, signature).map_err(Failure::from) {
             Ok(()) => report(args, job, found, several, output),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
                 progress.end();
@@ -114,8 +112,8 @@ pub fn run(
 }
 
 /// Reads a record and checks that it can be changed.
-fn read(args: &Args, job: &Job<'_>, key: &str, session: &mut Session) -> Result<Found, Failure> {
-    let Some(found) = fetch::read_one(session.node_of(key)?, key)? else {
+fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Result<Found, Failure> {
+    let Some(found) = records.read(key)? else {
         return Err(Failure::findings(format!("{key}: no record")));
     };
     if !found.is_denied() && args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use idempotency_records::record::Found;
-use idempotency_records::scan::Scan;
-use idempotency_records::session::Session;
+use idempotency_records::scan::Selection;
+use idempotency_records::store::Records;
 
 use crate::exit::Failure;
 use crate::progress::Progress;
@@ -14,16 +14,22 @@ pub struct Scanned {
     pub records: usize,
     /// Keys that had moved to another server.
     pub moved: usize,
+    /// Whether `records` leaves out the completed ones.
+    pub is_only_open: bool,
 }
 
-/// Calls `take` once for each record whose key begins with `prefix`.
-pub fn scan(session: Session, prefix: &str, take: impl FnMut(Found)) -> Result<Scanned, Failure> {
-    scan_where(session, prefix, |_| true, take)
+/// Calls `take` once for each record of the selection, and may do so for others.
+pub fn scan(
+    records: Box<dyn Records>,
+    selection: Selection<'_>,
+    take: impl FnMut(Found),
+) -> Result<Scanned, Failure> {
+    scan_where(records, selection, |_| true, take)
 }
 
 /// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all begin with `prefix`.
 pub fn completions<'a>(
-    session: Session,
+    records: Box<dyn Records>,
     prefix: &str,
     beginnings: &BTreeSet<&'a str>,
 ) -> Result<BTreeMap<&'a str, Vec<String>>, Failure> {
@@ -37,26 +43,30 @@ pub fn completions<'a>(
             found.entry(beginning).or_default().push(record.redis_key.clone());
         }
     };
-    scan_where(session, prefix, |key| !beginnings_of(key).is_empty(), take)?;
+    let digits: Vec<&str> =
+        beginnings.iter().filter_map(|beginning| beginning.strip_prefix(prefix)).collect();
+    let selection = Selection { beginnings: &digits, ..Selection::all(prefix) };
+    scan_where(records, selection, |key| !beginnings_of(key).is_empty(), take)?;
     Ok(found)
 }
 
 fn scan_where(
-    session: Session,
-    prefix: &str,
+    records: Box<dyn Records>,
+    selection: Selection<'_>,
     is_wanted: impl Fn(&str) -> bool,
     mut take: impl FnMut(Found),
 ) -> Result<Scanned, Failure> {
     let (mut scanned, mut seen, mut progress) = (Scanned::default(), HashSet::new(), Progress::default());
-    for mut scan in Scan::of_each_server(session, prefix)? {
+    for mut scan in records.scans(selection)? {
+        scanned.is_only_open |= scan.is_only_open();
         while !scan.is_done() {
-            let read = scan.step(|key| is_wanted(key) && seen.insert(key.to_owned()))?;
+            let read = scan.step(&mut |key| is_wanted(key) && seen.insert(key.to_owned()))?;
             scanned.moved = scanned.moved.saturating_add(read.moved);
             scanned.records = scanned.records.saturating_add(read.found.len());
             read.found.into_iter().for_each(&mut take);
-            let Scan { node, keys, passed, .. } = &scan;
+            let (passed, keys) = scan.progress();
             progress.tell(|| {
-                format!("{}: {passed} of about {keys} keys, {} records", node.name(), scanned.records)
+                format!("{}: {passed} of about {keys} keys, {} records", scan.server(), scanned.records)
             });
         }
     }

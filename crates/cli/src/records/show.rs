@@ -95,10 +95,10 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
         let inflated = inflated(response);
         match show_response::decode(&inflated) {
             Ok(response) if let Some(left) = found.response_pending => {
-                let (status, left) = (response.status, span(left));
+                let (status, left, store) = (response.status, span(left), found.store.name());
                 line(
                     "response",
-                    &format!("{status}, still on its way to Redis: retries get 409 for up to {left}"),
+                    &format!("{status}, still on its way to {store}: retries get 409 for up to {left}"),
                 );
             }
             Ok(response) if response.seal.is_some() => {
@@ -136,7 +136,11 @@ pub fn table(records: &[Found]) -> String {
     let (key, rule) = (width(|found| found.redis_key.len()), width(|found| found.rule.len()).max(4));
     let mut out = format!(
         "{STRONG}{:<key$}  {:>11}  {:>8}  {:>7}  {:<rule$}  STATE{STRONG:#}\n",
-        "KEY IN REDIS", "CLAIMED", "EXPIRES", "ATTEMPT", "RULE"
+        format!("KEY IN {}", records.first().map_or("", |found| found.store.name()).to_uppercase()),
+        "CLAIMED",
+        "EXPIRES",
+        "ATTEMPT",
+        "RULE"
     );
     for found in records {
         let ago = format!("{} ago", coarse(found.age));

@@ -1,4 +1,4 @@
-//! Selects a record, either by rule, scope and key, or by its key in Redis.
+//! Selects a record, either by rule, scope and key, or by its key in the store.
 //!
 //! The filter's own code reads the key header, takes the scope and derives the store key.
 
@@ -11,7 +11,7 @@ use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::{attribute_path, label, resolve_scope};
 use idempotency_manifest::limits;
-use idempotency_records::scan::{pasted, shortened};
+use idempotency_records::scan::{Selection, pasted, shortened};
 use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
@@ -47,7 +47,7 @@ pub struct Args {
     /// The key header's value, as the client sent it.
     #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"])]
     key: Option<String>,
-    /// The record's key in Redis (from `list`), or its first digits (from the access log); - reads several
+    /// The record's key in the store (from `list`), or its first digits (from the access log); - reads several
     /// from standard input, one per line, or the output of `list --json`.
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     redis_key: Option<String>,
@@ -94,7 +94,7 @@ impl Args {
         batch::keys(&lines, source)
     }
 
-    /// The selected record. This queries Redis only to complete a shortened key.
+    /// The selected record. This queries the store only to complete a shortened key.
     pub fn key(&self, source: &Source) -> Result<String, Failure> {
         let settings = self.settings(source)?;
         if let Some(key) = self.redis_key()
@@ -135,7 +135,7 @@ impl Args {
 
     /// What the configuration says, if there is one.
     pub fn settings(&self, source: &Source) -> Result<Option<Settings>, Failure> {
-        let Some(Rules { path: file, config, redis }) = &source.rules else { return Ok(None) };
+        let Some(Rules { path: file, config, redis, .. }) = &source.rules else { return Ok(None) };
         let names = || config.rules.iter().map(|rule| rule.name.as_str()).collect::<Vec<_>>().join(", ");
         let rule = match (&self.rule, config.rules.as_slice()) {
             (Some(name), rules) => {
@@ -202,13 +202,19 @@ impl Args {
 fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
     let Some(beginning) = shortened(key, source.key_prefix()) else { return Ok(None) };
     let mut found = Vec::new();
-    scan::scan(source.open()?, &beginning, |record| found.push(record.redis_key))?;
+    let prefix = source.key_prefix();
+    let selection = Selection {
+        beginnings: &[beginning.strip_prefix(prefix).unwrap_or_default()],
+        ..Selection::all(prefix)
+    };
+    scan::scan(source.open()?, selection, |record| found.push(record.redis_key))?;
     match found.as_slice() {
         [one] => Ok(Some(one.clone())),
         [] => {
             let hint = if source.rules.is_none() { "; for another key_prefix, add --config" } else { "" };
             Err(Failure::findings(format!(
-                "no record's key begins with {beginning}: it expired, was released, or is in another Redis{hint}"
+                "no record's key begins with {beginning}: it expired, was released, or is in another {}{hint}",
+                source.store.kind().noun()
             )))
         }
         all => {

@@ -5,10 +5,10 @@ use axum::http::StatusCode;
 use idempotency::config::Mode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
-use idempotency_records::change::{self, Change, Signature, UNCONFIRMED};
+use idempotency_records::change::{Change, Signature, UNCONFIRMED};
 use idempotency_records::record::Found;
-use idempotency_records::session::Node;
-use idempotency_records::{Error, ErrorKind, fetch, seal};
+use idempotency_records::store::{Records, Store};
+use idempotency_records::{Error, ErrorKind, seal};
 
 use super::form::{self, Fields};
 use super::record::Subject;
@@ -36,7 +36,7 @@ struct Preview<'a> {
     digits: &'a str,
     plan: &'a Plan<'a>,
     verb: &'static str,
-    redis: String,
+    store: &'a Store,
     /// For a resolution.
     answer: Option<(&'a Answer, Stored)>,
     fields: &'a Fields,
@@ -47,7 +47,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
     let plan = match Plan::of(&subject, fields) {
         Ok(plan) => plan,
-        Err(error) => return Ok(subject.page(Some(error.into()), fields)),
+        Err(error) => return Ok(subject.page(Some(Notice::of(error, console)), fields)),
     };
     let (verb, answer) = match plan.change() {
         Change::Resolve { answer, .. } => ("Resolve", Some((answer, Stored::of(&answer.encoded)))),
@@ -60,7 +60,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
             digits,
             plan: &plan,
             verb,
-            redis: console.store.name(),
+            store: &console.store,
             answer,
             fields,
             csrf_token: &console.csrf_token,
@@ -71,12 +71,14 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
 /// Returns from the preview to the form.
 pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
-    Ok(subject.page(unchanged(&subject, fields).err().map(Notice::from), fields))
+    Ok(subject.page(unchanged(&subject, fields).err().map(|error| Notice::of(error, console)), fields))
 }
 
 pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
     let mut subject = Subject::read(console, digits)?;
-    let applied = Plan::of(&subject, fields).map_err(Notice::from).and_then(|plan| plan.apply(&mut subject));
+    let applied = Plan::of(&subject, fields)
+        .map_err(|error| Notice::of(error, console))
+        .and_then(|plan| plan.apply(&mut subject));
     let is_applied = applied.is_ok();
     let (Ok(notice) | Err(notice)) = applied;
     let after = Subject::read(console, digits);
@@ -86,7 +88,7 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
             Err(_) => console.surveys.invalidate(digits),
         }
     }
-    // What has become of the change matters more than that Redis has failed since.
+    // What has become of the change matters more than that the store has failed since.
     let Ok(after) = after else { return Err(notice) };
     let blank = Fields::signed_by(&fields.by);
     Ok(after.page(Some(notice), if is_applied { &blank } else { fields }))
@@ -133,24 +135,24 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn is_intact(&self, node: &mut Node) -> bool {
-        let now = fetch::read_one(node, &self.found.redis_key).ok().flatten();
+    fn is_intact(&self, records: &mut dyn Records) -> bool {
+        let now = records.read(&self.found.redis_key).ok().flatten();
         now.is_some_and(|now| form::seen(&now) == form::seen(&self.found))
     }
 
     fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Notice> {
         let (console, change) = (subject.console, self.change());
-        let node = subject.session.node_of(&self.found.redis_key)?;
-        let applied = change::apply(node, &self.found, &change, self.signature);
+        let applied = subject.records.apply(&self.found, &change, self.signature);
         if let Err(error) = &applied {
             match error.kind {
                 ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed => {
-                    return Err(error.clone().into());
+                    return Err(Notice::of(error.clone(), console));
                 }
                 // A script can be stopped after its first write.
-                ErrorKind::Denied if self.is_intact(node) => {
+                ErrorKind::Denied if self.is_intact(&mut *subject.records) => {
                     let text = error.message.replace(UNCONFIRMED, ". Nothing was changed");
-                    return Err(Notice::new(StatusCode::FORBIDDEN, "Redis doesn't allow this change", text));
+                    let title = format!("{} doesn't allow this change", console.store.kind().name());
+                    return Err(Notice::new(StatusCode::FORBIDDEN, title, text));
                 }
                 // It may have been made, so it gets its line.
                 ErrorKind::Denied | ErrorKind::Store => {}
@@ -164,7 +166,7 @@ impl<'a> Plan<'a> {
         if let Err(error) = applied {
             let message =
                 [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
-            return Err(Error { message, ..error }.into());
+            return Err(Notice::of(Error { message, ..error }, console));
         }
         Ok(match unwritten {
             None => Notice::new(StatusCode::OK, "Done", change.result()),

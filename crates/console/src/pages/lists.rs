@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
 use idempotency_records::Error;
 use idempotency_records::scan::DIGITS;
+use idempotency_records::store::Kind;
 use serde::Deserialize;
 
 use super::{Notice, Page, render, words};
@@ -47,6 +48,7 @@ struct Group {
 #[template(path = "search.html")]
 struct Search<'a> {
     text: &'a str,
+    kind: Kind,
     survey: Status,
     findings: Findings,
 }
@@ -69,13 +71,15 @@ impl Asked {
 }
 
 impl Status {
-    fn of(findings: &Findings) -> Self {
+    fn of(findings: &Findings, console: &Console) -> Self {
         match &findings.progress {
             Progress::Running { percent } => Self { percent: Some(*percent), failure: None },
             // The next poll starts it again.
             Progress::Dropped => Self { percent: Some(0), failure: None },
             Progress::Done { .. } => Self { percent: None, failure: None },
-            Progress::Failed { why } => Self { percent: None, failure: Some(Error::store(why).into()) },
+            Progress::Failed { why } => {
+                Self { percent: None, failure: Some(Notice::of(Error::store(why), console)) }
+            }
         }
     }
 
@@ -106,7 +110,7 @@ pub fn overview(console: &Console, asked: &Asked) -> Page {
     let totals = STATES.map(|state| (state, of_state(state).map(|group| group.count).sum()));
     let groups = STATES.into_iter().flat_map(of_state).collect();
     let chart = console.traffic.as_ref().map(|traffic| traffic.chart(clock::now()));
-    let survey = Status::of(&findings);
+    let survey = Status::of(&findings, console);
     Ok(render(survey.code(), &Overview { survey, findings, totals, groups, chart }))
 }
 
@@ -120,6 +124,6 @@ pub fn search(console: &Console, asked: &Asked) -> Page {
     }
     let sought = query.id.clone().or_else(|| query.digits.clone()).unwrap_or_default();
     let findings = console.surveys.findings(Some(query), asked.visit());
-    let survey = Status::of(&findings);
-    Ok(render(survey.code(), &Search { text: &sought, survey, findings }))
+    let survey = Status::of(&findings, console);
+    Ok(render(survey.code(), &Search { text: &sought, kind: console.store.kind(), survey, findings }))
 }

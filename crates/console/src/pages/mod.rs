@@ -1,4 +1,4 @@
-//! The pages, and their addresses. Each page is a plain function that may wait for Redis.
+//! The pages, and their addresses. Each page is a plain function that may wait for the store.
 
 mod change;
 mod form;
@@ -80,13 +80,13 @@ fn render(status: StatusCode, page: &impl Template) -> Response {
 #[template(path = "notice.html")]
 pub struct Notice {
     status: StatusCode,
-    title: &'static str,
+    title: String,
     text: String,
 }
 
 impl Notice {
-    fn new(status: StatusCode, title: &'static str, text: impl Into<String>) -> Self {
-        Self { status, title, text: text.into() }
+    fn new(status: StatusCode, title: impl Into<String>, text: impl Into<String>) -> Self {
+        Self { status, title: title.into(), text: text.into() }
     }
 
     fn no_page() -> Self {
@@ -96,15 +96,15 @@ impl Notice {
             "Search for a record, or go to the overview.",
         )
     }
-}
 
-impl From<Error> for Notice {
-    fn from(Error { kind, message }: Error) -> Self {
+    fn of(Error { kind, message }: Error, console: &Console) -> Self {
         match kind {
             ErrorKind::Invalid => Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message),
-            ErrorKind::Store | ErrorKind::Denied => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "Redis is not available", message)
-            }
+            ErrorKind::Store | ErrorKind::Denied => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("{} is not available", console.store.kind().name()),
+                message,
+            ),
             ErrorKind::Refused => Self::new(StatusCode::CONFLICT, "This change is not possible", message),
             ErrorKind::Changed => {
                 let text = "Nothing was changed this time. If you have sent the form twice, the first one may have counted. This is the record as it is now.";

@@ -10,8 +10,8 @@ use idempotency::http::grpc::Code;
 use idempotency_records::change::Change;
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, is_hexadecimal};
-use idempotency_records::session::Session;
-use idempotency_records::{fetch, seal};
+use idempotency_records::seal;
+use idempotency_records::store::{Records, Store};
 
 use super::form::{self, Fields};
 use super::outlook::{self, Event};
@@ -19,11 +19,11 @@ use super::response::Stored;
 use super::{Notice, Page, render, words};
 use crate::console::Console;
 
-/// A record as Redis has it now.
+/// A record as the store has it now.
 pub struct Subject<'a> {
     pub console: &'a Console,
     pub digits: &'a str,
-    pub session: Session,
+    pub records: Box<dyn Records>,
     pub found: Option<Found>,
     /// Or why there is none.
     pub config: Result<Config, String>,
@@ -33,7 +33,7 @@ pub struct Subject<'a> {
 #[template(path = "record.html")]
 struct RecordPage<'a> {
     digits: &'a str,
-    redis: String,
+    store: &'a Store,
     notice: Option<Notice>,
     record: Option<Record<'a>>,
     fields: &'a Fields,
@@ -67,10 +67,10 @@ impl<'a> Subject<'a> {
         if digits.len() != DIGITS || !is_hexadecimal(digits) {
             return Err(Notice::no_page());
         }
-        let (key, mut session) =
-            ([&console.key_prefix, digits].concat(), Session::open(console.store.clone())?);
-        let found = fetch::read_one(session.node_of(&key)?, &key)?;
-        Ok(Self { console, digits, session, found, config: console.config() })
+        let failed = |error| Notice::of(error, console);
+        let mut records = console.store.open().map_err(failed)?;
+        let found = records.read(&[&console.key_prefix, digits].concat()).map_err(failed)?;
+        Ok(Self { console, digits, records, found, config: console.config() })
     }
 
     pub fn rules(&self) -> &[Rc<Rule>] {
@@ -90,7 +90,7 @@ impl<'a> Subject<'a> {
         render(
             status,
             &RecordPage {
-                redis: self.console.store.name(),
+                store: &self.console.store,
                 digits: self.digits,
                 notice,
                 record,

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use idempotency_records::record::Found;
-use idempotency_records::session::Store;
+use idempotency_records::store::Store;
 
 pub use self::query::Query;
 pub use self::walk::{Findings, Progress};

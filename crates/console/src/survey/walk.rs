@@ -4,10 +4,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use idempotency_records::Error;
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, Scan};
-use idempotency_records::session::{Node, Session, Store};
-use idempotency_records::{Error, fetch};
+use idempotency_records::scan::{DIGITS, Scan, Selection};
+use idempotency_records::store::{Records, Store};
 
 use super::pace::{Pace, Priority};
 use super::query::Query;
@@ -68,17 +68,17 @@ pub enum Progress {
 
 impl Ground {
     /// Reads one record at once. The surveys make up for the time.
-    pub fn read(&self, session: &mut Session, digits: &str) -> Result<Option<Found>, Error> {
-        let key = [&self.key_prefix, digits].concat();
-        let node = session.node_of(&key)?;
-        let found = fetch::read_one(node, &key)?;
-        self.charge(node);
+    pub fn read(&self, records: &mut dyn Records, digits: &str) -> Result<Option<Found>, Error> {
+        let (found, load) = records.read_with_load(&[&self.key_prefix, digits].concat())?;
+        if let Some((server, busy)) = load {
+            self.pace().charge(&server, busy, clock::now());
+        }
         Ok(found)
     }
 
-    fn charge(&self, node: &mut Node) {
-        let busy = node.take_busy_time();
-        self.pace().charge(node.name(), busy, clock::now());
+    fn charge(&self, scan: &mut dyn Scan) {
+        let busy = scan.take_busy_time();
+        self.pace().charge(scan.server(), busy, clock::now());
     }
 
     fn pace(&self) -> MutexGuard<'_, Pace> {
@@ -137,7 +137,7 @@ impl Survey {
         self.changed.notify_all();
     }
 
-    /// Digits get a pass of their own, which is several times as quick: Redis compares the keys, and few records are read.
+    /// Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
     fn walk(&self, ground: &Ground, mut hints: &[String]) -> Result<(), Error> {
         let of_digits =
             self.query.as_ref().and_then(Query::likely_digits).map(|digits| (digits, Priority::Urgent));
@@ -146,12 +146,21 @@ impl Survey {
         let passes: Vec<_> = of_digits.into_iter().chain(of_all).collect();
         for (at, (beginning, priority)) in passes.iter().enumerate() {
             let percent = |of_pass| (100 * at as u64 + of_pass) / passes.len() as u64;
-            let mut session = Session::open(ground.store.clone())?;
+            let mut records = ground.store.open()?;
             for digits in std::mem::take(&mut hints) {
-                self.add(ground.read(&mut session, digits)?.as_slice(), 0, 0);
+                self.add(ground.read(&mut *records, digits)?.as_slice(), 0, 0);
             }
-            let scans = Scan::of_each_server(session, &[&ground.key_prefix, *beginning].concat())?;
-            self.pass(ground, scans, *priority, percent)?;
+            let selection =
+                Selection { prefix: &ground.key_prefix, beginnings: &[beginning], only_open: false };
+            let scans = records.scans(Selection { only_open: beginning.is_empty(), ..selection })?;
+            if scans.iter().any(|scan| scan.is_only_open()) {
+                // An index gives those that need an operator at once. The others follow.
+                self.pass(ground, scans, *priority, |_| true, |_| percent(0))?;
+                let scans = ground.store.open()?.scans(selection)?;
+                self.pass(ground, scans, *priority, |found| !found.state.is_open(), percent)?;
+            } else {
+                self.pass(ground, scans, *priority, |_| true, percent)?;
+            }
             if !self.findings().is_running() {
                 break;
             }
@@ -163,31 +172,33 @@ impl Survey {
     fn pass(
         &self,
         ground: &Ground,
-        mut scans: Vec<Scan>,
+        mut scans: Vec<Box<dyn Scan>>,
         priority: Priority,
+        counts: fn(&Found) -> bool,
         percent: impl Fn(u64) -> u64,
     ) -> Result<(), Error> {
-        let wait_for = |scan: &Scan| ground.pace().wait_for(scan.node.name(), priority, clock::now());
+        let wait_for = |scan: &dyn Scan| ground.pace().wait_for(scan.server(), priority, clock::now());
         while let Some(scan) =
-            scans.iter_mut().filter(|scan| !scan.is_done()).min_by_key(|scan| wait_for(scan))
+            scans.iter_mut().filter(|scan| !scan.is_done()).min_by_key(|scan| wait_for(&***scan))
         {
-            thread::sleep(wait_for(scan));
+            thread::sleep(wait_for(&**scan));
             let Some(pause) = self.wait_until_wanted() else { break };
             // Longer keys belong to another prefix that begins like this one.
-            let step = scan.step(|key| key.len() == ground.key_prefix.len() + DIGITS);
+            let step = scan.step(&mut |key| key.len() == ground.key_prefix.len() + DIGITS);
             if step.is_err() && pause > SHORTEST_IDLE_TIMEOUT {
-                // Redis may be well, and have closed an idle connection.
+                // The server may be well, and have closed an idle connection.
                 self.end(Progress::Dropped);
             }
-            let read = step?;
-            ground.charge(&mut scan.node);
+            let mut read = step?;
+            read.found.retain(counts);
+            ground.charge(&mut **scan);
             match priority {
-                Priority::Urgent if scan.is_done() => ground.pace().release(scan.node.name()),
-                Priority::Urgent => ground.pace().reserve(scan.node.name()),
+                Priority::Urgent if scan.is_done() => ground.pace().release(scan.server()),
+                Priority::Urgent => ground.pace().reserve(scan.server()),
                 Priority::Usual => {}
             }
-            let sum = |of: fn(&Scan) -> u64| scans.iter().map(of).sum::<u64>();
-            let of_pass = 100 * sum(|scan| scan.passed) / sum(|scan| scan.keys).max(1);
+            let passed: u64 = scans.iter().map(|scan| scan.progress().0).sum();
+            let of_pass = 100 * passed / scans.iter().map(|scan| scan.progress().1).sum::<u64>().max(1);
             self.add(&read.found, read.moved, percent(of_pass));
         }
         Ok(())

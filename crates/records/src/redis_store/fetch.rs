@@ -9,6 +9,7 @@ use redis::{Pipeline, RedisResult, Value};
 
 use crate::Error;
 use crate::record::{DENIED, Found, Stored, interpret};
+use crate::scan::Read;
 use crate::session::{Node, has_moved};
 
 const FIELDS: [&str; 17] = [
@@ -45,15 +46,8 @@ pub fn read_one(node: &mut Node, redis_key: &str) -> Result<Option<Found>, Error
     Ok(read.found.pop())
 }
 
-#[derive(Default)]
-pub struct Read {
-    pub found: Vec<Found>,
-    /// Keys that had moved to another server.
-    pub moved: usize,
-}
-
 /// Reads the records under `keys`, skipping missing ones. It takes one round trip, and a second if some are not in the `likely` form.
-pub(crate) fn read(
+pub fn read(
     node: &mut Node,
     keys: &[&str],
     likely: RecordFormat,

@@ -1,0 +1,81 @@
+//! Changes a record. Each change is one script that compares and writes atomically.
+
+use idempotency::config::RecordFormat;
+use idempotency::store::redis::compact::MAX_NOTE_BYTES;
+use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
+use redis::Value;
+
+use super::fetch;
+use crate::change::{Change, Completion, Fence, Signature, UNCONFIRMED};
+use crate::record::{Found, State};
+use crate::session::{Node, describe, lacks_right};
+use crate::time::millis;
+use crate::{Error, ErrorKind};
+
+const FENCE: &str = include_str!("../scripts/fence.lua");
+const FORGET: &str = include_str!("../scripts/forget.lua");
+const RESOLVE: &str = include_str!("../scripts/resolve.lua");
+
+const COMPACT_RIGHTS: &str = "to change a compact record, the user needs the rights +getrange +strlen +set";
+
+pub fn apply(
+    node: &mut Node,
+    found: &Found,
+    change: &Change<'_>,
+    signature: Signature<'_>,
+) -> Result<(), Error> {
+    change.check(found)?;
+    let (script, lease) = match change {
+        Change::Forget { force: true } => (FORGET, "any_lease"),
+        Change::Forget { force: false } | Change::Release => (FORGET, "lease_over"),
+        Change::Resolve { .. } => (RESOLVE, "lease_over"),
+    };
+    let mut command = redis::cmd("EVAL");
+    command.arg([NOW_LUA, RECORD_LUA, FENCE, script].concat()).arg(1).arg(&found.redis_key);
+    command.arg(found.state.stored()).arg(&found.owner).arg(found.attempt).arg(lease);
+    if let Change::Resolve { answer, protection } = change {
+        let Completion { owner, response } = Completion::new(found, answer, protection)?;
+        command
+            .arg(idempotency::request::key::hex(owner.bytes()))
+            .arg(millis(answer.rule.record_ttl))
+            .arg(response)
+            .arg(found.state.words());
+        command.arg(signature.by).arg(signature.note);
+    }
+    let is_compact = found.form == RecordFormat::Compact;
+    let answer: Value = node.query(&command).map_err(|failure| {
+        let is_denied = lacks_right(&failure.message);
+        let rights = if is_compact && is_denied { format!("; {COMPACT_RIGHTS}") } else { String::new() };
+        let message = format!("{failure}{rights}{UNCONFIRMED}");
+        Error { message, ..failure }
+    })?;
+    let fence = match word(&answer) {
+        Some(b"applied") => return Ok(()),
+        Some(b"changed") => Fence::Changed,
+        Some(b"gone") => Fence::Gone,
+        Some(b"alive") => Fence::Alive,
+        Some(b"too_long") => {
+            return Err(Error::invalid(format!(
+                "--by and --note: a compact record holds {MAX_NOTE_BYTES} bytes of them together. Nothing was changed"
+            )));
+        }
+        // A script calls a record unreadable if it may not read it, too.
+        Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
+            let message = format!("Redis at {}: {COMPACT_RIGHTS}. Nothing was changed", node.name());
+            return Err(Error { kind: ErrorKind::Denied, message });
+        }
+        Some(b"unreadable") => Fence::Unreadable,
+        Some(_) | None => return Err(Error::store(format!("{}: {}", node.name(), describe(&answer)))),
+    };
+    Err(fence.refusal())
+}
+
+fn is_readable(node: &mut Node, key: &str) -> Result<bool, Error> {
+    Ok(fetch::read_one(node, key)?.is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
+}
+
+fn word(answer: &Value) -> Option<&[u8]> {
+    let Value::Array(values) = answer else { return None };
+    let [Value::BulkString(word)] = values.as_slice() else { return None };
+    Some(word)
+}

@@ -1,0 +1,94 @@
+//! Iterates over the records of a server with SCAN.
+
+use std::time::Duration;
+
+use idempotency::config::RecordFormat;
+
+use super::fetch;
+use crate::Error;
+use crate::scan::{DIGITS, Read, Scan, is_hexadecimal};
+use crate::session::{Node, describe};
+
+/// The number of keys per SCAN call. Each call blocks Redis for a fraction of a millisecond.
+const STEP: usize = 500;
+
+pub struct KeyScan {
+    node: Node,
+    pattern: String,
+    /// `None` after the last step.
+    cursor: Option<u64>,
+    /// The form of most records in the latest step.
+    likely: RecordFormat,
+    keys: u64,
+    passed: u64,
+}
+
+impl KeyScan {
+    pub fn new(mut node: Node, beginning: &str) -> Self {
+        let keys = node.query(&redis::cmd("DBSIZE")).unwrap_or_default();
+        let pattern = [&*escaped(beginning), "*"].concat();
+        Self { node, pattern, cursor: Some(0), likely: RecordFormat::Hash, keys, passed: 0 }
+    }
+
+    fn keys_from(&mut self, cursor: u64) -> Result<(u64, Vec<Vec<u8>>), Error> {
+        let mut replies = self.node.query_each(|commands| {
+            commands.cmd("SCAN").arg(cursor).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(STEP);
+        })?;
+        let reply = replies.each.pop_front().transpose().map_err(|error| self.node.failure(&error))?;
+        let reply = reply.unwrap_or_default();
+        redis::from_redis_value_ref(&reply)
+            .map_err(|_| Error::store(format!("Redis at {}: SCAN: {}", self.node.name(), describe(&reply))))
+    }
+}
+
+impl Scan for KeyScan {
+    fn server(&self) -> &str {
+        self.node.name()
+    }
+
+    fn is_done(&self) -> bool {
+        self.cursor.is_none()
+    }
+
+    fn is_only_open(&self) -> bool {
+        false
+    }
+
+    fn progress(&self) -> (u64, u64) {
+        (self.passed, self.keys)
+    }
+
+    fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error> {
+        let Some(cursor) = self.cursor else { return Ok(Read::default()) };
+        let (next, keys) = self.keys_from(cursor)?;
+        self.cursor = (next != 0).then_some(next);
+        self.passed = self.passed.saturating_add(STEP as u64).min(self.keys);
+        let keys = keys.iter().filter_map(|key| str::from_utf8(key).ok());
+        let keys: Vec<&str> = keys.filter(|key| is_record_key(key) && is_wanted(key)).collect();
+        let read = fetch::read(&mut self.node, &keys, self.likely, false)?;
+        let compact = read.found.iter().filter(|found| found.form == RecordFormat::Compact).count();
+        self.likely = if compact > read.found.len() / 2 { RecordFormat::Compact } else { RecordFormat::Hash };
+        Ok(read)
+    }
+
+    fn take_busy_time(&mut self) -> Duration {
+        self.node.take_busy_time()
+    }
+}
+
+/// Whether a key has the filter's format: a prefix and a hash.
+fn is_record_key(key: &str) -> bool {
+    key.len().checked_sub(DIGITS).and_then(|at| key.get(at..)).is_some_and(is_hexadecimal)
+}
+
+/// Escapes text for a Redis glob pattern.
+fn escaped(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if matches!(c, '*' | '?' | '[' | ']' | '\\' | '^' | '-') {
+            escaped.push('\\');
+        }
+        escaped.push(c);
+    }
+    escaped
+}

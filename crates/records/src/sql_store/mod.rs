@@ -1,0 +1,123 @@
+//! The records in SQLite or PostgreSQL. The rules of `record::row` decide each change, as they do for the filter.
+
+mod row;
+mod scan;
+
+use std::time::Duration;
+
+use idempotency::record::Owner;
+use idempotency::record::row::{Reply, Request, Resolution, Shown};
+use idempotency::store::redis::MAX_RESPONSE_BYTES;
+use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute};
+
+use self::scan::RowScan;
+use crate::change::{Change, Completion, Fence, Signature, UNCONFIRMED};
+use crate::record::Found;
+use crate::scan::{Scan, Selection};
+use crate::store::{Kind, Load, Records};
+use crate::{Error, ErrorKind};
+
+/// A row would cut a longer text.
+const MAX_TEXT_BYTES: usize = u16::MAX as usize;
+
+pub struct Database {
+    backend: Box<dyn Backend>,
+    kind: Kind,
+    name: String,
+}
+
+impl Database {
+    pub fn open(location: &Location, kind: Kind, timeout: Duration) -> Result<Self, Error> {
+        Ok(Self {
+            backend: location.connect(timeout).map_err(unavailable)?,
+            kind,
+            name: location.to_string(),
+        })
+    }
+}
+
+impl Records for Database {
+    fn read_with_load(&mut self, name: &str) -> Result<(Option<Found>, Option<Load>), Error> {
+        let Some(key) = key_of(name) else { return Ok((None, None)) };
+        let wanted = Wanted { key: &key, bytes: 0..MAX_RESPONSE_BYTES };
+        let (mut rows, now) = self.backend.read(&[wanted]).map_err(unavailable)?;
+        let found = rows.pop().flatten().and_then(|row| {
+            row::interpret(self.kind, name.to_owned(), &row.head, row.expires, Some(row.piece), now)
+        });
+        Ok((found, None))
+    }
+
+    fn apply(&mut self, found: &Found, change: &Change<'_>, signature: Signature<'_>) -> Result<(), Error> {
+        change.check(found)?;
+        let (key, shown) =
+            key_of(&found.redis_key).zip(shown(found, change)).ok_or_else(|| Fence::Unreadable.refusal())?;
+        let request = match change {
+            Change::Release | Change::Forget { .. } => Request::Forget { shown },
+            Change::Resolve { answer, protection } => {
+                let Completion { owner, response } = Completion::new(found, answer, protection)?;
+                let resolution = resolution(found, signature)?;
+                Request::Resolve { shown, owner, life: answer.rule.record_ttl, response, resolution }
+            }
+        };
+        let reply = execute(&mut *self.backend, key, request).map_err(unwritten)?;
+        if reply == Reply::Applied {
+            return Ok(());
+        }
+        let fences = [
+            (Reply::Changed, Fence::Changed),
+            (Reply::Gone, Fence::Gone),
+            (Reply::Alive, Fence::Alive),
+            (Reply::Unreadable, Fence::Unreadable),
+        ];
+        let fence = fences.into_iter().find(|(known, _)| *known == reply);
+        Err(fence.map_or_else(
+            || Error::store(format!("{}: unexpected answer", self.name)),
+            |(_, fence)| fence.refusal(),
+        ))
+    }
+
+    fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {
+        Ok(vec![Box::new(RowScan::new(*self, selection)?)])
+    }
+}
+
+/// Only the exact name of a key stands for it.
+fn key_of(name: &str) -> Option<Key> {
+    Key::parse(name.as_bytes()).filter(|key| key.name() == name)
+}
+
+fn shown(found: &Found, change: &Change<'_>) -> Option<Shown> {
+    Some(Shown {
+        state: found.state.stored(),
+        owner: Owner::from_bytes(u128::from_str_radix(&found.owner, 16).ok()?.to_be_bytes()),
+        attempt: found.attempt.try_into().ok()?,
+        any_lease: matches!(change, Change::Forget { force: true }),
+    })
+}
+
+fn resolution(found: &Found, Signature { by, note }: Signature<'_>) -> Result<Resolution, Error> {
+    if by.len().max(note.len()) > MAX_TEXT_BYTES {
+        return Err(Error::invalid(format!(
+            "--by and --note: a record holds {MAX_TEXT_BYTES} bytes of each. Nothing was changed"
+        )));
+    }
+    Ok(Resolution {
+        from: found.state.words(),
+        by: by.to_owned(),
+        note: note.to_owned(),
+        ..Resolution::default()
+    })
+}
+
+fn unavailable(error: sql::Error) -> Error {
+    Error::store(error.message)
+}
+
+fn unwritten(sql::Error { kind, message }: sql::Error) -> Error {
+    let (kind, outcome) = match kind {
+        sql::ErrorKind::Conflict | sql::ErrorKind::Full => (ErrorKind::Denied, ". Nothing was changed"),
+        sql::ErrorKind::Invalid => (ErrorKind::Denied, UNCONFIRMED),
+        sql::ErrorKind::Unavailable => (ErrorKind::Store, UNCONFIRMED),
+    };
+    Error { kind, message: message + outcome }
+}

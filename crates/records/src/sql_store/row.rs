@@ -1,0 +1,84 @@
+//! Interprets a row for operators.
+
+use std::time::Duration;
+
+use idempotency::clock::Timestamp;
+use idempotency::config::RecordFormat;
+use idempotency::record::row::{self, Head, Now, Resolution};
+use idempotency::record::{Provenance, RecordState};
+use idempotency::request::fingerprint::FINGERPRINT_VERSION;
+use idempotency::request::key::hex;
+
+use crate::record::{FORMAT, Found, Resolved, State};
+use crate::store::Kind;
+
+/// `None` if the row has expired. Leases and expiry go by the store's clock, and moments and ages by the time of day.
+pub fn interpret(
+    store: Kind,
+    name: String,
+    head: &[u8],
+    expires: Timestamp,
+    response: Option<Vec<u8>>,
+    now: Now,
+) -> Option<Found> {
+    let expires_in = Some(expires.since(now.store));
+    let head = match row::Found::from_row(head, expires, now.store) {
+        row::Found::Nothing => return None,
+        row::Found::Unreadable => {
+            return Some(Found {
+                store,
+                ..Found::unreadable(&name, "it is not a record of this version", expires_in)
+            });
+        }
+        row::Found::Head(head) => *head,
+    };
+    let state = state(&head, response.as_deref(), now.store);
+    let Head {
+        record,
+        fingerprint_version,
+        claimed_at,
+        provenance: Provenance { rule, trace, request },
+        upload,
+        resolution,
+    } = head;
+    let is_completed = state == State::Completed;
+    Some(Found {
+        store,
+        redis_key: name,
+        // An operator's response then stays uncompressed, which every filter can read.
+        form: RecordFormat::Hash,
+        state,
+        format: FORMAT.to_owned(),
+        fingerprint_version: fingerprint_version.to_string(),
+        fingerprint: hex(record.fingerprint.bytes()),
+        owner: hex(record.owner.bytes()),
+        attempt: record.attempt.into(),
+        created_ms: claimed_at,
+        age: Duration::from_millis(now.wall.saturating_sub(claimed_at)),
+        expires_in,
+        resolved: resolution.map(|Resolution { at, from, by, note }| Resolved { at_ms: at, from, by, note }),
+        rule,
+        trace,
+        request,
+        response_pending: upload
+            .map(|upload| upload.until.since(now.store))
+            .filter(|left| is_completed && !left.is_zero()),
+        response: response.filter(|_| is_completed),
+    })
+}
+
+fn state(head: &Head, response: Option<&[u8]>, now: Timestamp) -> State {
+    if head.fingerprint_version != FINGERPRINT_VERSION {
+        return State::of_other_fingerprint();
+    }
+    match head.record.state {
+        RecordState::InFlight { lease_until } => State::of_lease(lease_until.as_millis(), now.as_millis()),
+        RecordState::Failed { reason } => State::Failed { reason },
+        RecordState::Completed { response: length }
+            if response.is_some_and(|bytes| bytes.len() != length) =>
+        {
+            State::Unreadable { why: "its response is missing".to_owned() }
+        }
+        RecordState::Completed { .. } => State::Completed,
+    }
+}
