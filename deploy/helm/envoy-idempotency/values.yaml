@@ -29,6 +29,19 @@ paths: []
 # The hosts to protect, without a port, or "*". istio-gateway needs them.
 hosts: []
 
+# The records are in PostgreSQL or in Redis: set one of the two URLs.
+postgres:
+  # Without a password, such as postgres://idempotency@db.example.com:5432/payments. TLS is verified, unless ?sslmode= says otherwise.
+  url: ""
+  # A new password needs no restart.
+  passwordSecret: { name: "", key: password }
+  # The name of a Secret with ca.crt, if no public authority signed the certificate of PostgreSQL.
+  caSecret: ""
+  # The name of a Secret with tls.crt and tls.key, if PostgreSQL asks for a certificate.
+  clientSecret: ""
+  # Beyond this size of the table, such as 50GiB, new keys get 503.
+  sizeLimit: ""
+
 redis:
   # Without a password, such as rediss://redis.example.com:6379. Separate several Sentinels or nodes with commas.
   url: ""
@@ -47,7 +60,7 @@ redis:
 
 # Any settings of the filter, in snake_case. The chart sets `defaults.on_abandoned: retain`, the way to the store and
 # `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`: choose `hash` while a filter
-# of version 0.2.0 or earlier uses the same records.
+# of version 0.2.0 or earlier uses the same records. `store.redis` also applies to PostgreSQL, for which its `timeout` is 1s.
 filter: {}
 # istio-gateway: the full host names of all services behind the protected paths, such as
 # payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.

@@ -3,14 +3,7 @@
 {{- $values := .Values }}
 {{- $target := required "set `target` to istio-gateway, istio-sidecar, istio-waypoint or envoy-gateway" $values.target }}
 {{- $_ := required "set `registry` to where you pushed the images of the release, such as registry.example/team" $values.registry }}
-{{- $_ := required "set `redis.url`, such as rediss://redis.example.com:6379" $values.redis.url }}
-{{- /* Not in the schema, whose message would show the password. */}}
-{{- if regexMatch "://[^/]*:[^/]*@|[?]" $values.redis.url }}
-  {{- fail "remove the password and the query from `redis.url`, and set `redis.passwordSecret.name`" }}
-{{- end }}
-{{- if not (regexMatch "^rediss?://[^/]" $values.redis.url) }}
-  {{- fail "begin `redis.url` with redis:// or rediss://" }}
-{{- end }}
+{{- include "idempotency.checkRecords" . }}
 {{- if and $values.module.tag $values.module.digest }}
   {{- fail "remove `module.tag`, or empty `module.digest`: the digest alone decides which module runs" }}
 {{- end }}
@@ -71,6 +64,39 @@
 {{- include "idempotency.checkGrpc" . }}
 {{- end }}
 
+{{/* The URLs are not checked in the schema, whose message would show a password. */}}
+{{- define "idempotency.checkRecords" -}}
+{{- $redis := .Values.redis }}
+{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- if $postgres.url }}
+  {{- range $name, $value := set (deepCopy $redis) "passwordSecret" $redis.passwordSecret.name }}
+    {{- if $value }}
+      {{- fail (printf "remove `redis.%s`: with `postgres.url`, the records are in PostgreSQL" $name) }}
+    {{- end }}
+  {{- end }}
+  {{- if regexMatch "://[^@]*:[^@]*@|[?&]password=" $postgres.url }}
+    {{- fail "remove the password from `postgres.url`, and set `postgres.passwordSecret.name`" }}
+  {{- end }}
+  {{- if not (regexMatch "^postgres(ql)?://[^/?]" $postgres.url) }}
+    {{- fail "begin `postgres.url` with postgres:// and a host" }}
+  {{- end }}
+  {{- if regexMatch "[?&]ssl(rootcert|cert|key)=" ($postgres.url | replace "sslrootcert=system" "") }}
+    {{- fail "remove the files from `postgres.url`, and set `postgres.caSecret` or `postgres.clientSecret`" }}
+  {{- end }}
+{{- else }}
+  {{- if or $postgres.passwordSecret.name $postgres.caSecret $postgres.clientSecret $postgres.sizeLimit }}
+    {{- fail "set `postgres.url`, or remove the other values of `postgres`" }}
+  {{- end }}
+  {{- $_ := required "set `redis.url`, such as rediss://redis.example.com:6379, or `postgres.url`" $redis.url }}
+  {{- if regexMatch "://[^/]*:[^/]*@|[?]" $redis.url }}
+    {{- fail "remove the password and the query from `redis.url`, and set `redis.passwordSecret.name`" }}
+  {{- end }}
+  {{- if not (regexMatch "^rediss?://[^/]" $redis.url) }}
+    {{- fail "begin `redis.url` with redis:// or rediss://, or set `postgres.url` in its place" }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "idempotency.checkModule" -}}
 {{- $module := .Values.module }}
 {{- if $module.url }}
@@ -123,7 +149,7 @@
 {{- end }}
 {{- range list "cluster" "service" "gateway" "url" "urls" "sentinel" "password_env" "min_replicas" }}
   {{- if hasKey (dig "store" "redis" dict $filter) . }}
-    {{- fail (printf "remove `filter.store.redis.%s`: the filter reaches Redis through the store, so set `redis`" .) }}
+    {{- fail (printf "remove `filter.store.redis.%s`: the filter reaches its records through the store, so set `redis` or `postgres`" .) }}
   {{- end }}
 {{- end }}
 {{- range .Values.paths }}

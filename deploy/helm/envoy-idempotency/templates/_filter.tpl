@@ -14,6 +14,10 @@
   {{- $_ := set $service "token_env" "IDEMPOTENCY_STORE_TOKEN" }}
 {{- end }}
 {{- $redis := dict "cluster" (include "idempotency.storeCluster" .) "service" $service "format" "compact" }}
+{{- if (include "idempotency.postgres" . | fromJson).url }}
+  {{- /* The filter's own default leaves no time for a flush. */}}
+  {{- $_ := set $redis "timeout" "1s" }}
+{{- end }}
 {{- $config := dict "body_from" "reader" "store" (dict "redis" $redis) "defaults" $defaults }}
 {{- $config = mergeOverwrite $config (deepCopy .Values.filter) }}
 {{- $rules := $config.rules | default list }}

@@ -7,6 +7,7 @@
   {{- end }}
   {{- $here := .Release.Namespace }}
   {{- $redis := .Values.redis }}
+  {{- $postgres := include "idempotency.postgres" . | fromJson }}
   {{- $token := .Values.store.tokenSecret }}
   {{- $secrets := list
     (list $here $redis.passwordSecret.name $redis.passwordSecret.key)
@@ -14,6 +15,9 @@
     (list $here .Values.module.caSecret "ca.crt")
     (list $here $redis.caSecret "ca.crt")
     (list $here $redis.clientSecret "tls.key")
+    (list $here $postgres.passwordSecret.name $postgres.passwordSecret.key)
+    (list $here $postgres.caSecret "ca.crt")
+    (list $here $postgres.clientSecret "tls.key")
     (list $here $token.name $token.key) }}
   {{- if and (eq .Values.target "envoy-gateway") .Values.envoyGateway.createEnvoyProxy }}
     {{- $there := .Values.envoyGateway.proxyNamespace }}

@@ -1,5 +1,6 @@
 {{- $name := include "idempotency.store" . }}
 {{- $redis := .Values.redis }}
+{{- $postgres := include "idempotency.postgres" . | fromJson }}
 {{- $store := .Values.store }}
 {{- $hasSidecar := include "idempotency.storeHasSidecar" . }}
 {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9001" "prometheus.io/path" "/metrics" }}
@@ -74,8 +75,18 @@ spec:
         - --redis-client-cert=/etc/redis/client/tls.crt
         - --redis-client-key=/etc/redis/client/tls.key
         {{- end }}
+        {{- if $postgres.passwordSecret.name }}
+        - --store-password-file=/etc/postgres/password/{{ $postgres.passwordSecret.key }}
+        {{- end }}
+        {{- with $postgres.sizeLimit }}
+        - --store-limit={{ . }}
+        {{- end }}
         env:
+        {{- if $postgres.url }}
+        - { name: IDEMPOTENCY_STORE_URL, value: {{ include "idempotency.postgresUrl" . | quote }} }
+        {{- else }}
         - { name: IDEMPOTENCY_REDIS_URL, value: {{ quote $redis.url }} }
+        {{- end }}
         {{- range $variable, $secret := dict "REDIS_PASSWORD" $redis.passwordSecret "IDEMPOTENCY_STORE_TOKEN" $store.tokenSecret }}
         {{- if $secret.name }}
         - name: {{ $variable }}
@@ -92,18 +103,29 @@ spec:
           httpGet: { path: /readyz, port: 9001 }
           periodSeconds: 2
           timeoutSeconds: 2
-      {{- if or $redis.caSecret $redis.clientSecret }}
-        {{- $secrets := dict "ca" $redis.caSecret "client" $redis.clientSecret }}
+      {{- $folder := "/etc/redis" }}
+      {{- $secrets := dict "ca" $redis.caSecret "client" $redis.clientSecret }}
+      {{- if $postgres.url }}
+        {{- $folder = "/etc/postgres" }}
+        {{- $secrets = dict "ca" $postgres.caSecret "client" $postgres.clientSecret "password" $postgres.passwordSecret.name }}
+      {{- end }}
+      {{- if values $secrets | compact }}
         volumeMounts:
         {{- range $volume, $secret := $secrets }}
         {{- if $secret }}
-        - { name: {{ $volume }}, mountPath: /etc/redis/{{ $volume }}, readOnly: true }
+        - { name: {{ $volume }}, mountPath: {{ $folder }}/{{ $volume }}, readOnly: true }
         {{- end }}
         {{- end }}
       volumes:
       {{- range $volume, $secret := $secrets }}
       {{- if $secret }}
+      {{- if eq $volume "password" }}
+      {{- /* The Secret of an operator such as CloudNativePG has further keys. */}}
+      {{- $key := quote $postgres.passwordSecret.key }}
+      - { name: password, secret: { secretName: {{ quote $secret }}, items: [ { key: {{ $key }}, path: {{ $key }} } ] } }
+      {{- else }}
       - { name: {{ $volume }}, secret: { secretName: {{ quote $secret }} } }
+      {{- end }}
       {{- end }}
       {{- end }}
       {{- end }}
@@ -140,7 +162,7 @@ metadata:
   labels: {{- include "idempotency.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # Pods that have never reached Redis must not block the drain of a node.
+  # Pods that have never reached {{ if $postgres.url }}PostgreSQL{{ else }}Redis{{ end }} must not block the drain of a node.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "idempotency.storeSelector" . | nindent 6 }}

@@ -37,6 +37,7 @@ pub fn istio(server: &ApiServer) {
             r#"{"redis": {"passwordSecret": {"key": "other"}}}"#,
             "Secret redis with the key other",
         ),
+        ("istio-sidecar", super::ON_POSTGRES, "Secret db with the key secret"),
         ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
         ("istio-gateway", r#"{"imagePullSecret": "pull"}"#, "Secret pull with the key .dockerconfigjson"),
         ("istio-waypoint", r#"{"services": ["headless"]}"#, "is headless"),

@@ -32,6 +32,15 @@ const OPTIONAL: &str = r#"{
     }
 }"#;
 
+/// PostgreSQL in place of an example's Redis, with each of its values.
+const ON_POSTGRES: &str = r#"{
+    "redis": {"url": "", "passwordSecret": {"name": ""}},
+    "postgres": {
+        "url": "postgres://shop@db.example:5432/payments", "passwordSecret": {"name": "db", "key": "secret"},
+        "caSecret": "ca", "clientSecret": "client", "sizeLimit": "50GiB"
+    }
+}"#;
+
 /// One test, because the server is slow to start.
 #[test]
 fn an_api_server_accepts_the_chart_and_the_chart_checks_the_cluster() {
@@ -57,6 +66,7 @@ fn accepts_each_target(server: &ApiServer) {
     let rendered: Vec<String> = usual
         .chain([
             ("istio-gateway", direct),
+            ("istio-sidecar", ON_POSTGRES),
             ("istio-gateway", &of_istio),
             ("envoy-gateway", &at_address.to_string()),
         ])

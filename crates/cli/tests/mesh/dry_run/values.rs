@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
-use testkit::documents_of;
 use testkit::files::read;
+use testkit::{deep_merge, documents_of};
 
+use super::ON_POSTGRES;
 use super::helm::{CHART, TARGETS, assert_refused, example, output, render, resources};
 
 #[test]
@@ -35,6 +36,7 @@ fn the_values_of_0_3_0_give_a_valid_filter_with_the_same_rules() {
         assert_eq!(filter["defaults"]["scope"], json!([{"header": "x-account-id"}]), "{target}");
         assert_eq!(filter["defaults"]["on_abandoned"], "retain", "{target}");
         assert_eq!(filter["rules"][0]["match"]["path"], json!({"prefix": "/payments"}), "{target}");
+        assert_eq!(filter["store"]["redis"].get("timeout"), None, "{target}");
     }
 }
 
@@ -190,6 +192,65 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     }
     let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
     assert!(error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"), "{error}");
+}
+
+#[test]
+fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
+    for target in TARGETS {
+        let rendered = resources(target, ON_POSTGRES);
+        assert_eq!(validated(&rendered).unwrap()["store"]["redis"]["timeout"], "1s", "{target}");
+        let pod = &pod_of(&rendered, "Deployment")["spec"];
+        let store = &pod["containers"][0];
+        let url = "postgres://shop@db.example:5432/payments?sslrootcert=/etc/postgres/ca/ca.crt\
+            &sslcert=/etc/postgres/client/tls.crt&sslkey=/etc/postgres/client/tls.key";
+        assert_eq!(store["env"][0], json!({"name": "IDEMPOTENCY_STORE_URL", "value": url}));
+        assert!(!store.to_string().to_lowercase().contains("redis"), "{store}");
+        for flag in ["--store-password-file=/etc/postgres/password/secret", "--store-limit=50GiB"] {
+            assert!(store["args"].as_array().unwrap().contains(&json!(flag)), "{store}");
+        }
+        for (index, (name, secret)) in
+            [("ca", "ca"), ("client", "client"), ("password", "db")].iter().enumerate()
+        {
+            let (mount, volume) = (&store["volumeMounts"][index], &pod["volumes"][index]);
+            assert_eq!(mount["mountPath"], format!("/etc/postgres/{name}"));
+            assert_eq!([&volume["name"], &volume["secret"]["secretName"]], [&mount["name"], &json!(secret)]);
+        }
+    }
+    let own = json!({
+        "postgres": {"url": "postgresql://db/payments?sslmode=verify-ca", "clientSecret": ""},
+        "filter": {"store": {"redis": {"timeout": "2s"}}},
+    });
+    let rendered = resources("istio-gateway", &on_postgres(&own));
+    assert_eq!(validated(&rendered).unwrap()["store"]["redis"]["timeout"], "2s");
+    assert_eq!(
+        pod_of(&rendered, "Deployment")["spec"]["containers"][0]["env"][0]["value"],
+        "postgresql://db/payments?sslmode=verify-ca&sslrootcert=/etc/postgres/ca/ca.crt"
+    );
+}
+
+#[test]
+fn a_second_store_or_a_password_in_the_url_of_postgresql_is_refused() {
+    let url = |url| json!({"postgres": {"url": url}});
+    for (change, advice) in [
+        (json!({"redis": {"url": "redis://redis"}}), "remove `redis.url`"),
+        (json!({"redis": {"minReplicas": 1}}), "remove `redis.minReplicas`"),
+        (json!({"redis": {"passwordSecret": {"name": "redis"}}}), "remove `redis.passwordSecret`"),
+        (json!({"postgres": {"sizeLimit": "50"}}), "sizeLimit"),
+        (url(""), "set `postgres.url`"),
+        (url("records.db"), "begin `postgres.url` with postgres://"),
+        (url("postgres://shop:hunter2/x@db/payments"), "set `postgres.passwordSecret.name`"),
+        (url("postgres://shop@db/payments?password=hunter2"), "set `postgres.passwordSecret.name`"),
+        (url("postgres://shop@db/payments?sslrootcert=ca.crt"), "set `postgres.caSecret`"),
+    ] {
+        let error = render("istio-gateway", &on_postgres(&change)).unwrap_err();
+        assert!(error.contains(advice) && !error.contains("hunter2"), "{change}: {error}");
+    }
+}
+
+fn on_postgres(change: &Value) -> String {
+    let mut values = serde_json::from_str(ON_POSTGRES).unwrap();
+    deep_merge(&mut values, change);
+    values.to_string()
 }
 
 fn digest() -> String {
