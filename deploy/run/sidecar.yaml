@@ -22,7 +22,8 @@ data:
       admin_listen: 0.0.0.0:9902
       # The addresses of your gateway, whose X-Forwarded-* reach the application.
       trusted_proxy: [10.0.0.0/24]
-      # The replicas must share their records.
+      # The replicas must share their records, so a file won't do. For PostgreSQL, write `store: postgres://USER@HOST/DATABASE`
+      # in place of this line, and PGPASSWORD in place of REDIS_PASSWORD below.
       redis: redis://redis:6379
       transparent: true
 

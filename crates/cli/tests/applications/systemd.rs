@@ -5,7 +5,7 @@ use std::process::Command;
 
 use testkit::envoy::binary;
 use testkit::process::run;
-use testkit::{Origin, Port, Protocol, Redis, Request, send_once, unique_key};
+use testkit::{Origin, Port, Protocol, Request, send_once, unique_key};
 
 use crate::command::{BINARY, Run, command, replaced, shipped};
 use crate::drain::{ENVOY_END, Held};
@@ -33,21 +33,14 @@ fn the_unit_is_valid_and_hardened() {
 #[tokio::test]
 async fn the_units_command_serves_and_its_stop_loses_no_result() {
     let (origin, port, folder) = (Origin::start().await, Port::new(), tempfile::tempdir().unwrap());
-    let redis = Redis::start().await;
-    assert!(redis.command("CONFIG SET requirepass sesame").await.contains("OK"));
     let root = folder.path();
     let unit = install(root);
     let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
-    run(command(&root.join("etc"), &["init", "--upstream", &upstream, "--listen", &listen]).args([
-        "--redis",
-        &redis.blocking().url(),
-        "--redis-password-file",
-        "redis-password",
-    ]));
-    std::fs::write(root.join("etc/redis-password"), "sesame\n").unwrap();
-    // The service can read only the copy.
-    let (name, source) = values(&unit, "LoadCredential")[0].split_once(':').unwrap();
-    std::fs::rename(source, root.join("credentials").join(name)).unwrap();
+    let store = unit.split_once("--store ").unwrap().1.lines().next().unwrap();
+    // The service may write nowhere else.
+    assert!(Path::new(store).starts_with(root.join("state").join(values(&unit, "StateDirectory")[0])));
+    run(command(&root.join("etc"), &["init", "--upstream", &upstream, "--listen", &listen])
+        .args(["--store", store]));
 
     let mut service = Run::start(exec_start(&unit), root).await;
     let files = || std::fs::read_dir(root.join("run/idempotency")).unwrap().count();
@@ -76,17 +69,14 @@ fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
 
 /// Makes the unit's folders below `root`, with Envoy where a download leaves it. Returns the unit with those paths.
 fn install(root: &Path) -> String {
-    let [etc, credentials, state, runtime] =
-        ["etc", "credentials", "state", "run"].map(|name| format!("{}/{name}", root.display()));
+    let [etc, state, runtime] = ["etc", "state", "run"].map(|name| format!("{}/{name}", root.display()));
     let unit = replaced(
         &unit(),
-        &[("%d", &credentials), ("%S", &state), ("%t", &runtime), ("/etc/idempotency", &etc)],
+        &[("/var/lib", &state), ("%S", &state), ("%t", &runtime), ("/etc/idempotency", &etc)],
     );
     let version = include_str!("../../../../.envoy-version").trim();
     let download = format!("{state}/{}/envoy-{version}", values(&unit, "StateDirectory")[0]);
-    for folder in
-        [&etc, &credentials, &download, &format!("{runtime}/{}", values(&unit, "RuntimeDirectory")[0])]
-    {
+    for folder in [&etc, &download, &format!("{runtime}/{}", values(&unit, "RuntimeDirectory")[0])] {
         std::fs::create_dir_all(folder).unwrap();
     }
     std::os::unix::fs::symlink(binary(), format!("{download}/envoy")).unwrap();
