@@ -51,6 +51,8 @@ pub struct Findings {
     ran_twice: Vec<String>,
     without_answer: Vec<String>,
     lost_responses: Vec<String>,
+    /// They were replayed once, and no longer are at the end.
+    forgotten: Vec<String>,
 }
 
 impl<'a> Clients<'a> {
@@ -97,7 +99,7 @@ impl<'a> Clients<'a> {
         eventually("the earlier keys are answered", async || !self.open.borrow().iter().any(is_owed)).await;
     }
 
-    /// Sends new keys until `faults` is over, and waits for the final answer of each.
+    /// Sends new keys until `faults` is over, waits for the final answer of each, and asks for each replay again.
     pub async fn send_during(&self, faults: impl Future<Output = ()>) -> Findings {
         let (mut faults, mut open, mut ends) = (std::pin::pin!(faults), FuturesUnordered::new(), Vec::new());
         let mut pace = interval(NEW_KEY_EVERY);
@@ -111,13 +113,24 @@ impl<'a> Clients<'a> {
         }
         ends.extend(open.collect::<Vec<_>>().await);
 
+        // An orphan's first replay was acknowledged too, so nothing excuses its loss.
+        let mut forgotten = Vec::new();
+        for (number, (key, _, label, _, request)) in
+            ends.iter().enumerate().filter(|(_, it)| it.3 == End::Replay)
+        {
+            if self.attempt(key, request, number % 2, false).await != End::Replay {
+                forgotten.push(label.clone());
+            }
+        }
+
         let mut runs = HashMap::<Vec<u8>, usize>::new();
         for seen in self.origin.requests() {
             *runs.entry(seen.key().unwrap().to_vec()).or_default() += 1;
         }
         let orphans = self.orphans.borrow();
-        let mut findings = Findings { keys: ends.len(), orphans: orphans.len(), ..Findings::default() };
-        for (key, rule, label, end) in ends {
+        let mut findings =
+            Findings { keys: ends.len(), orphans: orphans.len(), forgotten, ..Findings::default() };
+        for (key, rule, label, end, _) in ends {
             let (runs, is_orphan) = (runs.get(key.as_bytes()).copied().unwrap_or(0), orphans.contains(&key));
             let label = || format!("{rule}, {runs} runs: {label}");
             findings.ran_twice.extend((runs > 1 + usize::from(is_orphan && rule == "takeover")).then(label));
@@ -128,7 +141,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Sends a new key to both proxies in turn, until it is replayed or refused for good. Every fifth has two clients at once.
-    async fn follow(&self, number: usize) -> (String, &'static str, String, End) {
+    async fn follow(&self, number: usize) -> (String, &'static str, String, End, Request) {
         let (key, rule, label) = (unique_key(), RULES[number / 2 % 2], self.label.borrow().clone());
         let request =
             Request::post(&format!("/{rule}/{}/", SIZES[number % SIZES.len()])).key(&key).body("amount=1");
@@ -154,7 +167,7 @@ impl<'a> Clients<'a> {
         for keys in self.unconfirmed.borrow_mut().iter_mut() {
             keys.remove(&key);
         }
-        (key, rule, label, end)
+        (key, rule, label, end, request)
     }
 
     async fn attempt(&self, key: &str, request: &Request, proxy: usize, is_first: bool) -> End {
@@ -185,16 +198,18 @@ impl Findings {
             && self.ran_twice.is_empty()
             && self.without_answer.is_empty()
             && self.lost_responses.is_empty()
+            && self.forgotten.is_empty()
     }
 }
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { keys, orphans, ran_twice, without_answer, lost_responses } = self;
-        let [twice, open, lost] = [ran_twice, without_answer, lost_responses].map(Vec::len);
+        let Self { keys, orphans, ran_twice, without_answer, lost_responses, forgotten } = self;
+        let [twice, open, lost, forgotten] =
+            [ran_twice, without_answer, lost_responses, forgotten].map(Vec::len);
         write!(
             f,
-            "{keys} keys, {orphans} at a killed Envoy; {twice} ran twice, {open} without a final answer, {lost} lost responses"
+            "{keys} keys, {orphans} at a killed Envoy; {twice} ran twice, {open} without a final answer, {lost} lost responses, {forgotten} forgotten"
         )
     }
 }

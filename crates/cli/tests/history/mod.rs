@@ -1,19 +1,22 @@
-//! Clients retry their keys through the installed product while faults come in pairs. Redis loses no acknowledged write in them.
+//! Clients retry their keys through the installed product while faults come in pairs. The store loses no acknowledged write in them.
 //!
 //! Without variables, a few fixed pairs run. `HISTORY_MINUTES` goes through all pairs for that long, in the order of `HISTORY_SEED`.
 
 mod clients;
-mod faults;
+mod postgres;
 mod proxies;
+mod redis;
+mod store;
 
 use std::time::{Duration, Instant};
 
 use testkit::{Origin, Rng};
 
 use self::clients::Clients;
-use self::faults::Fault::{self, Crash, Failover, Full, Kill, Password, ReadOnly, Reload, Stall, Stop};
-use self::faults::{Servers, strike};
 use self::proxies::{Proxies, Way};
+use self::redis::Fault::{Crash, Failover, Full, Kill, Password, ReadOnly, Reload, Stall, Stop};
+use self::redis::Servers;
+use self::store::Store;
 
 /// New keys must be served again this soon after a pair of faults has ended.
 const RECOVERY: Duration = Duration::from_secs(10);
@@ -22,20 +25,20 @@ fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().expect(name))
 }
 
-fn all_pairs(seed: u64) -> Vec<[Fault; 2]> {
-    let after = |at: usize| Fault::ALL[at + 1..].iter().map(move |second| [Fault::ALL[at], *second]);
-    let (mut pairs, mut rng) = ((0..Fault::ALL.len()).flat_map(after).collect::<Vec<_>>(), Rng::new(seed));
+fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
+    let after = |at: usize| faults[at + 1..].iter().map(move |second| [faults[at], *second]);
+    let (mut pairs, mut rng) = ((0..faults.len()).flat_map(after).collect::<Vec<_>>(), Rng::new(seed));
     pairs.sort_by_cached_key(|_| rng.next());
     pairs
 }
 
-async fn check(way: Way, short: &[[Fault; 2]]) {
-    let (origin, mut servers) = tokio::join!(Origin::start(), Servers::start());
-    let mut proxies = Proxies::start(way, &origin, &servers).await;
+async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
+    let origin = Origin::start().await;
+    let mut proxies = Proxies::start(way, &origin, &store).await;
     let clients = Clients::new(&origin, proxies.addrs());
     let minutes = variable("HISTORY_MINUTES");
     let seed = variable("HISTORY_SEED").unwrap_or_else(|| std::process::id().into());
-    let pairs = if minutes.is_some() { all_pairs(seed) } else { short.to_vec() };
+    let pairs = if minutes.is_some() { all_pairs(S::FAULTS, seed) } else { short.to_vec() };
     let began = Instant::now();
     let faults = async {
         clients.wait_served().await;
@@ -44,7 +47,7 @@ async fn check(way: Way, short: &[[Fault; 2]]) {
                 break;
             }
             clients.label(format!("{pair:?} in round {round}"));
-            strike(*pair, &mut servers, &mut proxies, &clients).await;
+            store.strike(*pair, &mut proxies, &clients).await;
             let ended = Instant::now();
             let recovery = clients.wait_served().await;
             // Otherwise the pairs add up to one outage, behind which the large responses pile up.
@@ -63,10 +66,20 @@ async fn check(way: Way, short: &[[Fault; 2]]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn through_two_instances_of_run() {
-    check(Way::Run, &[[Failover, Reload], [Full, Stop], [ReadOnly, Kill], [Password, Stall]]).await;
+    check(
+        Servers::start().await,
+        Way::Run,
+        &[[Failover, Reload], [Full, Stop], [ReadOnly, Kill], [Password, Stall]],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn through_two_store_services() {
-    check(Way::Service, &[[Failover, Kill], [Password, Crash], [Full, Reload], [Stall, Stop]]).await;
+    check(
+        Servers::start().await,
+        Way::Service,
+        &[[Failover, Kill], [Password, Crash], [Full, Reload], [Stall, Stop]],
+    )
+    .await;
 }

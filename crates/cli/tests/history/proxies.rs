@@ -8,8 +8,9 @@ use testkit::store_service::{CLUSTER, service_cluster};
 use testkit::{Envoy, Origin, Relay, StoreService, eventually};
 
 use super::clients::{Clients, RULES};
-use super::faults::{Servers, USER};
+use super::store::Store;
 use crate::configuration::Scratch;
+use crate::records::command::command;
 use crate::run::running::{Running, has_ended, url};
 
 /// Half the default, so that the keys of a killed Envoy end sooner. No fault lasts as long.
@@ -46,22 +47,31 @@ fn rules(reloads: u64) -> Value {
     RULES.into_iter().map(rule).collect()
 }
 
-async fn service(servers: &Servers) -> StoreService {
-    let file = servers.password_file();
-    let arguments = ["--redis-user", USER, "--redis-password-file", &file, "--drain-time", "1s"];
-    StoreService::start_with(env!("CARGO_BIN_EXE_idempotency"), servers.addr(), &arguments, &[]).await
+async fn service(store: &impl Store) -> StoreService {
+    let mut command =
+        command(&["serve-store", "--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0", "--drain-time=1s"]);
+    command.args(store.options()).env_clear().envs(store.environment());
+    let service = StoreService::spawn(command).await;
+    service.wait_ready().await;
+    service
 }
 
 impl Proxies {
-    pub async fn start(way: Way, origin: &Origin, servers: &Servers) -> Self {
+    pub async fn start<S: Store>(way: Way, origin: &Origin, store: &S) -> Self {
         let instances = Instances::Run(Vec::new());
         let mut proxies = Self { instances, upstream: url(origin), reloads: 0, scratch: Scratch::new() };
         proxies.instances = match way {
-            Way::Run => Instances::Run(vec![proxies.run(servers).await, proxies.run(servers).await]),
+            Way::Run => {
+                let mut instances = Vec::new();
+                for _ in 0..S::INSTANCES {
+                    instances.push(proxies.run(store).await);
+                }
+                Instances::Run(instances)
+            }
             Way::Service => {
                 let (mut services, mut envoys) = (Vec::new(), Vec::new());
                 for _ in 0..2 {
-                    let service = service(servers).await;
+                    let service = service(store).await;
                     let relay = Relay::to(service.addr()).await;
                     services.push((service, relay));
                 }
@@ -86,17 +96,17 @@ impl Proxies {
         self.scratch.put("idempotency.json", &config.to_string())
     }
 
-    async fn run(&self, servers: &Servers) -> Running {
-        let (config, password) = (self.write_rules(), servers.password_file());
-        let address = format!("redis://{USER}@{}", servers.addr());
-        let arguments =
-            ["--config", &config, "--redis", &address, "--redis-password-file", &password, "--json"];
-        Running::start(&self.upstream, &arguments).await
+    async fn run(&self, store: &impl Store) -> Running {
+        Running::start_with(&self.upstream, &["--config", &self.write_rules(), "--json"], |command| {
+            command.args(store.options()).envs(store.environment());
+        })
+        .await
     }
 
+    /// A single instance of `run` stands for both proxies.
     pub fn addrs(&self) -> [SocketAddr; 2] {
         [0, 1].map(|number| match &self.instances {
-            Instances::Run(instances) => instances[number].addr,
+            Instances::Run(instances) => instances[number % instances.len()].addr,
             Instances::Service { envoys, .. } => envoys[number].addr(),
         })
     }
@@ -108,11 +118,11 @@ impl Proxies {
                 envoy.reload(|main| main.filter_mut().plugin["rules"] = rules(self.reloads)).await.unwrap();
             }
         } else if let Instances::Run(instances) = &self.instances {
-            let counts = || [0, 1].map(|number| instances[number].output().matches("\"reloaded\"").count());
+            let counts = || instances.iter().map(|it| it.events("reloaded").len()).collect::<Vec<_>>();
             let before = counts();
             self.write_rules();
             eventually("both reload", async || {
-                counts().iter().zip(before).all(|(now, before)| *now > before)
+                counts().iter().zip(&before).all(|(now, before)| now > before)
             })
             .await;
         }
@@ -131,14 +141,14 @@ impl Proxies {
                 let envoy = instances[number].envoy();
                 instances[number].signal(libc::SIGKILL);
                 eventually("Envoy ends with the command", async || has_ended(&envoy)).await;
-                clients.excuse(number);
+                (number..2).step_by(instances.len()).for_each(|proxy| clients.excuse(proxy));
             }
             Instances::Service { services, .. } => drop(services[number].0.process.kill()),
         }
     }
 
     /// Waits for the end of a process that was stopped or killed, and starts another.
-    pub async fn replace(&mut self, number: usize, servers: &Servers, clients: &Clients<'_>) {
+    pub async fn replace(&mut self, number: usize, store: &impl Store, clients: &Clients<'_>) {
         match &mut self.instances {
             Instances::Run(instances) => {
                 assert!(matches!(instances[number].exit_code().await, None | Some(0)))
@@ -146,11 +156,11 @@ impl Proxies {
             Instances::Service { services, .. } => {
                 let (old, relay) = &mut services[number];
                 eventually("the service ends", async || old.process.exited().is_some()).await;
-                *old = service(servers).await;
+                *old = service(store).await;
                 return relay.follow(old.addr());
             }
         }
-        let next = self.run(servers).await;
+        let next = self.run(store).await;
         if let Instances::Run(instances) = &mut self.instances {
             instances[number] = next;
         }
@@ -158,11 +168,11 @@ impl Proxies {
     }
 
     /// The link needs a restart for that. A store service reads the file again.
-    pub async fn take_new_password(&mut self, servers: &Servers, clients: &Clients<'_>) {
+    pub async fn take_new_password(&mut self, store: &impl Store, clients: &Clients<'_>) {
         if let Instances::Run(_) = self.instances {
             for number in 0..2 {
                 self.stop(number);
-                self.replace(number, servers, clients).await;
+                self.replace(number, store, clients).await;
             }
         }
     }

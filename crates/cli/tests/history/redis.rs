@@ -1,17 +1,13 @@
-//! The faults, and the primary and replica that most of them strike.
-
-use std::net::SocketAddr;
-use std::time::Duration;
+//! The faults of Redis, and the primary and replica that most of them strike.
 
 use testkit::{Redis, Relay};
 
 use super::clients::Clients;
 use super::proxies::Proxies;
+use super::store::{OVERLAP, Store};
 use crate::configuration::Scratch;
 
-/// How long both faults of a pair last together.
-const OVERLAP: Duration = Duration::from_secs(3);
-pub const USER: &str = "idempotency";
+const USER: &str = "idempotency";
 
 /// In the order in which they begin: the earlier ones need a Redis and proxies that answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +24,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 9] = [
+    const ALL: [Self; 9] = [
         Self::Password,
         Self::Failover,
         Self::Full,
@@ -75,12 +71,8 @@ impl Servers {
         servers
     }
 
-    pub fn addr(&self) -> SocketAddr {
-        self.endpoint.addr()
-    }
-
     /// Writes the current password, and returns the file's path.
-    pub fn password_file(&self) -> String {
+    fn password_file(&self) -> String {
         self.scratch.put("password", self.passwords.last().unwrap())
     }
 
@@ -97,7 +89,21 @@ impl Servers {
     }
 }
 
-pub async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, clients: &Clients<'_>) {
+impl Store for Servers {
+    type Fault = Fault;
+    const FAULTS: &[Fault] = &Fault::ALL;
+
+    fn options(&self) -> Vec<String> {
+        let url = format!("--redis=redis://{USER}@{}", self.endpoint.addr());
+        vec![url, format!("--redis-password-file={}", self.password_file())]
+    }
+
+    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
+        strike(pair, self, proxies, clients).await;
+    }
+}
+
+async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, clients: &Clients<'_>) {
     for fault in Fault::ALL.into_iter().filter(|fault| pair.contains(fault)) {
         match fault {
             Fault::Password => {
