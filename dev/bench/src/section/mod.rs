@@ -12,6 +12,7 @@ mod memory;
 mod mesh;
 mod peers;
 mod redis;
+mod run;
 mod scale;
 mod shards;
 mod training;
@@ -31,6 +32,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("cpu", cpu::measure),
     ("redis", redis::measure),
     ("detached", detached::measure),
+    ("run", run::measure),
     ("scale", scale::measure),
     ("console", console::measure),
     ("mesh", mesh::measure),
