@@ -1,6 +1,8 @@
 //! Starts the `idempotency` command, which `make` has built beside this program.
 
-use std::net::SocketAddr;
+use std::ffi::OsString;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -12,7 +14,8 @@ use crate::proxy::Proxy;
 pub struct Started {
     pub proxy: Proxy,
     process: Process,
-    _folder: TempDir,
+    arguments: Vec<OsString>,
+    folder: TempDir,
 }
 
 pub fn subcommand(name: &str) -> Command {
@@ -51,18 +54,46 @@ impl Started {
 
     async fn start_in(folder: TempDir, command: Command, [addr, admin]: [SocketAddr; 2]) -> Self {
         let proxy = Proxy { addr, admin, log: folder.path().join("run.log") };
-        let mut started = Self { process: Process::start(command, &proxy.log), proxy, _folder: folder };
+        let arguments: Vec<_> = command.get_args().skip(1).map(Into::into).collect();
+        let process = spawn(&arguments, folder.path(), &proxy.log);
+        let mut started = Self { process, proxy, arguments, folder };
+        started.wait_for_start(1).await;
+        started
+    }
+
+    /// Ends the command with SIGKILL, and starts it again.
+    pub async fn crash(&mut self) {
+        let starts = self.starts();
+        self.process.kill();
+        for addr in [self.proxy.addr, self.proxy.admin] {
+            wait_until(PATIENCE, "Envoy has ended", || TcpStream::connect(addr).err());
+        }
+        self.process = spawn(&self.arguments, self.folder.path(), &self.proxy.log);
+        self.wait_for_start(starts + 1).await;
+    }
+
+    async fn wait_for_start(&mut self, number: usize) {
         poll_until(PATIENCE, "`idempotency run` listens", async || {
-            assert!(started.is_running(), "`idempotency run` has ended");
-            started.proxy.log_text().contains("listening on").then_some(())
+            assert!(self.is_running(), "`idempotency run` has ended:\n{}", self.proxy.log_text());
+            (self.starts() == number).then_some(())
         })
         .await;
-        started
+    }
+
+    fn starts(&self) -> usize {
+        self.proxy.log_text().matches("listening on").count()
     }
 
     pub fn is_running(&mut self) -> bool {
         self.process.exited().is_none()
     }
+}
+
+/// The records are in `folder`, and so are the temporary files, which a command that is killed leaves behind.
+fn spawn(arguments: &[OsString], folder: &Path, log: &Path) -> Process {
+    let mut command = subcommand("run");
+    command.args(arguments).arg("--store").arg(folder.join("records.db")).env("TMPDIR", folder);
+    Process::start(command, log)
 }
 
 /// Lets the command stop its Envoy and remove its files.

@@ -8,8 +8,8 @@ use testkit::envoy::config::repository;
 use testkit::{Console, Operator, Redis, Request, Response};
 
 use crate::command;
-use crate::embedded::leave_and_retry;
 use crate::proxy::Proxy;
+use crate::single::leave_and_retry;
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 

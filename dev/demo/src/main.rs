@@ -12,12 +12,12 @@
 mod cluster;
 mod command;
 mod console;
-mod embedded;
 mod page;
 mod proxy;
 mod redis;
 mod running;
 mod service;
+mod single;
 mod story;
 
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -71,7 +71,7 @@ async fn play() -> Option<Running> {
         Some("redis") => on_redis().await,
         Some("cluster") => on_redis_cluster().await,
         Some("console") => with_the_console().await,
-        _ => on_the_embedded_store().await,
+        _ => on_one_envoy().await,
     }
 }
 
@@ -129,11 +129,17 @@ fn listener_at(upstream: &str) -> SocketAddr {
 
 /// Becomes `idempotency run`, unless that has to be stopped again.
 async fn in_front_of(upstream: &str) -> Running {
-    let url = format!("http://{}", listener_at(upstream));
-    let addresses = addresses();
-    let mut command = command::in_front_of(&url, addresses);
+    let (service, addresses) = (listener_at(upstream), addresses());
+    let mut command = command::in_front_of(&format!("http://{service}"), addresses);
     command.args(["--scope", "header:x-account-id"]);
     if !is_once() {
+        if ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"].into_iter().all(|name| setting(name).is_none())
+        {
+            // A file for each service, so that none gets the replays of another.
+            command
+                .arg("--store")
+                .arg(format!("records-{}-{}.db", service.ip(), service.port()).replace(':', "_"));
+        }
         let error = command.exec();
         panic!("`idempotency run`: {error}");
     }
@@ -156,10 +162,10 @@ async fn natively_in_front_of(upstream: &str) -> Running {
     Running::new(Envoys::Own(vec![envoy]), invitation, ())
 }
 
-async fn on_the_embedded_store() -> Option<Running> {
+async fn on_one_envoy() -> Option<Running> {
     let service = Service::start();
     let (file, upstream) = ("envoy/detached.yaml", service.origin().addr());
-    let envoys = if native::is_asked_for(0) {
+    let mut envoys = if native::is_asked_for(0) {
         Envoys::Own(vec![start_native(file, upstream).await])
     } else {
         Envoys::OfTheCommand(Started::with_rules_of(file, upstream, addresses()).await)
@@ -170,7 +176,7 @@ async fn on_the_embedded_store() -> Option<Running> {
     println!("payments service  http://{upstream}");
     println!("rules             those of {file}");
     let mut story = Story::new(service, envoys.proxies());
-    embedded::tell(&mut story).await;
+    single::tell(&mut story, &mut envoys).await;
     let mut lines = vec!["Envoy is still running. Try it yourself, and run each line twice:\n".to_owned()];
     for (path, key) in [
         ("/payments", "my-first"),

@@ -1,18 +1,26 @@
-//! `make run`: one Envoy with the embedded store, and each situation that the filter handles.
+//! `make run`: one Envoy, and each situation that the filter handles.
 
 use testkit::PATIENCE;
 
+use crate::running::Envoys;
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 
 const DUPLICATES: usize = 50;
 
-pub async fn tell(story: &mut Story) {
+pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
     let order = pay("/payments", "order-1", 1200);
     story.page.chapter("The first request reaches the service");
     let first = story.play(0, &order, Executed(201), 1).await;
     story.page.chapter("A retry gets the same response, and the service does not run");
     story.play(0, &order, Replayed(&first), 1).await;
+    // The native module has its records in memory.
+    if let Envoys::OfTheCommand(command) = envoys {
+        story.page.chapter("The records are in a file, so a crash doesn't change that");
+        command.crash().await;
+        story.page.event("`idempotency run` was killed with SIGKILL, and started again");
+        story.play(0, &order, Replayed(&first), 1).await;
+    }
 
     story.page.chapter("The same key with another body is refused");
     story.play(0, &pay("/payments", "order-1", 9900), Refused(422, "mismatch", None), 1).await;
