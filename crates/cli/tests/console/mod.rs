@@ -5,6 +5,6 @@ mod arguments;
 mod changes;
 mod envoy;
 mod lists;
-mod on_call;
+pub mod on_call;
 mod record;
 mod stores;

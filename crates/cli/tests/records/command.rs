@@ -43,7 +43,7 @@ impl Ended {
 pub fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.args(arguments);
-    for name in ["IDEMPOTENCY_REDIS_URL", "REDIS_PASSWORD", "NO_COLOR", "USER"] {
+    for name in ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL", "REDIS_PASSWORD", "NO_COLOR", "USER"] {
         command.env_remove(name);
     }
     command

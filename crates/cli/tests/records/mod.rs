@@ -4,6 +4,7 @@
 mod changes;
 pub mod command;
 mod compact;
+mod databases;
 mod envoy;
 mod grpc;
 mod inspect;

@@ -1,0 +1,56 @@
+//! The record commands and the console on an SQLite file, and on PostgreSQL.
+
+mod cases;
+mod database;
+
+mod sqlite {
+    use tempfile::TempDir;
+
+    use super::cases;
+
+    fn file() -> (TempDir, String) {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("records.db").to_str().unwrap().to_owned();
+        (folder, path)
+    }
+
+    #[test]
+    fn records_look_as_in_redis() {
+        cases::records_look_as_in_redis(&file().1);
+    }
+
+    #[test]
+    fn changes_are_fenced() {
+        cases::changes_are_fenced(&file().1);
+    }
+
+    #[tokio::test]
+    async fn the_console_serves_many_records() {
+        cases::the_console_serves_many_records(&file().1, "SQLite").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn under_run_failed_payments_are_resolved_and_replayed() {
+        cases::failed_payments_are_resolved_and_replayed("records.db").await;
+    }
+}
+
+mod postgres {
+    use testkit::Postgres;
+
+    use super::cases;
+
+    #[test]
+    fn records_look_as_in_redis_and_changes_are_fenced() {
+        let server = Postgres::start();
+        cases::records_look_as_in_redis(&server.url());
+        cases::changes_are_fenced(&server.create_database("changes"));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_console_serves_many_records_and_resolves_failed_payments() {
+        let server = Postgres::start();
+        cases::the_console_serves_many_records(&server.url(), "PostgreSQL").await;
+        cases::failed_payments_are_resolved_and_replayed(&server.create_database("payments")).await;
+    }
+}
