@@ -2,10 +2,12 @@
 
 mod clock;
 mod ownership;
+mod refusal;
+mod served;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use idempotency::clock::Timestamp;
@@ -15,6 +17,8 @@ use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, OptionalExtension as _
 
 use self::clock::{Machine, Mark};
 pub use self::ownership::Ownership;
+use self::refusal::{check_identity, empty, failure, is_damage, missing};
+use self::served::Served;
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
@@ -37,13 +41,17 @@ const INLINE_BYTES: usize = 4096;
 const SETTINGS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA secure_delete = FAST; PRAGMA cache_size = -65536;
     PRAGMA wal_autocheckpoint = 4000; PRAGMA journal_size_limit = 20000000";
 
+/// A device, and the number of a file on it.
+type Inode = (u64, u64);
+
 pub struct File {
     connection: Connection,
     path: PathBuf,
-    /// The device and the inode that the path had.
-    identity: (u64, u64),
-    /// The clock of the process that serves the file. Others go by the mark in it.
-    own_clock: Option<Arc<Mutex<Option<Mark>>>>,
+    /// What the path was, and its `-wal` and `-shm` files.
+    inode: Inode,
+    neighbours: [Option<Inode>; 2],
+    /// Only the process that serves the file has it, and with it a clock. Others go by the mark in the file.
+    served: Option<Arc<Served>>,
     /// The mark that the file has.
     mark: Mark,
     read_at: Instant,
@@ -52,13 +60,25 @@ pub struct File {
 impl File {
     /// Opens a file that exists, and changes nothing in one that is not ours.
     pub fn open(path: &Path, timeout: Duration) -> Result<Self, Error> {
+        let file = Self::connect(path, timeout)?;
+        file.checkpoint_on_close(true);
+        Ok(file)
+    }
+
+    fn connect(path: &Path, timeout: Duration) -> Result<Self, Error> {
         if rusqlite::version_number() < LEAST_SQLITE {
             return Err(Error::invalid(format!(
                 "this build has SQLite {}, which can lose commits",
                 rusqlite::version()
             )));
         }
-        let identity = identity(path)?;
+        let found = path.metadata().map_err(|error| missing(path, &error))?;
+        // SQLite would delete its log.
+        if found.is_file() && found.len() == 0 {
+            return Err(empty(path));
+        }
+        // The neighbours are beside the target of a link.
+        let path = &path.canonicalize().map_err(|error| missing(path, &error))?;
         let failed = |error| failure(path, &error);
         let connection = Connection::open_with_flags(
             path,
@@ -73,46 +93,88 @@ impl File {
             found => found.map_err(failed)? == APPLICATION_ID,
         };
         check_identity(path, is_ours, if is_ours { number("user_version").map_err(failed)? } else { 0 })?;
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map_err(failed)?;
         connection.execute_batch(SETTINGS).map_err(failed)?;
         let mark = read_mark(&connection).map_err(failed)?;
         Ok(Self {
             connection,
             path: path.to_owned(),
-            identity,
-            own_clock: None,
+            inode: (found.dev(), found.ino()),
+            neighbours: neighbours(path),
+            served: None,
             mark,
             read_at: Instant::now(),
         })
     }
 
-    fn open_to_serve(path: &Path, clock: Arc<Mutex<Option<Mark>>>) -> Result<Self, Error> {
-        let file = Self::open(path, BUSY_TIMEOUT)?;
-        if file.connection.is_readonly(MAIN_DB).unwrap_or(true) {
-            return Err(Error::unavailable(format!("{}: it is read-only", path.display())));
+    fn open_to_serve(served: &Arc<Served>) -> Result<Self, Error> {
+        let path = &served.path;
+        let failed = |error| failure(path, &error);
+        served.check()?;
+        served.check_access()?;
+        served.check_repair(|| {
+            let file = Self::connect(path, BUSY_TIMEOUT)?;
+            match file.connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
+                Err(error) if is_damage(&error) => Ok(false),
+                verdict => Ok(verdict.map_err(failed)? == "ok"),
+            }
+        })?;
+        let file = Self::connect(path, BUSY_TIMEOUT)?;
+        // A backup comes without a log.
+        file.connection.pragma_update(None, "journal_mode", "WAL").map_err(failed)?;
+        let mark = read_mark(&file.connection).map_err(failed)?;
+        // The log may end in a commit whose flush has failed or never began. Linux doesn't try such pages again, and after a power cut
+        // their gap would hide all later commits. A full disk must not keep the replays from being served.
+        match file.checkpoint() {
+            Err(error) if error.sqlite_error_code() != Some(ErrorCode::DiskFull) => {
+                return Err(failed(error));
+            }
+            _ => file.checkpoint_on_close(true),
         }
-        // The same file goes on with its time. Another one that was put in its place has its own.
-        let mut own = clock.lock().unwrap_or_else(PoisonError::into_inner);
-        if own.as_ref() != Some(&file.mark) {
-            *own = Some(file.mark.confirmed(Machine::read()));
-        }
-        drop(own);
-        Ok(Self { own_clock: Some(clock), ..file })
+        served.memory().clock.get_or_insert_with(|| mark.confirmed(Machine::read()));
+        Ok(Self { served: Some(Arc::clone(served)), neighbours: neighbours(path), mark, ..file })
     }
 
-    /// Runs `work` in a transaction that begins with this statement. A file that was deleted or replaced would take writes that no
-    /// restart finds.
+    /// Moves the log into the file, and returns whether no reader has kept it from that.
+    fn checkpoint(&self) -> rusqlite::Result<bool> {
+        self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| Ok(row.get::<_, i32>(0)? == 0))
+    }
+
+    fn checkpoint_on_close(&self, is_wanted: bool) {
+        let _ = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !is_wanted);
+    }
+
+    /// Fails unless the open files are those that a restart would find.
+    fn check_place(&self) -> Result<(), Error> {
+        let says = |kind, why: &str| Err(Error::new(kind, format!("{}: {why}", self.path.display())));
+        let Some(served) = &self.served else {
+            let is_same = inode(&self.path) == Some(self.inode) && neighbours(&self.path) == self.neighbours;
+            return if is_same {
+                Ok(())
+            } else {
+                says(ErrorKind::Unavailable, "it was replaced while it was open")
+            };
+        };
+        served.check().inspect_err(|_| {
+            // The log stays behind, so its records must go with the file.
+            if served.has_moved() {
+                let _ = self.checkpoint();
+            }
+        })?;
+        if neighbours(&self.path) == self.neighbours {
+            return Ok(());
+        }
+        // Only this connection still has the log. After a conflict, it stays open.
+        let kind = if self.checkpoint() == Ok(true) { ErrorKind::Unavailable } else { ErrorKind::Conflict };
+        says(kind, "its -wal or -shm file was deleted while it was open")
+    }
+
+    /// Runs `work` in a transaction that begins with this statement.
     fn transact<T>(
         &mut self,
         begin: &str,
         work: impl FnOnce(&mut Self) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
-        if identity(&self.path)? != self.identity {
-            return Err(Error::unavailable(format!(
-                "{}: it was replaced while it was open",
-                self.path.display()
-            )));
-        }
+        self.check_place().inspect_err(|_| self.checkpoint_on_close(false))?;
         let step = |own: &Self, sql| own.connection.prepare_cached(sql)?.execute([]);
         let done = step(self, begin)
             .and_then(|_| work(self))
@@ -120,15 +182,15 @@ impl File {
         if !self.connection.is_autocommit() {
             let _ = step(self, "ROLLBACK");
         }
+        if done.as_ref().is_err_and(is_damage) {
+            self.checkpoint_on_close(false);
+            self.served.iter().for_each(|served| served.note_damage());
+        }
         done.map_err(|error| failure(&self.path, &error))
     }
 
     fn now(&mut self) -> rusqlite::Result<Mark> {
-        let own = self
-            .own_clock
-            .as_ref()
-            .and_then(|clock| clock.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        match own {
+        match self.served.as_ref().and_then(|served| served.memory().clock.clone()) {
             Some(own) => Ok(own.advanced(Machine::read())),
             None => Ok(read_mark(&self.connection)?.confirmed(Machine::read())),
         }
@@ -143,14 +205,14 @@ impl File {
     /// Writes the time into the file if `is_stale` says so of the mark there. Only the process that serves it does.
     fn renew_mark(&mut self, is_stale: impl Fn(&Mark, &Mark) -> bool) -> rusqlite::Result<()> {
         let now = self.now()?;
-        let Some(clock) = self.own_clock.as_ref().filter(|_| is_stale(&self.mark, &now)) else {
+        let Some(served) = self.served.as_ref().filter(|_| is_stale(&self.mark, &now)) else {
             return Ok(());
         };
         let Mark { store, machine: Machine { wall, boot, uptime } } = &now;
         let mut update =
             self.connection.prepare_cached("UPDATE clock SET store = ?, wall = ?, boot = ?, uptime = ?")?;
         update.execute((store, wall, boot, uptime))?;
-        *clock.lock().unwrap_or_else(PoisonError::into_inner) = Some(now.clone());
+        served.memory().clock = Some(now.clone());
         self.mark = now;
         Ok(())
     }
@@ -298,40 +360,12 @@ fn read_mark(connection: &Connection) -> rusqlite::Result<Mark> {
     connection.prepare_cached("SELECT store, wall, boot, uptime FROM clock")?.query_row([], mark)
 }
 
-fn identity(path: &Path) -> Result<(u64, u64), Error> {
-    path.metadata().map(|found| (found.dev(), found.ino())).map_err(|error| missing(path, &error))
+fn inode(path: &Path) -> Option<Inode> {
+    path.metadata().ok().map(|found| (found.dev(), found.ino()))
 }
 
-fn missing(path: &Path, error: &std::io::Error) -> Error {
-    let advice = if error.kind() == std::io::ErrorKind::NotFound {
-        ": check the path. Only the start of `idempotency run` creates a store"
-    } else {
-        ""
-    };
-    Error::invalid(format!("{}: {}{advice}", path.display(), error.kind()))
-}
-
-fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Error> {
-    let why = match version {
-        SCHEMA_VERSION if is_ours => return Ok(()),
-        2.. if is_ours => "a newer version of idempotency has written it: use that version",
-        _ => "it is no store of idempotency, or its beginning is damaged: name another file, or restore it",
-    };
-    Err(Error::invalid(format!("{}: {why}. Nothing was changed", path.display())))
-}
-
-fn failure(path: &Path, error: &rusqlite::Error) -> Error {
-    let is = |code| error.sqlite_error_code() == Some(code);
-    let (kind, why) = if is(ErrorCode::DatabaseBusy) {
-        (ErrorKind::Conflict, "another program has locked it".to_owned())
-    } else if is(ErrorCode::DiskFull) {
-        (ErrorKind::Full, "its disk is full".to_owned())
-    } else if is(ErrorCode::DatabaseCorrupt) || is(ErrorCode::NotADatabase) {
-        (ErrorKind::Unavailable, "it is damaged: see docs/stores.md".to_owned())
-    } else {
-        (ErrorKind::Unavailable, error.to_string())
-    };
-    Error::new(kind, format!("{}: {why}", path.display()))
+fn neighbours(path: &Path) -> [Option<Inode>; 2] {
+    ["-wal", "-shm"].map(|suffix| inode(&beside(path, suffix)))
 }
 
 /// The name of a file that belongs to the one at `path`.

@@ -1,30 +1,25 @@
 //! Creates a file, and makes sure that it is ours and that one process serves it.
 
 use std::fs::{self, OpenOptions, TryLockError};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
+use std::sync::Arc;
 
 use rusqlite::Connection;
 
-use super::clock::{Machine, Mark};
-use super::{APPLICATION_ID, File, SCHEMA, beside, check_identity, failure};
+use super::clock::Machine;
+use super::refusal::{failure, missing};
+use super::served::Served;
+use super::{File, SCHEMA, beside};
 use crate::error::Error;
-
-/// Where the header of an SQLite file has `user_version` and `application_id`.
-const VERSION_AT: usize = 60;
-const APPLICATION_AT: usize = 68;
-const HEADER_BYTES: u64 = 100;
 
 /// The right to serve a file.
 pub struct Ownership {
-    path: PathBuf,
+    served: Arc<Served>,
     pub is_new: bool,
     /// It is on a file of its own, because on some systems it would meet SQLite's locks.
     _lock: fs::File,
-    /// The store's time, which outlasts a connection.
-    clock: Arc<Mutex<Option<Mark>>>,
 }
 
 impl Ownership {
@@ -34,12 +29,13 @@ impl Ownership {
         let is_new = path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             && may_create
             && create(path)?;
-        let real = path.canonicalize().map_err(|error| super::missing(path, &error))?;
-        check_header(&real)?;
-        let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(beside(&real, "-lock"));
+        let real = path.canonicalize().map_err(|error| missing(path, &error))?;
+        let served = Arc::new(Served::new(real)?);
+        let lock =
+            OpenOptions::new().create(true).append(true).mode(0o600).open(beside(&served.path, "-lock"));
         let lock = lock.map_err(|error| wrong(&format!("can't write beside it: {error}")))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path: real, is_new, _lock: lock, clock: Arc::default() }),
+            Ok(()) => Ok(Self { served, is_new, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(wrong(
                 &"another `idempotency run` or `serve-store` has this file: stop it, or use PostgreSQL for several instances",
             )),
@@ -48,14 +44,14 @@ impl Ownership {
     }
 
     pub fn open(&self) -> Result<File, Error> {
-        File::open_to_serve(&self.path, Arc::clone(&self.clock))
+        File::open_to_serve(&self.served)
     }
 
     pub fn risks(&self) -> Vec<String> {
-        let is_shared = self.path.metadata().is_ok_and(|found| found.mode() & 0o077 != 0);
+        let is_shared = self.served.path.metadata().is_ok_and(|found| found.mode() & 0o077 != 0);
         let shared =
             is_shared.then_some("other users have access to it, and it has responses: `chmod 600` it");
-        shared.into_iter().chain(risk_of_file_system(&self.path)).map(str::to_owned).collect()
+        shared.into_iter().chain(risk_of_file_system(&self.served.path)).map(str::to_owned).collect()
     }
 }
 
@@ -69,6 +65,9 @@ fn create(path: &Path) -> Result<bool, Error> {
         ));
     }
     let folder = path.parent().unwrap_or(path);
+    if !folder.exists() {
+        return Err(wrong(&"there is no such folder"));
+    }
     // A temporary file is private to its owner, and SQLite gives its other files the same mode.
     let draft = tempfile::Builder::new()
         .prefix(".idempotency-")
@@ -91,25 +90,6 @@ fn create(path: &Path) -> Result<bool, Error> {
         Err(lost) if lost.error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(lost) => Err(wrong(&lost.error)),
     }
-}
-
-/// Looks without SQLite, which might recover or convert a file of another program.
-fn check_header(path: &Path) -> Result<(), Error> {
-    let mut header = Vec::new();
-    if path.is_file() {
-        let read = fs::File::open(path).and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut header));
-        if read.map_err(|error| super::missing(path, &error))? == 0 {
-            let path = path.display();
-            return Err(Error::invalid(format!(
-                "{path} is empty: restore it, or delete it to begin without records"
-            )));
-        }
-    }
-    let number = |at: usize| {
-        header.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| i32::from_be_bytes(*bytes))
-    };
-    let is_ours = header.starts_with(b"SQLite format 3\0") && number(APPLICATION_AT) == APPLICATION_ID;
-    check_identity(path, is_ours, number(VERSION_AT))
 }
 
 #[cfg(target_os = "linux")]

@@ -1,0 +1,55 @@
+//! The sentences that say why a file can't be used.
+
+use std::path::Path;
+
+use rusqlite::ErrorCode;
+
+use super::SCHEMA_VERSION;
+use crate::error::{Error, ErrorKind};
+
+pub fn missing(path: &Path, error: &std::io::Error) -> Error {
+    let why = if error.kind() == std::io::ErrorKind::NotFound {
+        "there is no such file: check the path. Only the start of `idempotency run` creates a store"
+            .to_owned()
+    } else {
+        error.kind().to_string()
+    };
+    Error::invalid(format!("{}: {why}", path.display()))
+}
+
+pub fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Error> {
+    let why = match version {
+        SCHEMA_VERSION if is_ours => return Ok(()),
+        2.. if is_ours => "a newer version of idempotency has written it: use that version",
+        _ => "it is no store of idempotency, or its beginning is damaged: name another file, or restore it",
+    };
+    Err(Error::invalid(format!("{}: {why}. Nothing was changed", path.display())))
+}
+
+pub fn failure(path: &Path, error: &rusqlite::Error) -> Error {
+    let is = |code| error.sqlite_error_code() == Some(code);
+    let (kind, why) = if is(ErrorCode::DatabaseBusy) {
+        (ErrorKind::Conflict, "another program has locked it".to_owned())
+    } else if is(ErrorCode::DiskFull) {
+        (ErrorKind::Full, "its disk is full".to_owned())
+    } else if is_damage(error) {
+        return damaged(path);
+    } else if is(ErrorCode::SystemIoFailure) {
+        (ErrorKind::Unavailable, "its disk fails, or has become read-only".to_owned())
+    } else {
+        (ErrorKind::Unavailable, error.to_string())
+    };
+    Error::new(kind, format!("{}: {why}", path.display()))
+}
+
+pub fn is_damage(error: &rusqlite::Error) -> bool {
+    matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
+}
+
+pub fn damaged(path: &Path) -> Error {
+    Error::unavailable(format!("{}: it is damaged: see docs/stores.md", path.display()))
+}
+
+pub fn empty(path: &Path) -> Error {
+    Error::invalid(format!("{} is empty: restore it, or delete it to begin without records", path.display()))
+}
