@@ -6,6 +6,7 @@ mod clients;
 mod postgres;
 mod proxies;
 mod redis;
+mod sqlite;
 mod store;
 
 use std::time::{Duration, Instant};

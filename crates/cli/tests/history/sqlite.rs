@@ -1,0 +1,86 @@
+//! The faults of a file, and of the one `run` that serves it.
+
+use super::clients::Clients;
+use super::proxies::{Proxies, Way};
+use super::store::{OVERLAP, Store};
+use crate::run::sqlite::disk::{DAY, Disk, Knob};
+
+/// In the order in which they begin: the earlier ones need a store that commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Reload,
+    Clock,
+    KillInWrite,
+    KillInFlush,
+    Locked,
+    Full,
+    FailedFlush,
+    Moved,
+    Stall,
+    Stop,
+    Kill,
+}
+
+use Fault::{Clock, FailedFlush, Full, Kill, KillInFlush, KillInWrite, Locked, Moved, Reload, Stall, Stop};
+
+impl Store for Disk {
+    type Fault = Fault;
+    const FAULTS: &[Fault] =
+        &[Reload, Clock, KillInWrite, KillInFlush, Locked, Full, FailedFlush, Moved, Stall, Stop, Kill];
+    const INSTANCES: usize = 1;
+
+    fn options(&self) -> Vec<String> {
+        vec![format!("--store={}", self.file().display())]
+    }
+
+    fn environment(&self) -> Vec<(&'static str, String)> {
+        Self::environment(self)
+    }
+
+    async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
+        let (mut lock, mut has_ended) = (None, false);
+        for fault in Self::FAULTS.iter().filter(|fault| pair.contains(fault)) {
+            match fault {
+                Reload => proxies.reload().await,
+                Clock => self.set(Knob::Seconds, 400 * DAY),
+                Locked => lock = Some(self.lock()),
+                Full => self.set(Knob::Write, libc::ENOSPC),
+                FailedFlush => self.set(Knob::Flush, libc::EIO),
+                Moved => std::fs::rename(self.file(), self.path("aside.db")).unwrap(),
+                Stall => self.stall(Knob::Flush),
+                KillInWrite | KillInFlush | Stop | Kill if std::mem::replace(&mut has_ended, true) => {}
+                KillInWrite | KillInFlush => {
+                    self.stall(if *fault == KillInWrite { Knob::Write } else { Knob::Flush });
+                    self.wait_stalled().await;
+                    proxies.kill(0, clients).await;
+                }
+                Stop => proxies.stop(0),
+                Kill => proxies.kill(0, clients).await,
+            }
+        }
+        tokio::time::sleep(OVERLAP).await;
+        if pair.contains(&Moved) {
+            std::fs::rename(self.path("aside.db"), self.file()).unwrap();
+        }
+        drop(lock);
+        for knob in [Knob::Write, Knob::Flush, Knob::Seconds] {
+            self.set(knob, 0);
+        }
+        if has_ended {
+            proxies.replace(0, self, clients).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn through_run() {
+    let pairs = [
+        [KillInWrite, Reload],
+        [KillInFlush, Clock],
+        [FailedFlush, Kill],
+        [Full, Stop],
+        [Locked, Stall],
+        [Moved, Clock],
+    ];
+    super::check(Disk::new(), Way::Run, &pairs).await;
+}

@@ -1,0 +1,197 @@
+//! Faults of the file and its disk, one after another under one `run`.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
+use testkit::{Origin, PATIENCE, eventually, new_payment, poll_until};
+use tokio::time::timeout;
+
+use super::disk::{DAY, Disk, Knob};
+use super::{Paid, kill};
+use crate::run::running::{Running, url};
+
+/// Well below the store's timeout, after which the filter stops waiting.
+const A_WHILE: Duration = Duration::from_millis(300);
+const PAGE_BYTES: usize = 4096;
+
+struct Site {
+    running: Running,
+    origin: Origin,
+    disk: Disk,
+    paid: Vec<Paid>,
+}
+
+impl Site {
+    async fn start(origin: Origin, disk: Disk) -> Self {
+        let options = ["--scope=shared", "--json", &format!("--store={}", disk.file().display())];
+        let running = Running::start_with(&url(&origin), &options, |command| {
+            command.envs(disk.environment());
+        })
+        .await;
+        let paid = vec![Paid::at(&running, "/pay").await];
+        Self { running, origin, disk, paid }
+    }
+
+    async fn assert_all_kept(&self) {
+        for paid in &self.paid {
+            paid.assert_kept(&self.running, &self.origin).await;
+        }
+    }
+
+    async fn assert_all_survive_a_kill(self) {
+        kill(self.running).await;
+        Self { paid: self.paid, ..Self::start(self.origin, self.disk).await }.assert_all_kept().await;
+    }
+
+    /// Checks a fault that has begun, and the time after `end`.
+    async fn outage(&mut self, says: &str, end: impl FnOnce(&Disk)) {
+        let Self { running, origin, disk, paid } = self;
+        let (key, request) = new_payment("/pay");
+        let warnings = || {
+            let output = running.output();
+            let since_recovery = output.rsplit("store_recovered").next().unwrap().lines();
+            since_recovery.filter(|line| line.contains("get 503")).map(str::to_owned).collect::<Vec<_>>()
+        };
+        let began = std::time::Instant::now();
+        // The engine tries again several times in that time.
+        eventually(says, async || {
+            assert_eq!(running.ask(&request).await.status, 503, "{says}");
+            tokio::time::sleep(A_WHILE / 3).await;
+            !warnings().is_empty() && began.elapsed() > 4 * A_WHILE
+        })
+        .await;
+        let retry = running.ask(&paid[0].request).await;
+        assert!(retry.status == 503 || retry.replays(&paid[0].response), "{says}: {retry:?}");
+        assert!(matches!(&*warnings(), [only] if only.contains(says)), "{says}: {:#?}", warnings());
+        assert_eq!(origin.executions_of(&key), 0, "{says}");
+
+        end(disk);
+        let response = poll_until(PATIENCE, "the refused key runs", async || {
+            Some(running.ask(&request).await).filter(|response| ![409, 503].contains(&response.status))
+        })
+        .await;
+        assert!(response.ran(), "{says}: {response:?}");
+        eventually("`run` says that it works again", async || warnings().is_empty()).await;
+        paid.push(Paid { key, request, response });
+        self.assert_all_kept().await;
+    }
+
+    /// The claim comes before the execution, and the result before the response.
+    async fn assert_replies_follow_the_flush(&mut self) {
+        let Self { running, origin, disk, paid } = self;
+        let ((key, request), barrier) = (new_payment("/held"), origin.hold("/held"));
+        disk.stall(Knob::Flush);
+        let response = {
+            let mut answer = std::pin::pin!(running.ask(&request));
+            let stalled = async || {
+                disk.wait_stalled().await;
+                tokio::time::sleep(A_WHILE).await;
+            };
+            tokio::select! { early = &mut answer => panic!("{early:?}"), () = stalled() => {} }
+            assert_eq!(origin.executions_of(&key), 0);
+            disk.set(Knob::Flush, 0);
+            barrier.wait_arrived(1, PATIENCE).await;
+            disk.stall(Knob::Flush);
+            barrier.open();
+            disk.wait_stalled().await;
+            assert!(timeout(A_WHILE, &mut answer).await.is_err(), "the response is ahead of its record");
+            disk.set(Knob::Flush, 0);
+            answer.await
+        };
+        paid.push(Paid { key, request, response });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
+    let mut site = Site::start(Origin::start().await, Disk::new()).await;
+    site.assert_replies_follow_the_flush().await;
+
+    for (knob, value, says) in [
+        (Knob::Write, libc::ENOSPC, "its disk is full"),
+        (Knob::Write, libc::EROFS, "its disk fails, or has become read-only"),
+        (Knob::Flush, libc::EIO, "its disk fails"),
+        (Knob::Flush, super::disk::STALL, "is a flush or a standby stalled?"),
+    ] {
+        // A request that is running keeps its result for the end of the fault.
+        let path = format!("/running/{value}/");
+        let ((key, request), barrier) = (new_payment(&path), site.origin.hold(&path));
+        let pending = site.running.begin(&site.origin, &request).await;
+        site.disk.set(knob, value);
+        barrier.open();
+        let response = pending.finish().await.unwrap();
+        site.outage(says, |disk| disk.set(knob, 0)).await;
+        eventually("the result is stored", async || site.running.ask(&request).await.is_replay()).await;
+        site.paid.push(Paid { key, request, response });
+    }
+
+    for days in [400, -400, 0] {
+        site.disk.set(Knob::Seconds, days * DAY);
+        site.assert_all_kept().await;
+        site.paid.push(Paid::at(&site.running, "/pay").await);
+    }
+    site.assert_all_survive_a_kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_in_trouble_gives_503_and_loses_nothing() {
+    let mut site = Site::start(Origin::start().await, Disk::new()).await;
+    let [file, aside, backup] = ["records.db", "aside.db", "backup.db"].map(|name| site.disk.path(name));
+    site.disk.connect().execute("VACUUM INTO ?", [backup.to_str()]).unwrap();
+    let put_back = |_: &Disk| fs::rename(&aside, &file).unwrap();
+
+    let lock = site.disk.lock();
+    site.assert_all_kept().await;
+    site.outage("another program has locked it", |_| drop(lock)).await;
+
+    fs::rename(&file, &aside).unwrap();
+    site.outage("it was deleted or moved", |disk| {
+        assert!(!file.exists());
+        put_back(disk);
+    })
+    .await;
+
+    fs::hard_link(&file, &aside).unwrap();
+    fs::copy(&backup, site.disk.path("copy.db")).unwrap();
+    fs::rename(site.disk.path("copy.db"), &file).unwrap();
+    site.outage("another file has taken its place", |disk| {
+        assert!(fs::read(&file).unwrap() == fs::read(&backup).unwrap());
+        put_back(disk);
+    })
+    .await;
+
+    for other in [Vec::new(), fs::read(&backup).unwrap()] {
+        let whole = fs::read(&file).unwrap();
+        fs::write(&file, &other).unwrap();
+        site.outage("it was overwritten or damaged", |_| {
+            assert!(fs::read(&file).unwrap() == other);
+            overwrite(&file, &whole);
+        })
+        .await;
+    }
+
+    // The log and the cache would hide the damage. A checkpoint empties the one, and a write of another program the other.
+    site.disk.connect().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+    let whole = fs::read(&file).unwrap();
+    let mut damaged = whole.clone();
+    damaged[PAGE_BYTES..3 * PAGE_BYTES].fill(0);
+    overwrite(&file, &damaged);
+    site.disk.connect().execute_batch("UPDATE clock SET wall = wall + 1").unwrap();
+    site.outage("it is damaged", |_| overwrite(&file, &whole)).await;
+
+    fs::remove_file(site.disk.path("records.db-wal")).unwrap();
+    let (key, request) = new_payment("/pay");
+    let runs = async || Some(site.running.ask(&request).await).filter(testkit::Response::ran);
+    let response = poll_until(PATIENCE, "a new key runs", runs).await;
+    site.paid.push(Paid { key, request, response });
+    site.assert_all_survive_a_kill().await;
+}
+
+/// The beginning comes last, so that the file is not taken up half written.
+fn overwrite(file: &std::path::Path, bytes: &[u8]) {
+    let (file, (first, rest)) =
+        (fs::File::options().write(true).open(file).unwrap(), bytes.split_at(PAGE_BYTES));
+    file.write_all_at(rest, PAGE_BYTES as u64).unwrap();
+    file.write_all_at(first, 0).unwrap();
+}

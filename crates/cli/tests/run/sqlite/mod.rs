@@ -1,0 +1,55 @@
+//! `run --store FILE`: what was acknowledged survives, and a file in trouble gives 503.
+
+pub mod disk;
+mod faults;
+mod refusals;
+mod restarts;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use testkit::{Origin, Request, Response, eventually, new_payment};
+
+use super::running::{Running, has_ended};
+
+/// A payment that was answered.
+struct Paid {
+    key: String,
+    request: Request,
+    response: Response,
+}
+
+impl Paid {
+    async fn at(running: &Running, path: &str) -> Self {
+        let (key, request) = new_payment(path);
+        let response = running.ask(&request).await;
+        assert!(response.ran(), "{response:?}");
+        Self { key, request, response }
+    }
+
+    async fn assert_kept(&self, running: &Running, origin: &Origin) {
+        let retry = running.ask(&self.request).await;
+        assert!(retry.replays(&self.response), "{:?}", retry.kind());
+        assert_eq!(origin.executions_of(&self.key), 1);
+    }
+}
+
+async fn kill(mut running: Running) {
+    let envoy = running.envoy();
+    running.signal(libc::SIGKILL);
+    assert_eq!(running.exit_code().await, None);
+    eventually("Envoy ends with the command", async || has_ended(&envoy)).await;
+}
+
+async fn stop(mut running: Running) {
+    running.signal(libc::SIGTERM);
+    assert_eq!(running.exit_code().await, Some(0));
+}
+
+/// The name and the bytes of each entry.
+fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+    let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
+    entries
+        .map(|it| (it.file_name().into_string().unwrap(), std::fs::read(it.path()).unwrap_or_default()))
+        .collect()
+}

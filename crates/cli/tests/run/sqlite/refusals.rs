@@ -1,0 +1,146 @@
+//! No slip gives an empty store, and a file that can't be served is left as it is.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use idempotency_sql_store::{Location, Purpose};
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use testkit::{PATIENCE, Process, wait_until};
+
+use super::contents;
+use crate::configuration::{Scratch, read};
+use crate::records::command::command;
+
+pub const RUN: &[&str] = &["run", "--upstream=http://127.0.0.1:1", "--listen=127.0.0.1:0", "--scope=shared"];
+const SERVE: &[&str] = &["serve-store", "--listen=127.0.0.1:0"];
+const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
+
+#[track_caller]
+pub fn refused(folder: &Path, subcommand: &[&str], store: &str, says: &str) -> String {
+    expect_refusal(folder, command(&[subcommand, &[&format!("--store={store}")]].concat()), says)
+}
+
+/// A command that wrongly starts would never end, so there is a deadline.
+#[track_caller]
+fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
+    let (log, what) = (tempfile::NamedTempFile::new().unwrap(), format!("{command:?} ends"));
+    command.current_dir(folder).env("ENVOY_PATH", testkit::envoy::binary());
+    // SAFETY: it is a system call without a pointer. It makes root obey the modes of files, and fails for other users.
+    unsafe {
+        command.pre_exec(|| {
+            libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE);
+            Ok(())
+        })
+    };
+    let mut process = Process::start(command, log.path());
+    let (code, output) = (wait_until(PATIENCE, &what, || process.exited()).code(), read(log.path()));
+    assert!(code == Some(2) && output.contains(says), "{what} with {code:?}: {output}");
+    output
+}
+
+fn create(path: &Path) {
+    Location::File(path.to_owned()).serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
+}
+
+#[test]
+fn a_slip_creates_no_file() {
+    let scratch = Scratch::new();
+    let folder = scratch.path();
+    std::fs::create_dir(folder.join("data")).unwrap();
+    std::os::unix::fs::symlink("gone.db", folder.join("link.db")).unwrap();
+    scratch.put("lost.db-wal", "a log");
+    let before = contents(folder);
+    for slip in [
+        "127.0.0.1:1",
+        "localhost:1",
+        "localhost",
+        "mysql://127.0.0.1:1/a",
+        "sqlite://a.db",
+        "postgres:/a",
+        ":memory:",
+        "",
+        " ",
+    ] {
+        refused(folder, RUN, slip, "expected a file such as records.db");
+    }
+    for (subcommand, store, says) in [
+        (RUN, "missing/records.db", "there is no such folder"),
+        (RUN, "data", "it is a folder"),
+        (RUN, "new/", "can't create"),
+        (RUN, "link.db", "there is no such file"),
+        (RUN, "lost.db", "its -wal file is there without it"),
+        (SERVE, "records.db", "Only the start of `idempotency run` creates a store"),
+    ] {
+        refused(folder, subcommand, store, says);
+    }
+    assert_eq!(contents(folder), before);
+    assert!(contents(&folder.join("data")).is_empty());
+}
+
+#[test]
+fn a_password_is_refused_and_not_repeated() {
+    let scratch = Scratch::new();
+    for url in [
+        "postgres://a:sesame@127.0.0.1:1/a",
+        "postgres://a@127.0.0.1:1/a?password=sesame",
+        "redis://:sesame@127.0.0.1:1",
+    ] {
+        let config = scratch
+            .put("own.yaml", &format!("run: {{ store: '{url}' }}\nrules: [{{ name: a, scope: shared }}]"));
+        let in_file = command(&[&RUN[..3], &["--config", &config]].concat());
+        for output in [
+            refused(scratch.path(), RUN, url, "password"),
+            expect_refusal(scratch.path(), in_file, "password"),
+        ] {
+            assert!(!output.contains("sesame"), "{output}");
+        }
+    }
+}
+
+#[test]
+fn the_option_overrides_the_environment_which_overrides_the_configuration() {
+    let config = "run: { store: c.db }\nrules: [{ name: a, scope: shared }]";
+    // The refusal of an empty file tells which one was chosen.
+    let scratch =
+        Scratch::with_files(&[("a.db", ""), ("b.db", ""), ("etc/c.db", ""), ("etc/own.yaml", config)]);
+    for (option, variable, chosen) in
+        [(Some("--store=a.db"), "b.db", "a.db"), (None, "b.db", "b.db"), (None, "", "etc/c.db")]
+    {
+        let mut command = command(&RUN[..3]);
+        command.arg("--config=etc/own.yaml").args(option).env("IDEMPOTENCY_STORE_URL", variable);
+        expect_refusal(scratch.path(), command, &format!("/{chosen} is empty"));
+    }
+}
+
+#[test]
+fn a_file_that_is_foreign_newer_or_read_only_stays_untouched() {
+    let scratch =
+        Scratch::with_files(&[("text.db", "a letter"), ("empty.db", ""), ("empty.db-wal", "a log")]);
+    let path = |name| scratch.path().join(name);
+    // Another program has crashed, and left its log.
+    let foreign = Connection::open(path("foreign.db")).unwrap();
+    foreign.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
+    foreign.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE records (a)").unwrap();
+    drop(foreign);
+    for name in ["newer.db", "read-only.db"] {
+        create(&path(name));
+    }
+    Connection::open(path("newer.db")).unwrap().execute_batch("PRAGMA user_version = 2").unwrap();
+    std::fs::set_permissions(path("read-only.db"), std::fs::Permissions::from_mode(0o400)).unwrap();
+    let before = contents(scratch.path());
+    for (name, says) in [
+        ("text.db", "it is no store of idempotency"),
+        ("foreign.db", "it is no store of idempotency"),
+        ("empty.db", "is empty: restore it"),
+        ("newer.db", "a newer version of idempotency has written it"),
+        ("read-only.db", "it is read-only"),
+    ] {
+        for subcommand in [RUN, SERVE] {
+            refused(scratch.path(), subcommand, name, says);
+            assert!(contents(scratch.path()) == before, "{name}");
+        }
+    }
+}
