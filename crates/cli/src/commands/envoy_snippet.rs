@@ -105,6 +105,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let tokens =
             if source.run.proxy.jwks.is_some() { ", and put a jwt_authn filter in front" } else { "" };
         eprintln!("note: the member `run` is left out: give the addresses as options{tokens}");
+        if matches!(source.run.store.provided(), ProvidedStore::Database { .. }) {
+            eprintln!("note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`");
+        }
     }
     if args.socket.is_some() {
         eprintln!("warning: --socket has no effect: the link to Redis listens on no socket");

@@ -189,8 +189,12 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         .expect(0, "next: idempotency run\n");
     let yaml = read(scratch.path().join("idempotency.yaml"));
     assert!(yaml.lines().count() < 45 && yaml.contains("on_abandoned: retain"), "{yaml}");
+    assert!(yaml.contains(r#"store: "records.db""#) && !yaml.contains("shared_data"), "{yaml}");
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
-    let whole = run("envoy-snippet idempotency.yaml --whole").expect(0, "`run` is left out").out;
+    run("envoy-snippet idempotency.yaml").expect(2, "`serve-store --store`").expect(2, "add --store-service");
+    let whole = run("envoy-snippet idempotency.yaml --whole --store-service 127.0.0.1:9000")
+        .expect(0, "`run` is left out")
+        .out;
     assert!(!whole.contains("transparent"));
     run(&format!("validate --strict {}", scratch.put("envoy.yaml", &whole))).expect(0, "ok, rules");
 

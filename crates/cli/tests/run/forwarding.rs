@@ -92,3 +92,10 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scope_that_would_be_the_address_of_a_proxy_gets_a_warning() {
+    let origin = Origin::start().await;
+    let running = Running::start(&url(&origin), &["--scope", "header:X-Forwarded-For"]).await;
+    running.wait_output("all clients behind one proxy are one caller").await;
+}

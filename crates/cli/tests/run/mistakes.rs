@@ -55,7 +55,12 @@ fn each_mistake_gets_one_line_without_a_secret() {
         (&["--redis", &redis, "--sentinel", "main"], "", 2, "can't ask Sentinels"),
         (&["--redis", &redis, "--redis", &redis], "", 2, "give one address"),
         (&["--redis-user", "idem"], "", 2, "add --redis URL"),
-        (&["--console"], "", 2, "--console: it can't read the records in Envoy's memory: add --redis URL"),
+        (
+            &["--console"],
+            "",
+            2,
+            "--console: it can't read the records in Envoy's memory: add --store records.db",
+        ),
         (&["--redis", &redis, "--console", &busy], "other", 2, "choose another port with --console"),
         (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
         (&["--config", &native], "", 2, "name the server with --redis URL"),

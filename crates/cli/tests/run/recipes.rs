@@ -99,7 +99,8 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
 async fn run_protects_a_webhook_and_an_api_with_the_file() {
     let (scratch, origin) = (Scratch::new(), Origin::start().await);
     let file = scratch.put("recipes.yaml", "");
-    run(&["init", &file, "--force", "--recipe", "stripe", "--recipe", "checkout"]).expect(0, "--redis URL");
+    run(&["init", &file, "--force", "--recipe", "stripe", "--recipe", "checkout"])
+        .expect(0, "--store records.db");
     let running = Running::start(&url(&origin), &["--config", &file]).await;
     // The suggested request has its key where the rule reads it.
     running

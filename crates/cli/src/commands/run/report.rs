@@ -22,6 +22,7 @@ const MEGABYTE: u64 = 1_000_000;
 pub struct Report {
     printer: Printer<Line>,
     download: RefCell<Progress>,
+    is_json: bool,
 }
 
 struct Line {
@@ -108,6 +109,7 @@ impl Report {
             Line::warning(&format!("{count} lines were dropped, because the output was not read in time"))
         };
         Self {
+            is_json: output.json,
             printer: Printer::start(move |line: Line| line.print(&output), loss),
             download: RefCell::default(),
         }
@@ -165,6 +167,10 @@ impl Report {
     }
 
     fn request(&self, request: &Request<'_>) {
+        // It runs for each request, so only the form that is printed is made.
+        if self.is_json {
+            return self.print("request", json!(request), "");
+        }
         let Request { time, method, path, status, duration_ms, outcome, .. } = request;
         let status = request.grpc_status.map(str::to_owned).or_else(|| status.map(|it| it.to_string()));
         let status = status.as_deref().unwrap_or("---");
@@ -187,7 +193,7 @@ impl Report {
                 let _ = write!(text, " {name}={value}");
             }
         }
-        self.print("request", json!(request), &format!("{text}{DIM:#}"));
+        self.print("request", Value::Null, &format!("{text}{DIM:#}"));
     }
 
     /// Warns unless the service has answered.
