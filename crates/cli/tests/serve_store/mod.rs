@@ -1,6 +1,7 @@
 //! `idempotency serve-store`, alone and behind Envoy. Its own crate tests the bounds and the scripts.
 
 mod envoy;
+mod postgres;
 mod process;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_idempotency");

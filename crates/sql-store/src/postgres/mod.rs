@@ -33,6 +33,9 @@ const READ: &str = "(
 const SWEEP: &str = "DELETE FROM idempotency_v1.records WHERE ctid = ANY (ARRAY(
     SELECT ctid FROM idempotency_v1.records WHERE expires <= $1 ORDER BY expires LIMIT $2 FOR UPDATE SKIP LOCKED
 )) AND expires <= $1 RETURNING 1";
+/// A correction that a crash undoes would be a jump that no instance notices.
+const CORRECT: &str = "UPDATE idempotency_v1.clock SET correction = $2 WHERE correction = $1
+    RETURNING CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END";
 const SIZE: &str =
     "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
 /// The bytes of the rows in `$1` percent of the pages, with about what their headers and the indexes add.
@@ -55,18 +58,29 @@ pub struct Connection {
 pub struct Connector {
     server: Postgres,
     timeout: Duration,
+    has_tried: bool,
     has_connected: bool,
     latest: Latest,
 }
 
 impl Connector {
     pub fn new(server: Postgres, timeout: Duration) -> Self {
-        Self { server, timeout, has_connected: false, latest: Latest::default() }
+        Self { server, timeout, has_tried: false, has_connected: false, latest: Latest::default() }
     }
 
     /// Only the first connection creates the tables. If they are missing later, the records are too.
     pub fn connect(&mut self) -> Result<Connection, Error> {
+        let has_tried = std::mem::replace(&mut self.has_tried, true);
         let connection = Connection::open(&self.server, self.timeout, !self.has_connected)?;
+        if self.has_connected {
+            setup::refuse_while_stalled(&connection.session, self.timeout)?;
+        } else if has_tried {
+            // The start lines, which have these otherwise, are over.
+            if connection.is_new {
+                log::info!("records are in {}, in a new table", self.server);
+            }
+            connection.risks.iter().for_each(|risk| log::warn!("the database: {risk}"));
+        }
         self.has_connected = true;
         Ok(Connection { latest: Arc::clone(&self.latest), ..connection })
     }
@@ -95,8 +109,7 @@ impl Connection {
         };
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(correction) = latest.and_then(|before| reading.correction_since(&before)) {
-            let update = "UPDATE idempotency_v1.clock SET correction = $2 WHERE correction = $1";
-            self.session.write(update, &[(&reading.correction, Type::INT8), (&correction, Type::INT8)])?;
+            self.session.write(CORRECT, &[(&reading.correction, Type::INT8), (&correction, Type::INT8)])?;
             return Err(Error::new(
                 ErrorKind::Conflict,
                 format!("{}: its clock has jumped", self.session.name()),

@@ -84,8 +84,8 @@ impl Postgres {
         self.tls.connector().map(drop)
     }
 
-    /// The settings of a connection, with the password of the file, the environment or the URL.
-    pub(super) fn config(&self) -> Result<Config, Error> {
+    /// The settings of a connection to each host, with the password of the file, the environment or the URL.
+    pub(super) fn configs(&self) -> Result<Vec<Config>, Error> {
         let password = match &self.password_file {
             Some(file) => {
                 let text = std::fs::read_to_string(file)
@@ -98,7 +98,12 @@ impl Postgres {
         if let Some(password) = password {
             config.password(password);
         }
-        Ok(config)
+        Ok(config
+            .get_hosts()
+            .iter()
+            .enumerate()
+            .map(|(index, host)| for_host(&config, index, host))
+            .collect())
     }
 
     pub(super) fn user(&self) -> Option<&str> {
@@ -108,9 +113,8 @@ impl Postgres {
 
 impl fmt::Display for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ports = self.config.get_ports();
         let address = |(index, host): (usize, &Host)| {
-            let port = ports.get(index).or(ports.first()).unwrap_or(&DEFAULT_PORT);
+            let port = port_of(&self.config, index);
             match host {
                 Host::Tcp(name) if name.contains(':') => format!("[{name}]:{port}"),
                 Host::Tcp(name) => format!("{name}:{port}"),
@@ -120,6 +124,29 @@ impl fmt::Display for Postgres {
         let addresses: Vec<String> = self.config.get_hosts().iter().enumerate().map(address).collect();
         write!(f, "postgres://{}/{}", addresses.join(","), self.config.get_dbname().unwrap_or_default())
     }
+}
+
+fn port_of(config: &Config, index: usize) -> u16 {
+    let ports = config.get_ports();
+    *ports.get(index).or(ports.first()).unwrap_or(&DEFAULT_PORT)
+}
+
+/// The driver can go through several hosts, but waits for ever at one that accepts the connection and is then silent.
+fn for_host(all: &Config, index: usize, host: &Host) -> Config {
+    let mut one = Config::new();
+    match host {
+        Host::Tcp(name) => one.host(name),
+        Host::Unix(folder) => one.host_path(folder),
+    };
+    one.port(port_of(all, index)).ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
+    one.channel_binding(all.get_channel_binding()).target_session_attrs(all.get_target_session_attrs());
+    all.get_hostaddrs().get(index).map(|address| one.hostaddr(*address));
+    all.get_user().map(|user| one.user(user));
+    all.get_password().map(|password| one.password(password));
+    all.get_dbname().map(|name| one.dbname(name));
+    all.get_options().map(|options| one.options(options));
+    all.get_application_name().map(|name| one.application_name(name));
+    one
 }
 
 fn is_local(host: &Host) -> bool {

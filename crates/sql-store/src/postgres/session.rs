@@ -42,16 +42,16 @@ pub struct Failure {
 
 impl Session {
     pub fn open(server: &Postgres, timeout: Duration) -> Result<Self, Error> {
-        let (name, tls, config) =
-            (format!("PostgreSQL at {server}"), server.tls.connector()?, server.config()?);
+        let (name, tls, hosts) =
+            (format!("PostgreSQL at {server}"), server.tls.connector()?, server.configs()?);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
-        let (client, mut connection) = wait(&runtime, &name, timeout, {
-            // Each host needs its turn, also after one that is silent.
-            let (mut config, hosts) =
-                (config.clone(), u32::try_from(config.get_hosts().len()).unwrap_or(u32::MAX));
-            async move { config.connect_timeout(timeout / hosts.max(1)).connect(tls).await }
-        })?;
+        let turn = timeout / u32::try_from(hosts.len()).unwrap_or(u32::MAX).max(1);
+        let mut connected = Err(Error::invalid(format!("{name}: the URL has no host")));
+        for host in &hosts {
+            connected = connected.or_else(|_| Ok(wait(&runtime, &name, turn, host.connect(tls.clone()))?));
+        }
+        let (client, mut connection) = connected?;
         let was_warned = Arc::new(AtomicBool::new(false));
         let warned = Arc::clone(&was_warned);
         runtime.spawn(async move {

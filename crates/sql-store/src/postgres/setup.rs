@@ -1,6 +1,9 @@
 //! Finds or creates the tables, and says how the server can lose records.
 
+use std::time::Duration;
+
 use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
 
 use super::server::Postgres;
 use super::session::{Failure, Session};
@@ -24,6 +27,11 @@ const RISKS: [&str; 4] = [
     "its standbys are asynchronous, so a failover can lose records, and their keys run again: set synchronous_standby_names",
 ];
 
+/// What a statement of an instance has been waiting for since more than `$1` seconds.
+const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
+    WHERE usename = current_user AND datname = current_database() AND application_name = current_setting('application_name')
+    AND lower(wait_event) IN ('syncrep', 'walsync', 'walwrite', 'relation') AND query_start < now() - $1 * interval '1 second'";
+
 /// Returns whether the tables are new, and the risks. Only with `may_create` is their absence no failure.
 pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<(bool, Vec<String>), Error> {
     let (name, rows) = (session.name(), session.query(INSPECT, &[])?);
@@ -45,6 +53,18 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
     let is_new = !has_table && create(session, server, has_schema)?;
     let risks = (4..).zip(RISKS).filter(|(index, _)| flag(*index) == Ok(true));
     Ok((is_new, risks.map(|(_, risk)| risk.to_owned()).collect()))
+}
+
+/// The server's process goes on waiting when its client has given up. One more after each timeout would use up `max_connections`.
+pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), Error> {
+    let rows = session.query(STALLED, &[(&(timeout.as_secs_f64() / 2.0), Type::FLOAT8)])?;
+    let Some(row) = rows.first() else { return Ok(()) };
+    let cause = match column(row, 0)? {
+        "syncrep" => "a synchronous standby",
+        "relation" => "a lock on the table",
+        _ => "the disk",
+    };
+    Err(Error::unavailable(format!("{}: an earlier statement still waits for {cause}", session.name())))
 }
 
 /// Returns whether this call has made them.

@@ -1,0 +1,47 @@
+//! A primary with a synchronous standby.
+
+use testkit::{Postgres, new_payment};
+
+use super::shop::Shop;
+use crate::records::command::run;
+
+const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
+    let mut primary = Postgres::start();
+    let mut standby = primary.standby();
+    let start = ["run", "--upstream=http://127.0.0.1:1", "--listen=127.0.0.1:0", "--scope=shared", "--store"];
+    let ended = run(&[&start[..], &[&standby.url()]].concat());
+    assert!(ended.code != 0 && ended.err.contains("it is a standby"), "{ended:?}");
+
+    primary.set("synchronous_standby_names", "*");
+    let mut shop =
+        Shop::open(&format!("postgres://postgres@{},{}/postgres", standby.addr(), primary.addr())).await;
+
+    // The store gives up on a commit after some seconds, but the server's process goes on waiting.
+    standby.pause();
+    shop.assert_refuses_new_keys().await;
+    shop.running.wait_output("still waits for a synchronous standby").await;
+    shop.assert_refuses_new_keys().await;
+    assert_eq!(primary.sql(&format!("SELECT count(*) {WAITING}")), "1");
+    standby.resume();
+    shop.assert_resumes().await;
+
+    // A cancelled wait makes the commit succeed with a warning.
+    standby.kill();
+    let _canceller = primary.hold(&format!(
+        "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.02); PERFORM pg_cancel_backend(pid) {WAITING}; END LOOP; END $$"
+    ));
+    let (_, request) = new_payment("/pay");
+    shop.assert_refuses(request.clone()).await;
+    shop.running.wait_output("a standby may lack it").await;
+    assert!([409, 503].contains(&shop.running.ask(&request).await.status));
+    assert_eq!(shop.executions(&request), 0);
+
+    primary.kill();
+    standby.restart();
+    shop.assert_refuses_new_keys().await;
+    standby.sql("SELECT pg_promote()");
+    shop.assert_resumes().await;
+}

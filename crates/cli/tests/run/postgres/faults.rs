@@ -1,0 +1,167 @@
+//! A single server in trouble: new keys get 503, nothing is lost, and service resumes.
+
+use testkit::postgres::PgBouncer;
+use testkit::{Client, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
+
+use super::shop::Shop;
+
+/// Functions that stand before the server's own in the search path, and add `fake.jump` to its time.
+const FAKE_CLOCK: &str = "CREATE SCHEMA fake;
+    CREATE TABLE fake.jump AS SELECT interval '0' AS length;
+    CREATE FUNCTION fake.statement_timestamp() RETURNS timestamptz STABLE LANGUAGE sql
+        AS 'SELECT pg_catalog.statement_timestamp() + length FROM fake.jump';
+    CREATE FUNCTION fake.clock_timestamp() RETURNS timestamptz LANGUAGE sql
+        AS 'SELECT pg_catalog.clock_timestamp() + length FROM fake.jump';
+    ALTER DATABASE postgres SET search_path = fake, pg_catalog";
+
+/// Runs `body`, in PL/pgSQL, at the commit of each write.
+fn at_each_commit(postgres: &Postgres, body: &str) {
+    postgres.sql(&format!(
+        "SET synchronous_commit = on;
+        CREATE FUNCTION public.fault() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER fault AFTER INSERT OR UPDATE ON idempotency_v1.records INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION public.fault()"
+    ));
+}
+
+fn end_fault(postgres: &Postgres) {
+    postgres.sql("DROP FUNCTION public.fault CASCADE");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_fault_gives_503_and_loses_nothing() {
+    // With these, a commit that the store didn't make synchronous would be in memory at the kill.
+    let mut postgres = Postgres::start_with(&["synchronous_commit=off", "wal_writer_delay=10s"]);
+    postgres.sql(FAKE_CLOCK);
+    let mut shop = Shop::open(&postgres.url()).await;
+    shop.running.wait_output("it has synchronous_commit off").await;
+
+    crash(&mut postgres, &mut shop).await;
+    crash_in_the_commit_of_a_result(&mut postgres, &mut shop).await;
+    stall(&postgres, &mut shop).await;
+    locked_row(&postgres, &mut shop).await;
+    locked_table(&postgres, &mut shop).await;
+    read_only(&postgres, &mut shop).await;
+    full_disk(&postgres, &mut shop).await;
+    jumps_of_the_clock(&postgres, &mut shop).await;
+    missing_schema(&postgres, &mut shop).await;
+}
+
+async fn crash(postgres: &mut Postgres, shop: &mut Shop) {
+    shop.pay(new_payment("/pay").1).await;
+    postgres.kill();
+    shop.assert_refuses_new_keys().await;
+    assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
+    postgres.restart();
+    shop.assert_resumes().await;
+}
+
+async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Shop) {
+    let (handler, (_, request)) = (shop.origin.hold("/slow"), new_payment("/slow"));
+    let pending = shop.running.begin(&shop.origin, &request).await;
+    let start = postgres.sql("SELECT pg_postmaster_start_time()");
+    at_each_commit(postgres, &format!("PERFORM pg_sleep(60) WHERE pg_postmaster_start_time() = '{start}'"));
+    handler.open();
+    postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')");
+    postgres.restart();
+    shop.assert_replayed(&request, &pending.finish().await.unwrap()).await;
+    end_fault(postgres);
+    shop.assert_resumes().await;
+}
+
+async fn stall(postgres: &Postgres, shop: &mut Shop) {
+    postgres.pause();
+    shop.assert_refuses_new_keys().await;
+    postgres.resume();
+    shop.assert_resumes().await;
+}
+
+async fn locked_row(postgres: &Postgres, shop: &mut Shop) {
+    let (handler, (_, request)) = (shop.origin.hold("/locked"), new_payment("/locked"));
+    let pending = shop.running.begin(&shop.origin, &request).await;
+    let _holder = postgres.hold("SELECT FROM idempotency_v1.records WHERE open_since IS NOT NULL FOR UPDATE");
+    handler.open();
+    postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')");
+    shop.pay(new_payment("/pay").1).await;
+    assert!([409, 503].contains(&shop.running.ask(&request).await.status));
+    postgres.release();
+    shop.assert_replayed(&request, &pending.finish().await.unwrap()).await;
+}
+
+/// A claim whose request has got 503 is not written when the lock ends.
+async fn locked_table(postgres: &Postgres, shop: &mut Shop) {
+    let rows = || postgres.sql("SELECT count(*) FROM idempotency_v1.records WHERE open_since IS NOT NULL");
+    let _holder = postgres.hold("LOCK idempotency_v1.records IN SHARE MODE");
+    shop.assert_refuses_new_keys().await;
+    postgres.release();
+    shop.pay(new_payment("/pay").1).await;
+    assert_eq!(rows(), "0");
+    shop.assert_resumes().await;
+}
+
+async fn read_only(postgres: &Postgres, shop: &mut Shop) {
+    postgres.set("default_transaction_read_only", "on");
+    shop.running.wait_output("read-only transaction").await;
+    shop.assert_refuses_new_keys().await;
+    let (request, first) = shop.first_payment();
+    shop.assert_replayed(request, first).await;
+    postgres.set("default_transaction_read_only", "off");
+    shop.assert_resumes().await;
+}
+
+async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
+    let (handler, (_, request)) = (shop.origin.hold("/full"), new_payment("/full"));
+    let pending = shop.running.begin(&shop.origin, &request).await;
+    at_each_commit(postgres, "RAISE disk_full USING MESSAGE = 'No space left on device'");
+    handler.open();
+    shop.assert_refuses_new_keys().await;
+    shop.running.wait_output("No space left on device").await;
+    end_fault(postgres);
+    shop.assert_replayed(&request, &pending.finish().await.unwrap()).await;
+    shop.assert_resumes().await;
+}
+
+async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
+    for days in [40, -40] {
+        let path = format!("/jump/{days}");
+        let (handler, (_, request)) = (shop.origin.hold(&path), new_payment(&path));
+        let pending = shop.running.begin(&shop.origin, &request).await;
+        postgres.sql(&format!("UPDATE fake.jump SET length = '{} hours'", days * 24));
+        let duplicate =
+            Client::connect(shop.running.addr, Protocol::Http1).await.start(&request).await.unwrap();
+        postgres.wait_for(&format!("round(correction / 864e5) = {} FROM idempotency_v1.clock", -days));
+        shop.assert_resumes().await;
+        handler.open();
+        let first = pending.finish().await.unwrap();
+        assert!(!duplicate.finish().await.unwrap().ran(), "the lease goes on");
+        shop.assert_replayed(&request, &first).await;
+    }
+}
+
+async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
+    postgres.sql("ALTER SCHEMA idempotency_v1 RENAME TO gone");
+    shop.running.wait_output("it has no table idempotency_v1.records").await;
+    shop.assert_refuses_new_keys().await;
+    assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
+    // This fails if the schema was created again.
+    postgres.sql("ALTER SCHEMA gone RENAME TO idempotency_v1");
+    shop.assert_resumes().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_works_through_pgbouncer_in_transaction_mode() {
+    let mut postgres = Postgres::start_with(&["default_transaction_isolation=serializable"]);
+    let pooler = PgBouncer::start(&postgres);
+    let mut shop = Shop::open(&pooler.url()).await;
+    shop.origin.respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
+    shop.pay(new_payment("/large").1).await;
+    for _ in 0..10 {
+        let (_, request) = new_payment("/pay");
+        let answers = all_at_once((0..5).map(|_| shop.decided(&request))).await;
+        assert_eq!((answers.iter().filter(|it| it.ran()).count(), shop.executions(&request)), (1, 1));
+    }
+    postgres.kill();
+    shop.assert_refuses_new_keys().await;
+    postgres.restart();
+    shop.assert_resumes().await;
+}

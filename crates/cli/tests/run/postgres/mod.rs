@@ -1,0 +1,7 @@
+//! `run --store postgres://…` with a real PostgreSQL.
+
+mod failover;
+mod faults;
+mod race;
+mod shop;
+mod start;

@@ -1,0 +1,75 @@
+//! One instance of `run`, and the payments that went through it.
+
+use testkit::{Origin, PATIENCE, Request, Response, new_payment, poll_until};
+
+use crate::run::running::{Running, url};
+
+pub struct Shop {
+    pub origin: Origin,
+    pub running: Running,
+    /// Each was replayed, so the store has acknowledged its result.
+    paid: Vec<(Request, Response)>,
+    /// Those that got 503, and have not been retried.
+    refused: Vec<Request>,
+}
+
+impl Shop {
+    /// It has one payment already.
+    pub async fn open(store: &str) -> Self {
+        let origin = Origin::start().await;
+        let running = Running::start(&url(&origin), &["--store", store, "--scope", "shared"]).await;
+        let mut shop = Self { origin, running, paid: Vec::new(), refused: Vec::new() };
+        shop.pay(new_payment("/pay").1).await;
+        shop
+    }
+
+    /// Retries until the answer is neither 503 nor 409.
+    pub async fn decided(&self, request: &Request) -> Response {
+        poll_until(PATIENCE, "a final answer", async || {
+            Some(self.running.ask(request).await).filter(|answer| ![409, 503].contains(&answer.status))
+        })
+        .await
+    }
+
+    pub async fn pay(&mut self, request: Request) {
+        let first = self.decided(&request).await;
+        assert!(first.ran(), "{first:?}");
+        self.assert_replayed(&request, &first).await;
+        self.paid.push((request, first));
+    }
+
+    pub async fn assert_replayed(&self, request: &Request, first: &Response) {
+        let retry = self.decided(request).await;
+        assert!(retry.replays(first), "{retry:?}");
+        assert_eq!(self.executions(request), 1);
+    }
+
+    pub fn executions(&self, request: &Request) -> usize {
+        self.origin.executions_of(request.value("idempotency-key").unwrap())
+    }
+
+    pub fn first_payment(&self) -> &(Request, Response) {
+        &self.paid[0]
+    }
+
+    pub async fn assert_refuses(&mut self, request: Request) {
+        let answer = self.running.ask(&request).await;
+        assert_eq!((answer.status, self.executions(&request)), (503, 0), "{answer:?}");
+        self.refused.push(request);
+    }
+
+    pub async fn assert_refuses_new_keys(&mut self) {
+        self.assert_refuses(new_payment("/pay").1).await;
+    }
+
+    /// A new key and each refused one run once, and all earlier payments are replayed.
+    pub async fn assert_resumes(&mut self) {
+        self.pay(new_payment("/pay").1).await;
+        for request in std::mem::take(&mut self.refused) {
+            self.pay(request).await;
+        }
+        for (request, first) in &self.paid {
+            self.assert_replayed(request, first).await;
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! `serve-store --store postgres://…`: the tables, the rights, the password and TLS. It is ready when the database has taken a write.
+
+use std::process::Command;
+
+use testkit::postgres::sql;
+use testkit::{Postgres, StoreService, Tls, all_at_once, eventually};
+
+use super::BINARY;
+use crate::configuration::Scratch;
+
+fn command(store: &str) -> Command {
+    let mut command = Command::new(BINARY);
+    command.env_clear().args([
+        "serve-store",
+        "--listen=127.0.0.1:0",
+        "--admin-listen=127.0.0.1:0",
+        "--store",
+        store,
+    ]);
+    command
+}
+
+async fn ready(command: Command) -> StoreService {
+    let service = StoreService::spawn(command).await;
+    service.wait_ready().await;
+    service
+}
+
+async fn wait_log(service: &StoreService, text: &str) {
+    eventually(text, async || service.log_text().contains(text)).await;
+}
+
+async fn unready(command: Command, why: &str) -> StoreService {
+    let service = StoreService::spawn(command).await;
+    wait_log(&service, why).await;
+    let answer = service.admin_get("/readyz").await;
+    assert!(answer.status == 503 && answer.text().contains("the database"), "{answer:?}");
+    service
+}
+
+#[tokio::test]
+async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so_later() {
+    let postgres = Postgres::start();
+    for round in 0..3 {
+        let url = postgres.create_database(&format!("round_{round}"));
+        let services = all_at_once((0..6).map(|_| ready(command(&url)))).await;
+        let logs: Vec<_> = services.iter().map(StoreService::log_text).collect();
+        assert_eq!(logs.concat().matches("in a new table").count(), 1, "{logs:#?}");
+        assert_eq!(sql(&url, "SELECT count(*) FROM idempotency_v1.clock"), "1");
+    }
+
+    let service = ready(command(&postgres.url())).await;
+    postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
+    wait_log(&service, "it has no table idempotency_v1.records").await;
+    assert_eq!(postgres.sql("SELECT count(*) FROM pg_namespace WHERE nspname LIKE 'idem%'"), "0");
+    assert_eq!(service.metric("redis_up").await, 0);
+}
+
+#[tokio::test]
+async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
+    let mut postgres = Postgres::start_with(&["fsync=off"]);
+    postgres.kill();
+    let service = unready(command(&postgres.url()), "Connection refused").await;
+    postgres.restart();
+    service.wait_ready().await;
+    wait_log(&service, "it has fsync off").await;
+
+    let standby = postgres.standby();
+    wait_log(&ready(command(&postgres.url())).await, "its standbys are asynchronous").await;
+    let service = unready(command(&standby.url()), "it is a standby").await;
+    standby.sql("SELECT pg_promote()");
+    service.wait_ready().await;
+}
+
+#[tokio::test]
+async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
+    let (mut postgres, scratch) = (Postgres::start(), Scratch::new());
+    postgres.put(
+        "pg_hba.conf",
+        "host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n",
+    );
+    postgres.sql("CREATE USER \"the-shop\" PASSWORD 's3cret'");
+    postgres.restart();
+    let as_shop = |database: &str| command(&format!("postgres://the-shop@{}/{database}", postgres.addr()));
+    let with_variable = |database| {
+        let mut command = as_shop(database);
+        command.env("PGPASSWORD", "s3cret");
+        command
+    };
+
+    let ended = with_variable("postgres").output().unwrap();
+    let said = String::from_utf8(ended.stderr).unwrap();
+    assert!(!ended.status.success() && said.contains("this user may not create the tables"), "{said}");
+    postgres.sql(said.split_once("\n\n").unwrap().1);
+    let first = ready(with_variable("postgres")).await;
+
+    // A schema of its own is enough for the user to create the tables.
+    sql(&postgres.create_database("own"), "CREATE SCHEMA idempotency_v1 AUTHORIZATION \"the-shop\"");
+    wait_log(&ready(with_variable("own")).await, "in a new table").await;
+
+    let mut with_file = as_shop("postgres");
+    with_file.args(["--store-password-file", &scratch.put("password", "old-s3cret\n")]);
+    let second = unready(with_file, "password authentication failed").await;
+    scratch.put("password", "s3cret\n");
+    second.wait_ready().await;
+    assert!(![said, first.log_text(), second.log_text()].concat().contains("s3cret"));
+}
+
+#[tokio::test]
+async fn tls_verifies_the_authority_and_the_name() {
+    let (mut postgres, own, other) = (Postgres::start(), Tls::new("DNS:db.test"), Tls::new("DNS:db.test"));
+    postgres.put("server.crt", &std::fs::read_to_string(own.certificate()).unwrap());
+    postgres.put("server.key", &std::fs::read_to_string(own.key()).unwrap());
+    postgres.put("postgresql.auto.conf", "ssl = on\n");
+    postgres.put("pg_hba.conf", "hostssl all all 127.0.0.1/32 trust\n");
+    postgres.restart();
+    let port = postgres.addr().port();
+    let at = |host: &str, options: &str| {
+        command(&format!("postgres://postgres@{host}:{port}/postgres?hostaddr=127.0.0.1&{options}"))
+    };
+    let [trusted, untrusted] = [&own, &other].map(|tls| format!("sslrootcert={}", tls.certificate()));
+
+    ready(at("db.test", &trusted)).await;
+    ready(at("wrong.test", &format!("{trusted}&sslmode=verify-ca"))).await;
+    ready(at("wrong.test", "sslmode=require")).await;
+    ready(at("127.0.0.1", "")).await;
+    unready(at("db.test", ""), "sslrootcert=FILE").await;
+    unready(at("db.test", &untrusted), "sslrootcert=FILE").await;
+    unready(at("db.test", &format!("{untrusted}&sslmode=require")), "sslrootcert=FILE").await;
+    unready(at("wrong.test", &trusted), "not valid for name").await;
+    unready(at("127.0.0.1", &trusted), "not valid for name").await;
+    unready(at("db.test", "sslmode=disable"), "no encryption").await;
+}
