@@ -135,6 +135,10 @@ impl Batches {
                 answer(index, Err(Error::new(ErrorKind::Full, why)));
                 continue;
             }
+            // An upload that begins again must not find the parts of an earlier one.
+            if reply == Reply::Received(0) && change != Change::KeepPart {
+                self.uploads.remove(&job.key);
+            }
             slot.apply(change);
             // A late job has seen nothing, and its deadline must not hold up the others.
             if slot.changed.is_some() && reply != Reply::Late {

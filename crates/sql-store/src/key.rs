@@ -4,16 +4,19 @@ use idempotency::request::key::{hex, parse_hex};
 
 /// The length of a store key in hexadecimal digits.
 const DIGITS: usize = 64;
+/// Far more than a configuration allows. A key that is too long for an index of PostgreSQL would fail its whole batch.
+const MAX_PREFIX_BYTES: usize = 1024;
 
 /// The `key_prefix`, and the 32 bytes of a store key. Its name has those as digits, like a key of Redis.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(pub(crate) Vec<u8>);
 
 impl Key {
-    /// `None` unless the name ends with the digits of a store key.
+    /// `None` unless the name is a prefix and the digits of a store key.
     pub fn parse(name: &[u8]) -> Option<Self> {
         let (prefix, digits) = name.split_at_checked(name.len().checked_sub(DIGITS)?)?;
-        Some(Self([prefix, &parse_hex(digits)?].concat()))
+        let hash = parse_hex(digits)?;
+        (prefix.len() <= MAX_PREFIX_BYTES).then(|| Self([prefix, &hash].concat()))
     }
 
     /// The first and the last key of this prefix whose digits begin like these.

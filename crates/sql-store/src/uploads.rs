@@ -74,7 +74,7 @@ impl Uploads {
         self.reserved = self.by_key.values().map(|parts| parts.total).sum();
     }
 
-    fn remove(&mut self, key: &Key) {
+    pub fn remove(&mut self, key: &Key) {
         self.reserved -= self.by_key.remove(key).map_or(0, |parts| parts.total);
     }
 }
