@@ -6,7 +6,7 @@ use std::time::Duration;
 use idempotency::config::ServerConfig;
 use idempotency::store::redis::SCRIPTS;
 use idempotency_redis_client::Redis;
-use idempotency_store_service::{Limits, Settings, serve};
+use idempotency_store_service::{Limits, Settings, Store, serve};
 use testkit::store_service::metric;
 use testkit::{PATIENCE, eventually};
 use tokio::net::TcpListener;
@@ -27,12 +27,20 @@ impl Instance {
     }
 
     pub async fn with_age(redis: SocketAddr, limits: Limits, max_connection_age: Duration) -> Self {
-        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (listener, admin) = (bind().await, bind().await);
-        let instance = Self { addr: listener.local_addr().unwrap(), admin: admin.local_addr().unwrap() };
         let urls = vec![format!("redis://{redis}")];
         let redis =
             Redis::open(&ServerConfig { urls, sentinel: None, password_env: None, min_replicas: 0 }).unwrap();
+        Self::serve(Store::Redis(redis), limits, max_connection_age).await
+    }
+
+    pub async fn on(store: Store, limits: Limits) -> Self {
+        Self::serve(store, limits, Duration::from_secs(3600)).await
+    }
+
+    async fn serve(store: Store, limits: Limits, max_connection_age: Duration) -> Self {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (listener, admin) = (bind().await, bind().await);
+        let instance = Self { addr: listener.local_addr().unwrap(), admin: admin.local_addr().unwrap() };
         let key_prefix = "idem:".to_owned();
         let settings = Settings {
             key_prefix,
@@ -41,13 +49,7 @@ impl Instance {
             max_connection_age,
             limits,
         };
-        tokio::spawn(serve(
-            listener,
-            Some(admin),
-            idempotency_store_service::Store::Redis(redis),
-            settings,
-            Box::pin(std::future::pending()),
-        ));
+        tokio::spawn(serve(listener, Some(admin), store, settings, Box::pin(std::future::pending())));
         instance
     }
 

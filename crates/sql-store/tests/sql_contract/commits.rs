@@ -1,0 +1,108 @@
+//! What a batch answers when its commit is slow, fails, or loses to a rival.
+
+use std::sync::mpsc;
+
+use idempotency::store::Write;
+use idempotency::store::redis::Operation;
+use idempotency_sql_store::{Error, ErrorKind};
+use testkit::PATIENCE;
+use testkit::redis_store::fixture::{LEASE, claim, claim_ref, complete};
+
+use crate::database::{Database, Swapped, engine_on};
+use crate::filter::{command, reply, said, say, submit};
+
+crate::on_both![
+    a_commit_that_fails_frees_no_claim_and_grants_none,
+    no_reply_precedes_its_commit,
+    a_lost_swap_is_decided_again,
+];
+
+fn failure(kind: ErrorKind) -> Swapped {
+    Err(Error { kind, message: String::new() })
+}
+
+fn release(key: u64, owner: u8) -> Operation {
+    Operation::Write(claim_ref(key, owner), Write::Release)
+}
+
+fn first_words(replies: &[String]) -> Vec<&str> {
+    replies.iter().map(|reply| reply.split(' ').next().unwrap()).collect()
+}
+
+fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
+    let (own, rival) = (|key| claim_ref(key, 1), |key| claim(&claim_ref(key, 2)));
+    let mut sound = database.connect();
+    say(&mut sound, &[claim(&own(1)), complete(&own(2), b"kept")]);
+    database.advance(LEASE);
+    say(&mut sound, &[claim(&own(3)), claim(&own(4))]);
+    for kind in [ErrorKind::Unavailable, ErrorKind::Full, ErrorKind::Conflict] {
+        let error = &*format!("{kind:?}");
+        // After an error for a key that has a record, `on_store_error: allow` would run its request again.
+        let (operations, expected): (Vec<_>, Vec<_>) = [
+            (rival(1), "in_flight"),
+            (rival(2), "completed"),
+            (release(3, 1), error),
+            (rival(3), "in_flight"),
+            (complete(&own(4), b"lost"), error),
+            (rival(4), "in_flight"),
+            (claim(&own(4)), error),
+            (claim(&own(5)), error),
+            (rival(5), error),
+        ]
+        .into_iter()
+        .unzip();
+        assert_eq!(
+            first_words(&say(&mut database.connect_with(move |_| failure(kind)), &operations)),
+            expected
+        );
+    }
+    assert_eq!(first_words(&say(&mut sound, &[rival(3), rival(4)])), ["in_flight"; 2]);
+
+    let mut unconfirmed = database.connect_with(|commit| commit().and(failure(ErrorKind::Unavailable)));
+    // The row is there, but a repeated claim must not take that for a safe commit.
+    for _ in 0..2 {
+        assert_eq!(say(&mut unconfirmed, &[claim(&own(5))]), ["Unavailable"]);
+    }
+    assert_eq!(first_words(&say(&mut sound, &[rival(5), claim(&own(5))])), ["in_flight", "claimed"]);
+}
+
+fn no_reply_precedes_its_commit(database: &Database) {
+    let ((arrive, arrived), (open, gate)) = (mpsc::channel(), mpsc::channel());
+    let held = database.connect_with(move |commit| {
+        let won = commit();
+        arrive.send(()).unwrap();
+        gate.recv_timeout(PATIENCE).unwrap();
+        won
+    });
+    let engine = engine_on(held, None);
+    // While its probe is held, the calls gather for one batch.
+    arrived.recv_timeout(PATIENCE).unwrap();
+    let (own, rival) = (claim_ref(1, 1), claim(&claim_ref(1, 2)));
+    let operations = [claim(&own), rival.clone(), complete(&own, b"kept"), rival, release(2, 1)];
+    let outcomes = operations.map(|operation| submit(&engine, &command(&operation)));
+    open.send(()).unwrap();
+    arrived.recv_timeout(PATIENCE).unwrap();
+    assert!(outcomes.iter().all(|outcome| outcome.try_recv().is_err()));
+    open.send(()).unwrap();
+    let replies = outcomes.map(|outcome| said(&reply(&outcome)));
+    assert_eq!(first_words(&replies), ["claimed", "in_flight", "applied", "completed", "applied"]);
+}
+
+fn a_lost_swap_is_decided_again(database: &Database) {
+    let own = |key| claim_ref(key, 1);
+    say(&mut database.connect(), &[claim(&own(2)), claim(&own(3))]);
+    database.advance(LEASE);
+    let mut other = Some(database.connect());
+    let mut overtaken = database.connect_with(move |commit| {
+        if let Some(mut other) = other.take() {
+            let first = [claim(&claim_ref(1, 2)), claim(&claim_ref(2, 2)), complete(&own(3), b"kept")];
+            assert_eq!(say(&mut other, &first), ["claimed 1", "claimed 2", "applied"]);
+        }
+        commit()
+    });
+    let operations = [claim(&own(1)), release(2, 1), claim(&claim_ref(3, 2)), claim(&own(4))];
+    assert_eq!(
+        first_words(&say(&mut overtaken, &operations)),
+        ["in_flight", "stale", "completed", "claimed"]
+    );
+}

@@ -1,0 +1,185 @@
+//! Random commands of four filters get the same bytes from a database as from the scripts in a real Redis.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use idempotency::config::OnAbandoned;
+use idempotency::record::codec::ResponseEncoder;
+use idempotency::record::row::MAX_PIECE_BYTES;
+use idempotency::record::{ClaimTerms, Reason};
+use idempotency::request::fingerprint::Fingerprint;
+use idempotency::store::redis::Operation;
+use idempotency::store::redis::resp::encode_command;
+use idempotency::store::{Claim, ClaimRef, Write};
+use idempotency_sql_store::{Backend, Batches};
+use testkit::RedisServer;
+use testkit::redis_store::VIRTUAL_TIME;
+use testkit::redis_store::fixture::{LEASE, LIFE, claim_ref};
+
+use crate::database::{Connection, Database};
+use crate::filter::{FORMS, Filter, Words, arrays, batch, operation_of, scripts, shown};
+
+crate::on_both![random_commands_get_the_replies_of_redis,];
+
+/// The sequences must reach each of these replies.
+const REPLIES: [(&str, &str); 7] = [
+    ("claim", "late unreadable claimed in_flight abandoned completed large failed"),
+    ("renew", "late applied stale"),
+    ("complete", "late applied stale"),
+    ("fail", "late applied stale"),
+    ("release", "late applied stale"),
+    ("upload", "late applied stale tombstone received no_outcome"),
+    ("download", "late part changed"),
+];
+const STEPS: usize = 60;
+
+struct Twins<'a> {
+    database: &'a Database,
+    connection: Connection,
+    batches: Batches,
+    redis: RedisServer,
+    /// The digest of each script on virtual time, by its own.
+    digests: BTreeMap<&'static [u8], String>,
+    seen: BTreeSet<(&'static str, Vec<u8>)>,
+    /// The sequence so far.
+    log: String,
+}
+
+impl<'a> Twins<'a> {
+    fn new(database: &'a Database) -> Self {
+        let redis = RedisServer::start();
+        let load = |source| redis.command(&["SCRIPT", "LOAD", &[VIRTUAL_TIME, source].concat()]);
+        let digests = scripts().map(|(_, script)| (script.sha1.as_bytes(), load(script.source))).collect();
+        let (connection, batches, seen, log) =
+            (database.connect(), Batches::default(), BTreeSet::new(), String::new());
+        Self { database, connection, batches, redis, digests, seen, log }
+    }
+
+    /// The database takes the commands as one batch.
+    fn exchange(&mut self, commands: &[Words]) -> Vec<Vec<u8>> {
+        let mut message = Vec::new();
+        encode_command(&mut message, &["SET", "clock", &self.database.now().as_millis().to_string()]);
+        commands.iter().for_each(|words| encode_command(&mut message, &self.for_redis(words)));
+        let expected = arrays(self.redis.call(&message).strip_prefix(b"+OK\r\n").unwrap());
+        let replies = batch(&mut self.batches, &mut self.connection, commands);
+        let replies: Vec<_> = replies.into_iter().map(Result::unwrap).collect();
+        assert_eq!(expected.len(), replies.len());
+        self.log += "batch\n";
+        for ((words, expected), found) in commands.iter().zip(expected).zip(arrays(&replies.concat())) {
+            let (operation, key) = (operation_of(words), words[3][5..21].escape_ascii());
+            self.log += &format!("{operation} {key} {} -> {}\n", shown(&words[5..]), shown(&expected[1..]));
+            assert!(found == expected, "{}the database says: {}", self.log, shown(&found[1..]));
+            self.seen.insert((operation, found[2].clone()));
+        }
+        replies
+    }
+
+    /// The one difference: a reply of a database carries a limited piece of a response.
+    fn for_redis(&self, words: &Words) -> Words {
+        let mut changed = words.clone();
+        changed[1] = self.digests[&*words[1]].clone().into();
+        for (_, at) in [("claim", 15), ("download", 9)].into_iter().filter(|it| it.0 == operation_of(words)) {
+            let bytes: usize = str::from_utf8(&words[at]).unwrap().parse().unwrap();
+            changed[at] = bytes.min(MAX_PIECE_BYTES).to_string().into();
+        }
+        changed
+    }
+}
+
+/// No two places of a response look alike.
+fn responses() -> Vec<Rc<[u8]>> {
+    let response = |length| {
+        let (mut encoder, mut body) = (ResponseEncoder::begin(201, [], None).unwrap(), vec![0; length]);
+        Rng::with_seed(length as u64).fill(&mut body);
+        encoder.push(&body);
+        encoder.finish().into()
+    };
+    [0, 20, 300, 5_000, 40_000, 40_000, 70_000, 70_000, 300_000].map(response).into()
+}
+
+fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) -> Operation {
+    let fingerprint = Fingerprint::from_bytes([if rng.u8(..8) == 0 { 2 } else { 1 }; 32]);
+    let attempt = rng.choice([1, 1, 2, u32::MAX]).unwrap();
+    let holder = ClaimRef { fingerprint, attempt, ..claim_ref(key, rng.u8(..owners)) };
+    let (lock_ttl, record_ttl) = (LEASE / rng.u32(1..3), LIFE / rng.u32(1..3));
+    let write = match rng.u8(..20) {
+        0..9 => {
+            let on_abandoned = if rng.u8(..3) == 0 { OnAbandoned::Retain } else { OnAbandoned::Takeover };
+            let terms = ClaimTerms { owner: holder.owner, fingerprint, lock_ttl, record_ttl, on_abandoned };
+            return Operation::Claim(Claim { key: holder.key, terms, provenance: Default::default() });
+        }
+        9 => return Operation::Probe(holder.key, holder.owner),
+        10..12 => Write::Renew { lock_ttl, record_ttl },
+        12..17 => Write::Complete { response: Rc::clone(rng.choice(responses).unwrap()), record_ttl },
+        17 => {
+            let reason = rng.choice([&Reason::ALL[..], &[Reason::Status(503)]].concat()).unwrap();
+            Write::Fail { reason, failed_ttl: record_ttl }
+        }
+        _ => Write::Release,
+    };
+    Operation::Write(holder, write)
+}
+
+/// Filters lose replies and crash, and their commands arrive late.
+fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
+    let mut rng = Rng::with_seed(seed);
+    let (keys, owners) = (rng.u64(1..3), rng.u8(1..4));
+    let mut filters = [0, 1, 0, 1].map(|form| Filter::new(FORMS[form]));
+    let mut delayed: Vec<Words> = Vec::new();
+    twins.log = format!("seed {seed}\n");
+    for _ in 0..STEPS {
+        let (mut commands, mut senders) = (Vec::new(), Vec::new());
+        for filter in &mut filters {
+            if rng.u8(..4) == 0 {
+                let key = 2 * seed + rng.u64(..keys);
+                filter.submit(any_operation(&mut rng, key, owners, responses), rng.u8(..4) == 0);
+            }
+            let sent = if rng.u8(..4) == 0 { Vec::new() } else { filter.send() };
+            if rng.u8(..12) == 0 {
+                delayed.extend(sent);
+                filter.lose();
+            } else {
+                senders.push((filter, commands.len()..commands.len() + sent.len()));
+                commands.extend(sent);
+            }
+        }
+        commands.extend(delayed.extract_if(.., |_| rng.u8(..3) == 0));
+        // A later version may compute fingerprints in another way.
+        for words in commands.iter_mut().filter(|words| operation_of(words) == "claim" && rng.u8(..50) == 0) {
+            words[8] = b"2".into();
+        }
+        let replies = twins.exchange(&commands);
+        for (filter, own) in senders {
+            match rng.u8(..30) {
+                0 => *filter = Filter::new(rng.choice(FORMS).unwrap()),
+                1 => drop(filter.lose()),
+                _ => drop(filter.receive(&replies[own])),
+            }
+        }
+        if rng.u8(..4) == 0 {
+            let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
+            let pauses = [instant, deadline, wait, LEASE / 2, LEASE - instant, LEASE, LIFE / 2, LIFE];
+            twins.database.advance(rng.choice(pauses).unwrap());
+        }
+        if rng.u8(..30) == 0 {
+            twins.connection.sweep(twins.database.now(), 100).unwrap();
+        }
+    }
+}
+
+/// `IDEMPOTENCY_SEQUENCES=5000` plays more of them.
+fn random_commands_get_the_replies_of_redis(database: &Database) {
+    let sequences = std::env::var("IDEMPOTENCY_SEQUENCES").map_or(50, |number| number.parse().unwrap());
+    let (mut twins, responses) = (Twins::new(database), responses());
+    for seed in 0..sequences {
+        play(&mut twins, seed, &responses);
+        twins.redis.command(&["FLUSHALL"]);
+    }
+    for (operation, replies) in REPLIES {
+        for reply in replies.split(' ') {
+            assert!(twins.seen.contains(&(operation, reply.into())), "no {operation} has got {reply}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The suite that every store has to pass, and what two engines on one database add to it.
+
+use std::time::Duration;
+
+use idempotency::store::redis::{Answer, Operation};
+use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
+use idempotency_sql_store::Engine;
+use simulation::contract::operation::response;
+use simulation::contract::suite::{self, Subject};
+use testkit::redis_store::fixture::{LEASE, LIFE, claim, claim_ref, claim_reply, complete, write_reply};
+
+use crate::database::Database;
+use crate::filter::{FORMS, Filter, command, replies, reply, said, submit};
+
+crate::on_both![
+    two_engines_keep_the_contract_also_where_every_reply_is_lost_once,
+    of_claims_that_race_on_two_engines_one_is_granted,
+    an_upload_goes_on_when_another_engine_takes_over_at_any_step,
+];
+
+/// A filter of each form, each with its engine. They take the operations in turn.
+struct Pair<'a> {
+    database: &'a Database,
+    filters: [(Filter, Engine); 2],
+    loses_replies: bool,
+}
+
+impl Pair<'_> {
+    fn run(&mut self, operation: Operation) -> Answer {
+        self.filters.rotate_left(1);
+        let [(filter, engine), (_, other)] = &mut self.filters;
+        filter.submit(operation, false);
+        if self.loses_replies {
+            replies(other, &filter.send());
+            assert_eq!(filter.lose(), []);
+        }
+        filter.finish(|commands| replies(engine, commands))
+    }
+}
+
+impl Subject for Pair<'_> {
+    fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
+        claim_reply(self.run(Operation::Claim(claim.clone())))
+    }
+
+    fn write(&mut self, claim_ref: &ClaimRef, write: &Write) -> Result<WriteReply, StoreError> {
+        write_reply(self.run(Operation::Write(*claim_ref, write.clone())))
+    }
+
+    fn advance(&mut self, by: Duration) {
+        self.database.advance(by);
+    }
+}
+
+fn two_engines_keep_the_contract_also_where_every_reply_is_lost_once(database: &Database) {
+    for loses_replies in [false, true] {
+        let filters = FORMS.map(|form| (Filter::new(form), database.engine(None)));
+        suite::run_all(&mut Pair { database, filters, loses_replies });
+    }
+}
+
+fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
+    let engines = [(); 2].map(|()| database.engine(None));
+    // The keys are new, then abandoned, then expired while the engines sweep.
+    for (round, (pause, granted)) in
+        (0..).zip([(LEASE, "claimed 1"), (LIFE, "claimed 2"), (LIFE, "claimed 1")])
+    {
+        let race = |key| {
+            [0, 1, 2, 3].map(|rival: u8| {
+                submit(&engines[usize::from(rival % 2)], &command(&claim(&claim_ref(key, 4 * round + rival))))
+            })
+        };
+        for outcomes in (0..400).map(race).collect::<Vec<_>>() {
+            let mut words = outcomes.map(|outcome| said(&reply(&outcome)));
+            words.sort();
+            assert_eq!(words[0], granted);
+            assert!(words[1..].iter().all(|word| word.starts_with("in_flight")), "{words:?}");
+        }
+        database.advance(pause);
+    }
+}
+
+/// The parts are in the memory of one engine.
+fn an_upload_goes_on_when_another_engine_takes_over_at_any_step(database: &Database) {
+    let ([first, second], whole) = ([(); 2].map(|()| database.engine(None)), response(3, 700_000));
+    for step in 0..5 {
+        let mut filter = Filter::new(FORMS[0]);
+        filter.run(claim(&claim_ref(step, 1)), &first);
+        filter.submit(complete(&claim_ref(step, 1), &whole), false);
+        for _ in 0..step {
+            let replies = replies(&first, &filter.send());
+            assert_eq!(filter.receive(&replies), []);
+        }
+        assert_eq!(
+            write_reply(filter.finish(|commands| replies(&second, commands))),
+            Ok(WriteReply::Applied)
+        );
+        let replay = claim_reply(filter.run(claim(&claim_ref(step, 2)), &first));
+        assert!(
+            matches!(replay, Ok(ClaimReply::Completed { response, .. }) if *response == *whole),
+            "{step}"
+        );
+    }
+}
