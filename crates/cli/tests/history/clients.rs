@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use testkit::{Origin, PATIENCE, Protocol, Reply, Request, Rng, eventually, send_once, unique_key};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -27,8 +27,8 @@ pub struct Clients<'a> {
     label: RefCell<String>,
     /// By proxy: the keys that it may have run, and whose replay nobody has seen.
     unconfirmed: RefCell<[HashSet<String>; 2]>,
-    /// The keys that were unconfirmed when their Envoy was killed.
-    orphans: RefCell<HashSet<String>>,
+    /// The keys that were unconfirmed when their Envoy was killed, and how often: a kill can also meet a takeover.
+    orphans: RefCell<HashMap<String, usize>>,
     /// The keys without a final answer, and when each began.
     open: RefCell<HashMap<String, Instant>>,
     /// By proxy: when the latest key began that it has run at the first attempt.
@@ -81,8 +81,12 @@ impl<'a> Clients<'a> {
     }
 
     /// Excuses what a killed Envoy took with it. Under `retain` these keys must still not run twice.
-    pub fn excuse(&self, proxy: usize) {
-        self.orphans.borrow_mut().extend(self.unconfirmed.borrow_mut()[proxy].drain());
+    pub fn excuse(&self, proxies: impl Iterator<Item = usize>) {
+        let keys: HashSet<_> =
+            proxies.flat_map(|proxy| std::mem::take(&mut self.unconfirmed.borrow_mut()[proxy])).collect();
+        for key in keys {
+            *self.orphans.borrow_mut().entry(key).or_default() += 1;
+        }
     }
 
     /// Waits until both proxies have run a key that is new from now on, and returns how long that took.
@@ -95,7 +99,7 @@ impl<'a> Clients<'a> {
     /// Waits for the final answer of each key that is older than `time`. Those of a killed Envoy need a whole lease.
     pub async fn wait_answered(&self, time: Instant) {
         let is_owed =
-            |(key, began): (&String, &Instant)| *began < time && !self.orphans.borrow().contains(key);
+            |(key, began): (&String, &Instant)| *began < time && !self.orphans.borrow().contains_key(key);
         eventually("the earlier keys are answered", async || !self.open.borrow().iter().any(is_owed)).await;
     }
 
@@ -114,14 +118,11 @@ impl<'a> Clients<'a> {
         ends.extend(open.collect::<Vec<_>>().await);
 
         // An orphan's first replay was acknowledged too, so nothing excuses its loss.
-        let mut forgotten = Vec::new();
-        for (number, (key, _, label, _, request)) in
-            ends.iter().enumerate().filter(|(_, it)| it.3 == End::Replay)
-        {
-            if self.attempt(key, request, number % 2, false).await != End::Replay {
-                forgotten.push(label.clone());
-            }
-        }
+        let replayed = ends.iter().enumerate().filter(|(_, it)| it.3 == End::Replay);
+        let again = stream::iter(replayed).map(async |(number, (key, _, label, _, request))| {
+            (self.attempt(key, request, number % 2, false).await != End::Replay).then(|| label.clone())
+        });
+        let forgotten = again.buffer_unordered(8).filter_map(std::future::ready).collect().await;
 
         let mut runs = HashMap::<Vec<u8>, usize>::new();
         for seen in self.origin.requests() {
@@ -131,11 +132,12 @@ impl<'a> Clients<'a> {
         let mut findings =
             Findings { keys: ends.len(), orphans: orphans.len(), forgotten, ..Findings::default() };
         for (key, rule, label, end, _) in ends {
-            let (runs, is_orphan) = (runs.get(key.as_bytes()).copied().unwrap_or(0), orphans.contains(&key));
+            let runs = runs.get(key.as_bytes()).copied().unwrap_or(0);
+            let kills = orphans.get(&key).copied().unwrap_or(0);
             let label = || format!("{rule}, {runs} runs: {label}");
-            findings.ran_twice.extend((runs > 1 + usize::from(is_orphan && rule == "takeover")).then(label));
+            findings.ran_twice.extend((runs > 1 + if rule == "takeover" { kills } else { 0 }).then(label));
             findings.without_answer.extend((end == End::Open).then(label));
-            findings.lost_responses.extend((end == End::Lost && !is_orphan).then(label));
+            findings.lost_responses.extend((end == End::Lost && kills == 0).then(label));
         }
         findings
     }

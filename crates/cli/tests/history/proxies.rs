@@ -78,6 +78,7 @@ impl Proxies {
                 let addrs: Vec<_> = services.iter().map(|(_, relay)| relay.addr()).collect();
                 let mut plugin = testkit::default_plugin();
                 plugin["store"] = json!({"redis": {"cluster": CLUSTER, "service": {}, "format": "compact"}});
+                plugin["store"]["redis"]["timeout"] = json!(S::TIMEOUT);
                 plugin["rules"] = rules(0);
                 for _ in 0..2 {
                     let builder = Envoy::builder().native(false).workers(2).plugin(plugin.clone());
@@ -141,7 +142,7 @@ impl Proxies {
                 let envoy = instances[number].envoy();
                 instances[number].signal(libc::SIGKILL);
                 eventually("Envoy ends with the command", async || has_ended(&envoy)).await;
-                (number..2).step_by(instances.len()).for_each(|proxy| clients.excuse(proxy));
+                clients.excuse((number..2).step_by(instances.len()));
             }
             Instances::Service { services, .. } => drop(services[number].0.process.kill()),
         }

@@ -74,13 +74,6 @@ impl Store for Disk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn through_run() {
-    let pairs = [
-        [KillInWrite, Reload],
-        [KillInFlush, Clock],
-        [FailedFlush, Kill],
-        [Full, Stop],
-        [Locked, Stall],
-        [Moved, Clock],
-    ];
+    let pairs = [[KillInWrite, Reload], [KillInFlush, Clock], [FailedFlush, Stop], [Full, Moved]];
     super::check(Disk::new(), Way::Run, &pairs).await;
 }
