@@ -70,6 +70,7 @@ impl Store for Servers {
     type Fault = Fault;
     /// In the order in which they begin: the earlier ones need a server that answers.
     const FAULTS: &[Fault] = &[Lock, ReadOnly, StalledStandby, Stall, Crash, Failover, Stop, Kill];
+    const TIMEOUT: &str = "1s";
 
     fn options(&self) -> Vec<String> {
         vec![format!("--store=postgres://postgres@{}/postgres", self.endpoint.addr())]

@@ -14,6 +14,8 @@ pub trait Store {
     const FAULTS: &[Self::Fault];
     /// How many instances of `run` share it: one or two.
     const INSTANCES: usize = 2;
+    /// `store.redis.timeout` in front of store services.
+    const TIMEOUT: &str = "250ms";
 
     /// The options of `run` and `serve-store` that name it.
     fn options(&self) -> Vec<String>;
