@@ -219,6 +219,7 @@ overload: setup setup-redis build build-tests ## run the overload tests on both 
 
 .PHONY: compat
 compat: setup setup-redis build ## run the released versions beside today's module, and swap them for it
+	@scripts/require.sh postgres
 	@scripts/build-releases.sh
 	@$(WITH_ENVOY) $(CARGO_TEST) --test compat -- $(ARGS)
 

@@ -14,6 +14,7 @@
 mod build;
 mod chart;
 mod configurations;
+mod database;
 mod dump;
 mod fixture;
 mod interface;
@@ -22,3 +23,6 @@ mod program;
 mod records;
 mod responses;
 mod subcommands;
+
+/// The module that shares a database with today's.
+const ON_A_DATABASE: build::Build = build::Build::Today;

@@ -1,0 +1,93 @@
+//! Two modules share a database behind the store service. `make compat` makes one of them that of 0.3.0.
+
+use std::process::Command;
+
+use idempotency_sql_store::{Location, Purpose};
+use serde_json::json;
+use testkit::store_service::{CLUSTER, on_service, service_cluster};
+use testkit::*;
+
+use crate::ON_A_DATABASE;
+use crate::build::{Build, SECRETS, sealing};
+
+const H1: Protocol = Protocol::Http1;
+
+async fn serve(store: &str) -> StoreService {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
+    command.env_clear().args(["serve-store", "--store", store]);
+    command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
+    let service = StoreService::spawn(command).await;
+    service.wait_ready().await;
+    service
+}
+
+/// Its records are sealed, and it may have 64 of them.
+async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Origin) -> Envoy {
+    let plugin = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
+    let mut plugin = on_service(sealing(plugin), CLUSTER, Pace::PATIENT);
+    plugin["store"]["redis"]["format"] = json!(format);
+    plugin["store"]["redis"]["max_records"] = json!(64);
+    let builder = Envoy::builder().native(false).workers(1).wasm(Wasm::File(build.module())).plugin(plugin);
+    let builder = SECRETS.iter().fold(builder, |builder, (name, value)| builder.vm_env(name, value));
+    builder
+        .extra_cluster(service_cluster(CLUSTER, &[service.addr()]))
+        .origin_addr(origin.addr())
+        .start()
+        .await
+}
+
+async fn assert_each_key_runs_once(store: &str) {
+    let (service, origin) = tokio::join!(serve(store), Origin::start());
+    let (one, other) = tokio::join!(
+        envoy(ON_A_DATABASE, "compact", &service, &origin),
+        envoy(Build::Today, "hash", &service, &origin)
+    );
+    origin.respond("/large", Reply::ok(Rng::new(1).bytes(700_000))).respond("/fail", Reply::status(500));
+    for (first, second) in [(&one, &other), (&other, &one)] {
+        for path in ["/pay", "/large"] {
+            let (_, request) = new_payment(path);
+            let response = ask(first, H1, &request).await;
+            assert_eq!(response.status, 200);
+            first.settled().await;
+            assert_replayed(second, &origin, H1, &request, &response).await;
+            assert_eq!(ask(second, H1, &request.body("amount=2")).await.status, 422);
+        }
+    }
+    for (path, status) in [("/pay", 200), ("/fail", 424)].repeat(3) {
+        let (key, request) = new_payment(path);
+        all_at_once([&one, &other].repeat(4).into_iter().map(|envoy| ask(envoy, H1, &request))).await;
+        assert_eq!(ask_until_decided(&one, H1, &request).await.0.status, status, "{path}");
+        assert_eq!(origin.executions_of(&key), 1, "{path}");
+    }
+    assert_has_shares(&one, &origin).await;
+}
+
+async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
+    let pay = async |account| {
+        let (key, request) = new_payment("/pay");
+        let response = ask(envoy, H1, &request.without("x-account-id").header("x-account-id", account)).await;
+        (response, origin.executions_of(&key))
+    };
+    for _ in 0..64 {
+        pay("greedy").await;
+    }
+    let ((refused, refused_runs), (served, served_runs)) = (pay("greedy").await, pay("modest").await);
+    assert_eq!((refused.kind(), refused_runs), (refusal(429, "over-share"), 0));
+    assert_eq!((served.status, served_runs), (200, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = Location::parse("records.db", folder.path()).unwrap();
+    file.serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
+    assert_each_key_runs_once(&file.to_string()).await;
+}
+
+mod postgres {
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn sealed_and_large_responses_races_and_quotas_work() {
+        let server = testkit::Postgres::start();
+        super::assert_each_key_runs_once(&server.url()).await;
+    }
+}
