@@ -26,7 +26,7 @@ const IN_FILE: &str =
 pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
         "redis" => arg.long_help(None).help(
-            "Keep the records in Redis, where they survive a restart of `run`: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
+            "Keep the records in Redis, as --store does with such a URL: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
              cluster, name any node. The password is in REDIS_PASSWORD or a file",
         ),
         "cluster" => arg.help("Redis is a cluster. This is only needed if its user may not call INFO"),
@@ -89,6 +89,14 @@ impl RedisArgs {
 
     pub fn or_password_file(self, file: Option<PathBuf>) -> Self {
         Self { redis_password_file: self.redis_password_file.or(file), ..self }
+    }
+
+    pub fn has_password_in_url(&self) -> bool {
+        self.redis
+            .iter()
+            .flat_map(|list| RedisUrl::parse_list(list))
+            .flatten()
+            .any(|url| url.password().is_some())
     }
 
     pub fn has_address_of(&self, other: &Self) -> bool {
@@ -238,8 +246,7 @@ impl RedisArgs {
 
     /// Checks the options, and reads the files that they name.
     fn access(&self) -> Result<Access, Failure> {
-        let mut urls = self.redis.iter().flat_map(|list| RedisUrl::parse_list(list)).flatten();
-        if is_in_arguments() && urls.any(|url| url.password().is_some()) {
+        if is_in_arguments() && self.has_password_in_url() {
             eprintln!(
                 "warning: --redis has a password, which every user can read in the list of processes: use {PASSWORD} or \
                  --redis-password-file"

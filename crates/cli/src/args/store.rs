@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use envoy_configuration::starter::RunSetting;
 use idempotency::config::parse_size;
-use idempotency_records::session::URL as REDIS_URL;
+use idempotency_records::session::{PASSWORD as REDIS_PASSWORD, URL as REDIS_URL};
 use idempotency_runner::{DatabaseOptions, ProvidedStore, StoreOptions};
 use idempotency_sql_store::{Location, PASSWORD, URL};
 use serde_json::json;
@@ -179,6 +179,9 @@ impl StoreArgs {
             redis
         };
         if redis.is_named() {
+            if is_given("--store") && redis.has_password_in_url() {
+                return Err(exposed_password(REDIS_PASSWORD));
+            }
             if self.store_limit.is_some() {
                 return Err(Failure::usage("--store-limit: not for Redis, which has maxmemory"));
             }
@@ -202,10 +205,7 @@ impl StoreArgs {
         let mut location = Location::parse(text, &self.folder).map_err(|error| wrong(&error.message))?;
         match &mut location {
             Location::Postgres(server) if server.has_password() && is_given("--store") => {
-                return Err(wrong(&format!(
-                    "it has a password, which every user can read in the list of processes: put it into {PASSWORD}, or into a \
-                     file for --store-password-file"
-                )));
+                return Err(exposed_password(PASSWORD));
             }
             Location::Postgres(server) => server.password_file.clone_from(&self.store_password_file),
             Location::File(_) if self.store_password_file.is_some() => {
@@ -221,6 +221,13 @@ impl StoreArgs {
     fn address(&self) -> Option<&str> {
         self.store.as_deref().filter(|text| !text.is_empty() || is_given("--store"))
     }
+}
+
+fn exposed_password(variable: &str) -> Failure {
+    Failure::usage(format!(
+        "--store has a password, which every user can read in the list of processes: put it into {variable}, or into a file for \
+         --store-password-file"
+    ))
 }
 
 fn is_redis(text: &str) -> bool {

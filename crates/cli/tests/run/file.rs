@@ -226,7 +226,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     let ended = run_with(&["init", "-", "--upstream", "127.0.0.1:8080"], b"", |command| {
         command.env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1").env("REDIS_PASSWORD", "sesame");
     });
-    assert!(!ended.expect(0, "shared_data").out.contains("sesame"));
+    assert!(!ended.expect(0, "records.db").out.contains("sesame"));
 }
 
 #[test]

@@ -70,7 +70,11 @@ impl Supervisor<'_> {
         let message = own.map_or(line, |(_, own)| own);
         let is_known = self.plugin.config.warnings.iter().any(|it| it == message);
         // The filter takes each store outside of Envoy for Redis.
-        let renamed = self.setup.database.as_ref().map(|_| message.replace("Redis", "the store"));
+        let renamed = self
+            .setup
+            .database
+            .as_ref()
+            .map(|_| message.replace("Redis", "the store").replace("out_of_memory", "no room"));
         let message = renamed.as_deref().unwrap_or(message);
         if is_known || message.trim().is_empty() || message.contains(SHARED_TABLE) {
             return;
