@@ -60,8 +60,9 @@ fn every_test_that_is_named_exists() {
                 source.find(&format!("fn {name}(")).unwrap_or_else(|| panic!("{here}: no such function"));
             // A test, or a case in a list that a macro turns into tests.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
-            let has_list = ["cases![", "in_both_forms!["].iter().any(|list| source.contains(list));
-            let is_case = has_list && source.contains(&format!("    {name},\n"));
+            let has_list =
+                ["cases![", "in_both_forms![", "on_both!"].iter().any(|list| source.contains(list));
+            let is_case = has_list && [' ', '['].iter().any(|it| source.contains(&format!("{it}{name},")));
             let is_test = ["#[test]", "#[tokio::test"].iter().any(|mark| attributes.contains(mark));
             assert!(is_test || is_case, "{here}: no test");
             assert!(!attributes.contains("#[ignore"), "{here}: ignored");

@@ -7,9 +7,11 @@
 
 pub mod answer;
 pub mod change;
+mod connection;
 mod error;
 pub mod grpc;
 pub mod grpc_answer;
+mod kind;
 pub mod record;
 mod redis_store;
 pub mod response;

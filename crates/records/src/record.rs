@@ -7,7 +7,7 @@ use idempotency::config::RecordFormat;
 use idempotency::record::Reason;
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 
-use crate::store::Kind;
+use crate::kind::Kind;
 
 /// The supported format of a hash. It must match `record.lua`.
 pub(crate) const FORMAT: &str = "1";

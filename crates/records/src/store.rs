@@ -1,13 +1,12 @@
-//! Where the records are, and what every store can do with them.
+//! Where the records are.
 
 use std::time::Duration;
 
 use idempotency_sql_store::Location;
 
 use crate::Error;
-use crate::change::{Change, Signature};
-use crate::record::Found;
-use crate::scan::{Scan, Selection};
+pub use crate::connection::{Load, Records};
+pub use crate::kind::Kind;
 use crate::session::{self, Session};
 use crate::sql_store::Database;
 
@@ -19,32 +18,6 @@ pub enum Store {
         /// How long to wait for a connection, and for each answer.
         timeout: Duration,
     },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Redis,
-    Sqlite,
-    Postgres,
-}
-
-/// The name of a server that has to rest after its work, and how long it has worked.
-pub type Load = (String, Duration);
-
-/// A connection to a store.
-pub trait Records {
-    /// Reads one record, including its response.
-    fn read(&mut self, key: &str) -> Result<Option<Found>, Error> {
-        Ok(self.read_with_load(key)?.0)
-    }
-
-    fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error>;
-
-    /// Applies `change` only if the record's state allows that, and it is still the one that was shown.
-    fn apply(&mut self, found: &Found, change: &Change<'_>, signature: Signature<'_>) -> Result<(), Error>;
-
-    /// Begins a pass over each server.
-    fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error>;
 }
 
 impl Store {
@@ -71,25 +44,6 @@ impl Store {
             Self::Redis(_) => Kind::Redis,
             Self::Database { location: Location::File(_), .. } => Kind::Sqlite,
             Self::Database { location: Location::Postgres(_), .. } => Kind::Postgres,
-        }
-    }
-}
-
-impl Kind {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Redis => "Redis",
-            Self::Sqlite => "SQLite",
-            Self::Postgres => "PostgreSQL",
-        }
-    }
-
-    /// What follows "another" in a sentence.
-    pub const fn noun(self) -> &'static str {
-        match self {
-            Self::Redis => "Redis",
-            Self::Sqlite => "file",
-            Self::Postgres => "database",
         }
     }
 }

@@ -7,10 +7,10 @@ mod scan;
 use self::scan::KeyScan;
 use crate::Error;
 use crate::change::{Change, Signature};
+use crate::connection::{Load, Records};
 use crate::record::Found;
 use crate::scan::{Scan, Selection};
 use crate::session::Session;
-use crate::store::{Load, Records};
 
 impl Records for Session {
     fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error> {

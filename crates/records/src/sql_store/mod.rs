@@ -12,9 +12,10 @@ use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute
 
 use self::scan::RowScan;
 use crate::change::{Change, Completion, Fence, Signature, UNCONFIRMED};
+use crate::connection::{Load, Records};
+use crate::kind::Kind;
 use crate::record::Found;
 use crate::scan::{Scan, Selection};
-use crate::store::{Kind, Load, Records};
 use crate::{Error, ErrorKind};
 
 /// A row would cut a longer text.

@@ -9,8 +9,8 @@ use idempotency::record::{Provenance, RecordState};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 use idempotency::request::key::hex;
 
+use crate::kind::Kind;
 use crate::record::{FORMAT, Found, Resolved, State};
-use crate::store::Kind;
 
 /// `None` if the row has expired. Leases and expiry go by the store's clock, and moments and ages by the time of day.
 pub fn interpret(

@@ -1,0 +1,27 @@
+//! The kinds of stores, and their names in messages.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Redis,
+    Sqlite,
+    Postgres,
+}
+
+impl Kind {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Redis => "Redis",
+            Self::Sqlite => "SQLite",
+            Self::Postgres => "PostgreSQL",
+        }
+    }
+
+    /// What follows "another" in a sentence.
+    pub const fn noun(self) -> &'static str {
+        match self {
+            Self::Redis => "Redis",
+            Self::Sqlite => "file",
+            Self::Postgres => "database",
+        }
+    }
+}
