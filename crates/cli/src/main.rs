@@ -1,4 +1,4 @@
-//! The `idempotency` command: runs Envoy with the filter, checks and explains configurations, and manages the records in Redis.
+//! The `idempotency` command: runs Envoy with the filter, checks and explains configurations, and manages the records.
 //!
 //! This crate only handles arguments and output: `commands/` has one module for each subcommand, and `args/` the arguments that
 //! several have. Libraries do the work. The core interprets settings, keys and records, so the command and the filter can't disagree.
@@ -23,7 +23,7 @@ use crate::commands::{
 };
 use crate::output::{Color, Output};
 
-/// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records in Redis.
+/// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records.
 #[derive(Debug, Parser)]
 #[command(
     name = "idempotency",

@@ -12,6 +12,8 @@ use crate::sqlite::{self, DEFAULT_SIZE_LIMIT};
 
 /// The environment variable that replaces `--store`.
 pub const URL: &str = "IDEMPOTENCY_STORE_URL";
+/// Usual ends of host names, which no file has.
+const DOMAINS: [&str; 8] = ["com", "net", "org", "io", "cloud", "internal", "local", "svc"];
 /// How long the engine waits for a connection or an answer. The filter has given up long before.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,15 +55,15 @@ impl Location {
         }
         // A slip in an address must not give a new, empty store.
         let first = text.split('/').next().unwrap_or_default();
-        let is_host = text == first && (text == "localhost" || text.parse::<std::net::IpAddr>().is_ok());
+        let has_domain = text.rsplit_once('.').is_some_and(|(_, last)| DOMAINS.contains(&last));
+        let is_host =
+            text == first && (text == "localhost" || has_domain || text.parse::<std::net::IpAddr>().is_ok());
+        if first.starts_with('~') {
+            return Err(Error::invalid("~ is not expanded here: write the whole path"));
+        }
         let is_word =
             ["postgres", "postgresql", "redis", "rediss", "valkey", "sqlite", "memory", "-"].contains(&first);
-        if text.trim().is_empty()
-            || first.contains([':', '@', '=', '$'])
-            || first.starts_with('~')
-            || is_host
-            || is_word
-        {
+        if text.trim().is_empty() || first.contains([':', '@', '=', '$']) || is_host || is_word {
             return Err(Error::invalid(format!("{EXPECTED}. For a file of such a name, begin with ./")));
         }
         let path = std::path::absolute(folder.join(text));

@@ -115,6 +115,13 @@ impl StoreArgs {
     /// These options, completed by those of a file. Another address gets none of the file's credentials.
     pub fn or(self, file: Self) -> Self {
         let is_same = self.address() == file.address() && self.redis.has_address_of(&file.redis);
+        // A variable that is left from a Redis must not replace the file's `store`: `target` refuses the two together.
+        let is_left_over = self.address().is_none() && self.redis.is_named() && !is_given("--redis");
+        if is_left_over
+            && file.address().is_some_and(|url| !self.redis.has_address_of(&RedisArgs::from_url(Some(url))))
+        {
+            return Self { redis: self.redis, ..file };
+        }
         if self.is_named() && !is_same {
             return self;
         }
@@ -160,19 +167,23 @@ impl StoreArgs {
 
     /// Checks that the options fit together. A flag overrides a variable of the environment.
     pub fn target(&self) -> Result<Option<Target>, Failure> {
-        let (store, redis) =
-            match (self.address(), self.redis.is_named(), is_given("--store"), is_given("--redis")) {
-                (Some(_), true, true, true) => {
-                    return Err(Failure::usage("--store and --redis name a store each: leave out one"));
-                }
-                (Some(_), true, false, false) => {
-                    return Err(Failure::usage(format!("{URL} and {REDIS_URL} are both set: unset one")));
-                }
-                (Some(store), _, true, _) | (Some(store), false, ..) => {
-                    (Some(store), self.redis.with_url(None))
-                }
-                _ => (None, self.redis.clone()),
-            };
+        let (store, redis) = match (
+            self.address(),
+            self.redis.is_named(),
+            is_given("--store"),
+            is_given("--redis"),
+        ) {
+            (Some(_), true, true, true) => {
+                return Err(Failure::usage("--store and --redis name a store each: leave out one"));
+            }
+            (Some(_), true, false, false) => {
+                return Err(Failure::usage(format!(
+                    "{REDIS_URL} names a store, and so does `run.store` or {URL}: unset one, or choose with --store"
+                )));
+            }
+            (Some(store), _, true, _) | (Some(store), false, ..) => (Some(store), self.redis.with_url(None)),
+            _ => (None, self.redis.clone()),
+        };
         let redis = if let Some(url) = store.filter(|text| is_redis(text)) {
             redis.with_url(Some(url))
         } else {

@@ -26,6 +26,13 @@ pub struct Postgres {
 impl Postgres {
     /// Files in the URL are relative to `folder`.
     pub(crate) fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
+        // A part of such a password would be taken for the host, and be shown.
+        let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+        if rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['@', '/', '?'])) {
+            return Err(Error::invalid(
+                "write @, / and ? in a user, a password or an option as %40, %2F and %3F",
+            ));
+        }
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let (mut tls, mut mode, mut others) = (Tls::default(), None, Vec::new());
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -84,7 +91,7 @@ impl Postgres {
         self.tls.connector().map(drop)
     }
 
-    /// The settings of a connection to each host, with the password of the file, the environment or the URL.
+    /// The settings of a connection to each host, with the password of the file, the URL or the environment.
     pub(super) fn configs(&self) -> Result<Vec<Config>, Error> {
         let password = match &self.password_file {
             Some(file) => {
@@ -92,6 +99,7 @@ impl Postgres {
                     .map_err(|error| Error::invalid(format!("{}: {error}", file.display())))?;
                 Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
             }
+            None if self.has_password() => None,
             None => std::env::var(PASSWORD).ok().filter(|password| !password.is_empty()),
         };
         let mut config = self.config.clone();

@@ -58,7 +58,10 @@ const fn redis_record_bytes(format: RecordFormat) -> f64 {
 
 /// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
 pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Option<String>) {
-    let sentence = |rate: f64, note: &str| format!("the store sustains {rate:.1} new keys per second {note}");
+    let sentence = |rate: f64, note: &str| {
+        let digits = if rate < 0.1 { 3 } else { 1 };
+        format!("the store sustains {rate:.digits$} new keys per second {note}")
+    };
     let Some(store) = config.redis() else {
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
         return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));

@@ -57,6 +57,7 @@ fn a_slip_creates_no_file() {
         "127.0.0.1:1",
         "localhost:1",
         "localhost",
+        "db.example.com",
         "mysql://127.0.0.1:1/a",
         "sqlite://a.db",
         "postgres:/a",
@@ -68,6 +69,7 @@ fn a_slip_creates_no_file() {
     }
     for (subcommand, store, says) in [
         (RUN, "missing/records.db", "there is no such folder"),
+        (RUN, "~/a.db", "~ is not expanded"),
         (RUN, "data", "it is a folder"),
         (RUN, "new/", "can't create"),
         (RUN, "link.db", "there is no such file"),
@@ -86,6 +88,7 @@ fn a_password_is_refused_and_not_repeated() {
     for url in [
         "postgres://a:sesame@127.0.0.1:1/a",
         "postgres://a@127.0.0.1:1/a?password=sesame",
+        "postgres://a:b@127.0.0.1:1/sesame@127.0.0.1:1/a",
         "redis://:sesame@127.0.0.1:1",
     ] {
         let config = scratch
@@ -112,6 +115,15 @@ fn the_option_overrides_the_environment_which_overrides_the_configuration() {
         let mut command = command(&RUN[..3]);
         command.arg("--config=etc/own.yaml").args(option).env("IDEMPOTENCY_STORE_URL", variable);
         expect_refusal(scratch.path(), command, &format!("/{chosen} is empty"));
+    }
+    for subcommand in [&RUN[..3], &["list"]] {
+        let mut command = command(subcommand);
+        command.arg("--config=etc/own.yaml").env("IDEMPOTENCY_REDIS_URL", "redis://127.0.0.1:1");
+        expect_refusal(
+            scratch.path(),
+            command,
+            "IDEMPOTENCY_REDIS_URL names a store, and so does `run.store`",
+        );
     }
 }
 
