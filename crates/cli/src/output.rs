@@ -45,6 +45,10 @@ impl Output {
         AutoStream::new(io::stdout(), self.color)
     }
 
+    pub fn has_colors(&self) -> bool {
+        AutoStream::new(io::stdout(), self.color).current_choice() != ColorChoice::Never
+    }
+
     /// Prints `value` as JSON, indented.
     pub fn print_json(&self, value: &serde_json::Value) {
         self.print(&format!("{value:#}\n"));
@@ -57,8 +61,9 @@ impl Output {
 
     /// A closed pipe (`| head`) is not an error.
     pub fn print(&self, text: &str) {
-        let mut stdout = self.stdout();
-        let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+        let write = |out: &mut dyn Write| out.write_all(text.as_bytes()).and_then(|()| out.flush());
+        // `run` prints a line for each request, and stripping it would be most of that work.
+        let _ = if text.contains('\x1b') { write(&mut self.stdout()) } else { write(&mut io::stdout()) };
     }
 
     /// Prints a line to standard error.

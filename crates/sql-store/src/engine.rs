@@ -16,6 +16,10 @@ use crate::wire::{Call, encode_reply};
 /// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed them.
 const BATCH_CALLS: usize = 256;
 const BATCH_BYTES: usize = 32 << 20;
+/// A commit costs far more than a call. After a smaller batch than this, the next one waits for more calls, unless they come singly.
+const GOOD_BATCH: usize = 64;
+/// That wait, for each call of the previous batch and at most.
+const GATHERING: (Duration, Duration) = (Duration::from_micros(500), Duration::from_millis(4));
 /// How often the room is checked and expired rows are deleted, unless there are more of them.
 const TICK: Duration = Duration::from_secs(1);
 /// After so many bytes, the room is checked before the next tick.
@@ -139,7 +143,7 @@ impl Engine {
 
 impl Worker {
     fn serve(mut self, queue: &Receiver<Queued>) {
-        let mut next_tick = Instant::now();
+        let (mut next_tick, mut gather_until) = (Instant::now(), Instant::now());
         loop {
             if Instant::now() >= next_tick {
                 let pause = self
@@ -148,7 +152,13 @@ impl Worker {
                 next_tick = Instant::now() + pause;
             }
             match queue.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-                Ok(first) => self.carry_out(take_batch(first, queue)),
+                Ok(first) => {
+                    std::thread::sleep(gather_until.saturating_duration_since(Instant::now()));
+                    let batch = take_batch(first, queue);
+                    let pause = gathering_after(batch.len());
+                    self.carry_out(batch);
+                    gather_until = Instant::now() + pause;
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -242,6 +252,12 @@ impl Worker {
         condition.busy_since = None;
         result.map_err(|error| condition.failure = Some(error)).ok()
     }
+}
+
+fn gathering_after(calls: usize) -> Duration {
+    let (each, most) = GATHERING;
+    let few = u32::try_from(calls).ok().filter(|_| (2..GOOD_BATCH).contains(&calls));
+    few.map_or(Duration::ZERO, |calls| most.min(each * calls))
 }
 
 fn take_batch(first: Queued, queue: &Receiver<Queued>) -> Vec<Queued> {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The filter speaks to it as to Redis: [`Call`] takes a script's name for that of an operation. The [`Engine`] is one thread, and its
-//! batch is whatever has arrived during the previous commit. SQL holds no rule: a [`Backend`] reads, swaps, pages and sweeps. The record
+//! batch is whatever has arrived since the previous one. SQL holds no rule: a [`Backend`] reads, swaps, pages and sweeps. The record
 //! commands open a [`Location`] themselves, and make their changes through [`execute`].
 
 #![forbid(unsafe_code)]

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use anstyle::Style;
 use envoy_configuration::address::Address;
 use idempotency_console::{WriteAudit, reachable};
 use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started, Work};
@@ -23,6 +24,7 @@ pub struct Report {
     printer: Printer<Line>,
     download: RefCell<Progress>,
     is_json: bool,
+    has_colors: bool,
 }
 
 struct Line {
@@ -110,6 +112,7 @@ impl Report {
         };
         Self {
             is_json: output.json,
+            has_colors: output.has_colors(),
             printer: Printer::start(move |line: Line| line.print(&output), loss),
             download: RefCell::default(),
         }
@@ -171,11 +174,12 @@ impl Report {
         if self.is_json {
             return self.print("request", json!(request), "");
         }
+        let [dim, strong] = if self.has_colors { [DIM, STRONG] } else { [Style::new(); 2] };
         let Request { time, method, path, status, duration_ms, outcome, .. } = request;
         let status = request.grpc_status.map(str::to_owned).or_else(|| status.map(|it| it.to_string()));
         let status = status.as_deref().unwrap_or("---");
         let mut text = format!(
-            "{DIM}{time}{DIM:#} {method} {} {status} {STRONG}{outcome}{STRONG:#}",
+            "{dim}{time}{dim:#} {method} {} {status} {strong}{outcome}{strong:#}",
             path.escape_debug()
         );
         if *outcome == "executing" {
@@ -184,7 +188,7 @@ impl Report {
         if let Some(why) = request.token_failure {
             let _ = write!(text, " ({})", why.escape_debug());
         }
-        let _ = write!(text, " {DIM}{duration_ms}ms");
+        let _ = write!(text, " {dim}{duration_ms}ms");
         let attempt = request.attempt.filter(|attempt| *attempt > 1).map(|attempt| attempt.to_string());
         for (name, value) in
             [("rule", request.rule), ("attempt", attempt.as_deref()), ("record", request.record)]
@@ -193,7 +197,7 @@ impl Report {
                 let _ = write!(text, " {name}={value}");
             }
         }
-        self.print("request", Value::Null, &format!("{text}{DIM:#}"));
+        self.print("request", Value::Null, &format!("{text}{dim:#}"));
     }
 
     /// Warns unless the service has answered.

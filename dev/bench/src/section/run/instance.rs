@@ -67,7 +67,7 @@ impl Instance {
             keys: Keys::New,
             expected: Expected::Executions,
             counter: Counter::Upstream,
-            headers: "x-account-id: bench\r\n".to_owned(),
+            headers: String::new(),
             content: Content::Text,
             replay_mark: Some("idempotent-replayed"),
             processes: [process.pid()].into_iter().chain(children(process.pid())).collect(),
