@@ -106,7 +106,7 @@ async fn one_node_of_a_cluster_is_enough() {
         Running::start(&url(&origin), &["--scope", "header:x-account-id", "--redis", &address, "--console"])
             .await;
     running.wait_output("records are in the Redis Cluster at").await;
-    running.wait_output("or loses Redis for longer than lock_ttl").await;
+    running.wait_output("or loses the store for longer than lock_ttl").await;
     for number in 0..20 {
         let (key, request) = (format!("order-{number}"), Request::payment(format!("order-{number}")));
         let first = running.ask(&request).await;
