@@ -396,7 +396,7 @@ tier-test: build
 
 .PHONY: tier-test-full
 tier-test-full: build build-test-hooks build-tests
-	@KUBERNETES_TOOLS=$$(scripts/tool.sh kubernetes) LIFTOFF_ENVOY=$$(scripts/liftoff-envoy.sh) $(SUITES) test-full
+	@KUBERNETES_TOOLS=$$(scripts/tool.sh kubernetes) LIFTOFF_ENVOY=$$(scripts/liftoff-envoy.sh) $(SUITES) test-full $(addprefix -,$(LEAVE_OUT))
 
 .PHONY: any-module
 any-module:

@@ -4,6 +4,7 @@
     scripts/tiers.py                  only checks
     scripts/tiers.py quick test       runs these tiers or suites
     scripts/tiers.py test crates/cli  runs only their tests of the packages in these folders
+    scripts/tiers.py test -product    leaves out the suites that have a minus sign
 
 Call it through make, which builds the modules and installs the tools. target/test-times/ gets the time of each test.
 """
@@ -31,7 +32,8 @@ PROGRESS_SECONDS = 30
 
 
 def main(arguments: Sequence[str]) -> None:
-    names = [argument for argument in arguments if "/" not in argument]
+    left_out = [argument[1:] for argument in arguments if argument.startswith("-")]
+    names = [argument for argument in arguments if "/" not in argument and not argument.startswith("-")]
     folders = [ROOT / argument for argument in arguments if "/" in argument]
     try:
         suites = tiers_table.read(TABLE)
@@ -39,6 +41,8 @@ def main(arguments: Sequence[str]) -> None:
         sys.exit(f"tiers: {error}")
     if unknown := set(names) - {*TIERS, *(suite.name for suite in suites)}:
         sys.exit(f"tiers: no tier or suite is named {', '.join(sorted(unknown))}")
+    if unknown := set(left_out) - {suite.name for suite in suites}:
+        sys.exit(f"tiers: no suite is named {', '.join(sorted(unknown))}")
     if unknown := {str(folder) for folder in folders if not (folder / "Cargo.toml").is_file()}:
         sys.exit(f"tiers: no package is in {', '.join(sorted(unknown))}")
     tests = tiers_cargo.build()
@@ -48,6 +52,7 @@ def main(arguments: Sequence[str]) -> None:
         return
     tests = [test for test in tests if not folders or test.program.folder in folders]
     chosen = [suite for suite in suites if suite.tier in names or suite.name in names]
+    chosen = [suite for suite in chosen if suite.name not in left_out]
     started = time.monotonic()
     # Tests that wait for processes leave cores idle, so one more of them runs at a time.
     at_once = int(os.environ.get("RUST_TEST_THREADS") or len(os.sched_getaffinity(0)) + 1)
@@ -59,6 +64,8 @@ def main(arguments: Sequence[str]) -> None:
         print(f"FAILED [{job.suite}] {job.test.name}")
     verdict = f"{len(failed):,} of {len(results):,} tests failed" if failed else f"{len(results):,} tests passed"
     line = f"{verdict} in {time.monotonic() - started:.0f} s{rest(suites, chosen, tests)}."
+    if left_out:
+        line += f" Left out: {', '.join(left_out)}."
     (TIMES / "summary.txt").write_text(line + "\n")
     print(line)
     sys.exit(1 if failed or not results else 0)
