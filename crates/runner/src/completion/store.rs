@@ -12,7 +12,7 @@ const SERVICE_CLUSTER: &str = "idempotency-store";
 const TIMEOUT: &str = "1s";
 /// The settings of `store.redis` that name a server, which is the job of `--store`.
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
-/// What a record takes in a database besides its response, with its index entries: see docs/performance.md.
+/// About what a record takes in a database besides its response, with its index entries.
 const ROW_BYTES: u64 = 330;
 /// The ranges of `max_records` and `max_bytes`.
 const RECORDS: (u64, u64) = (1, 1 << 24);
