@@ -3,8 +3,10 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use envoy_configuration::starter::RunSetting;
 use idempotency::config::{ConfigError, ConfigErrorKind, camel_case};
 use idempotency_manifest::Node;
+use serde_json::{Value, json};
 
 /// The least similarity at which a name is taken for a slip.
 const SIMILAR: f64 = 0.8;
@@ -135,6 +137,12 @@ impl Mistake {
     pub fn of_file(&self) -> ConfigError {
         error(&format!("run.{}", self.setting), &self.why)
     }
+}
+
+/// The options to write into the member, each from its name, its value and its comment. One without a value is left out.
+pub fn given(all: impl IntoIterator<Item = (&'static str, Value, &'static str)>) -> Vec<RunSetting> {
+    let given = all.into_iter().filter(|(_, value, _)| ![Value::Null, json!([])].contains(value));
+    given.map(|(name, value, about)| RunSetting { about, name, value }).collect()
 }
 
 fn spells(written: &str, name: &str) -> bool {

@@ -9,10 +9,10 @@ use envoy_configuration::run::{Certificate, Keys, Trust};
 use envoy_configuration::starter::RunSetting;
 use idempotency_runner::{Proxy, Tokens};
 use ipnet::IpNet;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::address::parse_local;
-use super::member::{Member, Mistake};
+use super::member::{Member, Mistake, given};
 
 const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10000);
 const ANY_PORT: &str = "127.0.0.1:0";
@@ -117,8 +117,7 @@ impl ProxyArgs {
             ("console", json!(self.console), "The pages on which to find and resolve failed requests."),
             ("admin", json!(self.admin), "Envoy's admin interface."),
         ];
-        let given = all.into_iter().filter(|(_, value, _)| ![Value::Null, json!([])].contains(value));
-        given.map(|(name, value, about)| RunSetting { about, name, value }).collect()
+        given(all)
     }
 
     /// These options, and for each that is not given that of `other`.

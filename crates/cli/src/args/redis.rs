@@ -13,7 +13,7 @@ use redis::ConnectionInfo;
 use serde_json::json;
 
 use super::is_given;
-use super::member::Member;
+use super::member::{Member, given};
 use crate::exit::Failure;
 
 /// How long `run` waits for Redis, as the record commands do without `--timeout`.
@@ -139,8 +139,7 @@ impl RedisArgs {
             ("redis_client_cert", path(&self.tls.redis_client_cert), ""),
             ("redis_client_key", path(&self.tls.redis_client_key), ""),
         ];
-        let given = all.into_iter().filter(|(_, value, _)| !value.is_null());
-        Ok(given.map(|(name, value, about)| RunSetting { about, name, value }).collect())
+        Ok(given(all))
     }
 
     /// Whether there is an address. An empty variable of the environment is none.

@@ -10,7 +10,7 @@ use idempotency_sql_store::{Location, PASSWORD, URL};
 use serde_json::json;
 
 use super::is_given;
-use super::member::Member;
+use super::member::{Member, given};
 use super::redis::{self, RedisArgs};
 use crate::exit::Failure;
 
@@ -103,9 +103,7 @@ impl StoreArgs {
             ("store_password_file", json!(self.store_password_file.as_deref().map(path)), ""),
             ("store_limit", json!(self.store_limit), "Beyond this size, new keys get 503."),
         ];
-        let given = all.into_iter().filter(|(_, value, _)| !value.is_null());
-        let own = given.map(|(name, value, about)| RunSetting { about, name, value });
-        Ok(own.chain(self.redis.settings(&place)?).collect())
+        Ok(given(all).into_iter().chain(self.redis.settings(&place)?).collect())
     }
 
     pub fn is_named(&self) -> bool {
@@ -224,8 +222,8 @@ impl StoreArgs {
             }
             Location::File(_) => {}
         }
-        let given = self.store_limit.as_deref().and_then(|text| parse_size(text).ok());
-        Ok(DatabaseOptions { size_limit: given.or(location.default_size_limit()), location })
+        let stated = self.store_limit.as_deref().and_then(|text| parse_size(text).ok());
+        Ok(DatabaseOptions { size_limit: stated.or(location.default_size_limit()), location })
     }
 
     /// An empty variable of the environment is none.
