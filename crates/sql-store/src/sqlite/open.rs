@@ -1,0 +1,101 @@
+//! Connects to a file, for the process that serves it or beside that one.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+
+use super::clock::Machine;
+use super::refusal::{check_identity, empty, failure, is_damage, missing};
+use super::served::Served;
+use super::{APPLICATION_ID, File, neighbours, read_mark};
+use crate::error::Error;
+
+/// Earlier versions can lose commits when two processes write.
+const LEAST_SQLITE: i32 = 3_051_003;
+/// How long the engine waits for another process's lock. It tries again while its calls have time.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(50);
+/// `fullfsync` is what makes macOS flush. `secure_delete` overwrites a deleted response where that costs no write.
+const SETTINGS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA secure_delete = FAST; PRAGMA cache_size = -65536;
+    PRAGMA wal_autocheckpoint = 4000; PRAGMA journal_size_limit = 20000000";
+
+impl File {
+    /// Opens a file that exists, and changes nothing in one that is not ours.
+    pub fn open(path: &Path, timeout: Duration) -> Result<Self, Error> {
+        let file = Self::connect(path, timeout)?;
+        file.checkpoint_on_close(true);
+        Ok(file)
+    }
+
+    fn connect(path: &Path, timeout: Duration) -> Result<Self, Error> {
+        if rusqlite::version_number() < LEAST_SQLITE {
+            return Err(Error::invalid(format!(
+                "this build has SQLite {}, which can lose commits",
+                rusqlite::version()
+            )));
+        }
+        let found = path.metadata().map_err(|error| missing(path, &error))?;
+        // SQLite would delete its log.
+        if found.is_file() && found.len() == 0 {
+            return Err(empty(path));
+        }
+        // The neighbours are beside the target of a link.
+        let path = &path.canonicalize().map_err(|error| missing(path, &error))?;
+        let failed = |error| failure(path, &error);
+        let connection = Connection::open_with_flags(
+            path,
+            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+        )
+        .map_err(failed)?;
+        connection.busy_timeout(timeout).map_err(failed)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).map_err(failed)?;
+        let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0));
+        let is_ours = match number("application_id") {
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::NotADatabase) => false,
+            found => found.map_err(failed)? == APPLICATION_ID,
+        };
+        check_identity(path, is_ours, if is_ours { number("user_version").map_err(failed)? } else { 0 })?;
+        connection.execute_batch(SETTINGS).map_err(failed)?;
+        let mark = read_mark(&connection).map_err(failed)?;
+        Ok(Self {
+            connection,
+            path: path.to_owned(),
+            inode: (found.dev(), found.ino()),
+            neighbours: neighbours(path),
+            served: None,
+            mark,
+            read_at: Instant::now(),
+        })
+    }
+
+    pub(super) fn open_to_serve(served: &Arc<Served>) -> Result<Self, Error> {
+        let path = &served.path;
+        let failed = |error| failure(path, &error);
+        served.check()?;
+        served.check_access()?;
+        served.check_repair(|| {
+            let file = Self::connect(path, BUSY_TIMEOUT)?;
+            match file.connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
+                Err(error) if is_damage(&error) => Ok(false),
+                verdict => Ok(verdict.map_err(failed)? == "ok"),
+            }
+        })?;
+        let file = Self::connect(path, BUSY_TIMEOUT)?;
+        // A backup comes without a log.
+        file.connection.pragma_update(None, "journal_mode", "WAL").map_err(failed)?;
+        let mark = read_mark(&file.connection).map_err(failed)?;
+        // The log may end in a commit whose flush has failed or never began. Linux doesn't try such pages again, and after a power cut
+        // their gap would hide all later commits. A full disk must not keep the replays from being served.
+        match file.checkpoint() {
+            Err(error) if error.sqlite_error_code() != Some(ErrorCode::DiskFull) => {
+                return Err(failed(error));
+            }
+            _ => file.checkpoint_on_close(true),
+        }
+        served.memory().clock.get_or_insert_with(|| mark.confirmed(Machine::read()));
+        Ok(Self { served: Some(Arc::clone(served)), neighbours: neighbours(path), mark, ..file })
+    }
+}
