@@ -26,9 +26,8 @@ pub struct Database {
 
 impl Database {
     pub(crate) fn open(options: &DatabaseOptions) -> Result<Self, Error> {
-        let location = options.location.clone();
-        let Opened { engine, is_new, size_limit, risks } =
-            location.serve(Purpose::Run, options.size_limit)?;
+        let (location, size_limit) = (options.location.clone(), options.size_limit);
+        let Opened { engine, is_new, risks } = location.serve(Purpose::Run, size_limit)?;
         Ok(Self { location, is_new, size_limit, risks, engine: Some(engine) })
     }
 

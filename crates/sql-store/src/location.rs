@@ -39,8 +39,6 @@ pub struct Opened {
     pub engine: Engine,
     /// Whether it was created just now.
     pub is_new: bool,
-    /// The size beyond which no new key is claimed.
-    pub size_limit: Option<u64>,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
 }
@@ -83,9 +81,8 @@ impl Location {
         }
     }
 
-    /// Starts the engine. A file is served by one process at a time.
+    /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no new key is claimed.
     pub fn serve(&self, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
-        let size_limit = size_limit.or(self.default_size_limit());
         let (backend, reopen, is_new, risks): (Option<Box<dyn Backend>>, Reopen, _, _) = match self {
             Self::File(path) => {
                 let owner = sqlite::Ownership::take(path, purpose == Purpose::Run)?;
@@ -110,7 +107,7 @@ impl Location {
                 )
             }
         };
-        Ok(Opened { engine: Engine::start(backend, reopen, size_limit)?, is_new, size_limit, risks })
+        Ok(Opened { engine: Engine::start(backend, reopen, size_limit)?, is_new, risks })
     }
 }
 
