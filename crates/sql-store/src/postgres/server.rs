@@ -1,5 +1,6 @@
 //! The URL of a server, as libpq reads it.
 
+use std::error::Error as _;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +14,8 @@ use crate::error::Error;
 /// The environment variable with the password.
 pub const PASSWORD: &str = "PGPASSWORD";
 const DEFAULT_PORT: u16 = 5432;
+const EXPECTED: &str =
+    "expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE";
 
 /// It is displayed without its user, its password and its options.
 #[derive(Debug, Clone)]
@@ -47,7 +50,10 @@ impl Postgres {
             }
         }
         let mut config: Config = format!("{base}?{}", others.join("&")).parse().map_err(|_| {
-            Error::invalid("expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE")
+            Error::invalid(match unknown_option(&others) {
+                Some(name) => format!("unknown option `{name}`: {EXPECTED}"),
+                None => EXPECTED.to_owned(),
+            })
         })?;
         if config.get_hosts().is_empty() {
             return Err(Error::invalid("the URL has no host; for a Unix socket, add ?host=FOLDER"));
@@ -132,6 +138,17 @@ impl fmt::Display for Postgres {
         let addresses: Vec<String> = self.config.get_hosts().iter().enumerate().map(address).collect();
         write!(f, "postgres://{}/{}", addresses.join(","), self.config.get_dbname().unwrap_or_default())
     }
+}
+
+/// The first name that the driver doesn't know. Its own message could have a value, and so could what follows a password with `&`.
+fn unknown_option<'a>(pairs: &[&'a str]) -> Option<&'a str> {
+    let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    let is_unknown = |name: &str| {
+        let error = format!("postgres://?{name}=").parse::<Config>().err();
+        error.is_some_and(|it| it.source().is_some_and(|why| why.to_string().starts_with("unknown option")))
+    };
+    let names = pairs.iter().filter_map(|pair| Some(pair.split_once('=')?.0));
+    names.take_while(|name| *name != "password" && is_word(name)).find(|name| is_unknown(name))
 }
 
 fn port_of(config: &Config, index: usize) -> u16 {

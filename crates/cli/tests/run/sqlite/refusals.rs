@@ -104,6 +104,22 @@ fn a_password_is_refused_and_not_repeated() {
 }
 
 #[test]
+fn an_unknown_option_of_a_url_is_named_without_a_value() {
+    let scratch = Scratch::new();
+    for (options, says) in [
+        ("sslmode=disable&connect_timeout=1&colour=sesame", "--store: unknown option `colour`: expected"),
+        ("sslpassword=sesame", "--store: unknown option `sslpassword`: expected"),
+        ("connect_timeout=sesame", "--store: expected"),
+        ("sesame&colour", "--store: expected"),
+        ("password:sesame=", "--store: expected"),
+        ("password=open&sesame=", "--store: expected"),
+    ] {
+        let output = refused(scratch.path(), RUN, &format!("postgres://a@127.0.0.1:1/a?{options}"), says);
+        assert!(!output.contains("sesame"), "{output}");
+    }
+}
+
+#[test]
 fn the_option_overrides_the_environment_which_overrides_the_configuration() {
     let config = "run: { store: c.db }\nrules: [{ name: a, scope: shared }]";
     // The refusal of an empty file tells which one was chosen.
