@@ -72,7 +72,12 @@ impl ConfigFile {
         self.plugin.run().is_some()
     }
 
-    /// The configuration that the filter has. `store` is that of the command line, which overrides the file's as in `run`.
+    /// The store of the command line overrides the file's, as in `run`.
+    pub fn store(&self, given: ProvidedStore) -> ProvidedStore {
+        if given == ProvidedStore::None { self.run.store.provided() } else { given }
+    }
+
+    /// The configuration that the filter has. `store` is that of the command line.
     pub fn load(&self, store: ProvidedStore) -> Result<Loaded, Failure> {
         if !self.has_run() {
             let written = Loaded::new(&self.file, &self.plugin);
@@ -83,7 +88,7 @@ impl ConfigFile {
             }
         }
         let provided = Provided {
-            store: if store == ProvidedStore::None { self.run.store.provided() } else { store },
+            store: self.store(store),
             timeout: self.run.timeout,
             verifies_tokens: self.run.proxy.jwks.is_some(),
             ..Provided::default()

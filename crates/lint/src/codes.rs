@@ -125,7 +125,7 @@ codes! {
     }
     ChangedStore = "changed-store" {
         meaning: "With `--against`: the records are in another place, such as another kind of store, Redis, \
-            database, `key_prefix` or embedded table. Retries of earlier requests run again.",
+            database, `run.store`, `key_prefix` or embedded table. Retries of earlier requests run again.",
         remedy: "[Pause](operations.md#change-the-configuration) for the change. Another address of the same \
             Redis is safe.",
     }

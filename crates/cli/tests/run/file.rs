@@ -126,6 +126,48 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
 }
 
 #[test]
+fn explain_names_the_key_after_the_store() {
+    let scratch = Scratch::new();
+    scratch.put("a.yaml", &format!("run: {{ upstream: '127.0.0.1:1', store: a.db }}\n{RULES}"));
+    for (options, label) in [
+        ("", "database key"),
+        (" --store postgres://127.0.0.1:1/a", "database key"),
+        (" --store redis://127.0.0.1:1", "Redis key"),
+    ] {
+        let explain = |format: &str| {
+            let line = format!("explain a.yaml --path / -H idempotency-key:k -H x-user:a{options}{format}");
+            run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>())
+        };
+        let key = explain(" --json").json()["claim"]["redis_key"].as_str().unwrap().to_owned();
+        explain("").expect(0, &format!("{label:<13} {key}"));
+    }
+}
+
+#[test]
+fn another_store_under_run_is_a_changed_store() {
+    let scratch = Scratch::new();
+    for (old, new, is_changed) in [
+        ("a.db", "a.db", false),
+        ("a.db", "b.db", true),
+        ("a.db", "postgres://127.0.0.1:1/a", true),
+        ("postgres://127.0.0.1:1/a", "postgres://127.0.0.1:1/b", true),
+        ("redis://127.0.0.1:1", "redis://127.0.0.1:2", true),
+    ] {
+        for (name, store) in [("old.yaml", old), ("new.yaml", new)] {
+            scratch.put(name, &format!("{RULES}run:\n  upstream: '127.0.0.1:1'\n  store: '{store}'\n"));
+        }
+        let checked =
+            run_in(scratch.path(), &["validate", "--json", "new.yaml", "--against", "old.yaml"]).json();
+        let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
+        let places: Vec<_> = findings
+            .filter(|it| it["code"] == "changed-store")
+            .map(|it| (it["path"].as_str().unwrap(), it["line"].as_u64().unwrap()))
+            .collect();
+        assert_eq!(places, Vec::from_iter(is_changed.then_some(("run.store", 4))), "{old}, {new}: {checked}");
+    }
+}
+
+#[test]
 fn validate_and_run_find_the_same_mistakes() {
     let (scratch, tls, other) = (Scratch::new(), Tls::new("DNS:a"), Tls::new("DNS:a"));
     std::fs::create_dir(scratch.path().join("sub")).unwrap();

@@ -27,6 +27,7 @@ use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 use idempotency_records::grpc;
+use idempotency_runner::ProvidedStore;
 
 use self::covered::Covered;
 use self::outcomes::outcomes;
@@ -55,7 +56,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if output.json {
         output.print_json(&serde_json::json!(report));
     } else {
-        output.print(&report.to_text());
+        let is_database = matches!(file.store(store.provided()), ProvidedStore::Database { .. })
+            && config.redis().is_some_and(|redis| redis.service.is_some());
+        output.print(&report.to_text(if is_database { "database key" } else { "Redis key" }));
     }
     Ok(if matches!(report.verdict, Verdict::Refused { .. }) { Exit::Findings } else { Exit::Ok })
 }

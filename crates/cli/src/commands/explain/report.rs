@@ -50,7 +50,8 @@ pub struct Answer {
 }
 
 impl Report {
-    pub fn to_text(&self) -> String {
+    /// `key_label` names the line of `redis_key`, which a database has too.
+    pub fn to_text(&self, key_label: &str) -> String {
         let mut text = String::new();
         let mut line = |name: &str, value: &str| {
             let _ = writeln!(text, "{STRONG}{name:<13}{STRONG:#} {value}");
@@ -92,7 +93,7 @@ impl Report {
             }
             line("store key", &format!("{} (key={} in the access log)", claim.store_key, claim.log_key));
             if let Some(key) = &claim.redis_key {
-                line("Redis key", key);
+                line(key_label, key);
             }
         }
         match &self.verdict {

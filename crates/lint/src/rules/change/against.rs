@@ -182,7 +182,8 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
     );
     for Change { kind, is_certain, rule, setting, message, advice, example } in changes {
         // Some changes of the store are outside the configuration.
-        let setting = if kind == Kind::Store && !setting.starts_with("store") { "store" } else { setting };
+        let is_written = setting.starts_with("store") || setting == "run.store";
+        let setting = if kind == Kind::Store && !is_written { "store" } else { setting };
         let (place, span) = match rule {
             Some(rule) => (format!("rules[{rule}].{setting}"), plugin.setting_span(rule, setting)),
             None => (setting.to_owned(), plugin.span_at(setting)),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
+use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};
@@ -16,6 +16,8 @@ pub struct Surroundings {
     pub(super) plugin: Option<Plugin>,
     /// The Redis behind the link or the store service.
     pub(super) redis: Option<Server>,
+    /// `run.store` as it is written.
+    pub(super) run_store: Option<serde_json::Value>,
     /// The addresses of the store's cluster.
     pub(super) endpoints: BTreeSet<String>,
     /// The VM's environment, as far as the file has the values.
@@ -57,6 +59,7 @@ impl Surroundings {
             plugin: Plugin::new(manifest, filter),
             variables: ModuleSettings::new(filter).variable_values(),
             routes: routes(manifest, filter),
+            run_store: filter.plugin.run().and_then(|run| run.get("store")).map(Node::to_json),
             ..Self::default()
         };
         if let Some(redis) = config.redis() {
