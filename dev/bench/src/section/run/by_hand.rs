@@ -15,8 +15,8 @@ const COMPLETE: &str = "UPDATE keys SET response = $1, expires = $2 WHERE key = 
 /// A usual pool for 64 clients.
 const POOL: usize = 16;
 /// The body of 209 bytes, and its headers.
-const RESPONSE_BYTES: usize = 300;
-const DAY: i64 = 86_400_000;
+pub const RESPONSE_BYTES: usize = 300;
+pub const DAY: i64 = 86_400_000;
 
 pub enum ByHand {
     Sqlite(rusqlite::Connection),

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use serde_json::Value;
 use testkit::Postgres;
 use testkit::scratch::Scratch;
 
@@ -68,6 +69,22 @@ impl Database {
                 Ok((records.parse()?, bytes.parse()?))
             }
         }
+    }
+
+    /// The bytes for a record in PostgreSQL: of its row, in the table, in the indexes, and in both once they are rewritten without gaps.
+    pub fn parts(&self) -> Fallible<Value> {
+        let Self::Postgres(server) = self else { return Ok(Value::Null) };
+        let each = |size: &str| format!("{size}('idempotency_v1.records') / count(*)");
+        let mut parts: Value = serde_json::from_str(&server.sql(&format!(
+            "SELECT json_build_object('row', avg(pg_column_size(records))::int, 'table', {}, 'indexes', {},
+                'vacuums', pg_stat_get_autovacuum_count('idempotency_v1.records'::regclass)) FROM idempotency_v1.records",
+            each("pg_table_size"),
+            each("pg_indexes_size")
+        )))?;
+        server.sql("VACUUM FULL idempotency_v1.records");
+        let (records, size) = self.weigh()?;
+        parts["rewritten"] = (size / records).into();
+        Ok(parts)
     }
 }
 

@@ -3,19 +3,15 @@
 use std::fs::read_to_string;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
+use serde_json::{Value, json};
 use testkit::process::cpu_time;
 use testkit::scratch::Scratch;
 use testkit::{PATIENCE, Port, Process, wait_until};
 
+use super::spent::{ENGINE_THREAD, SERVICE_THREAD, Spent, children, of_thread, with_children};
 use crate::load::{Content, Counter, Expected, Keys, Subject};
 use crate::{Bench, Fallible, records, upstream};
-
-/// The threads of the store service and of the engine.
-const STORE_THREADS: [&str; 2] = ["idempotency-rpc", "idempotency-sql"];
-/// The unit of the times in `/proc/PID/stat`.
-const TICK: Duration = Duration::from_millis(10);
 
 pub struct Instance {
     pub subject: Subject,
@@ -25,34 +21,40 @@ pub struct Instance {
     _log: Scratch,
 }
 
-/// Processor time since the start.
-#[derive(Clone, Copy, Default)]
-pub struct Spent {
-    pub envoy: Duration,
-    /// The command without its store.
-    pub command: Duration,
-    /// The store within the command, or a hand-written one, with its server.
-    pub store: Duration,
+pub enum Rule {
+    /// That of `--scope`.
+    Default,
+    /// The same with these settings, from a file.
+    With(Value),
 }
 
 impl Instance {
-    /// Starts the command with its defaults. Its lines go to a file, as those for people.
+    /// Starts the command. Its lines go to a file, as those for people.
     pub fn start(
         bench: &Bench,
         name: &str,
         binary: &Path,
+        rule: &Rule,
         store: &[&str],
         server: Option<u32>,
     ) -> Fallible<Self> {
         let (port, log) = (Port::new(), Scratch::new());
         let mut command = Command::new(binary);
-        command.args([
-            "run",
-            "--scope",
-            "header:x-account-id",
-            "--upstream",
-            &format!("http://{}", bench.upstream),
-        ]);
+        command.args(["run", "--upstream", &format!("http://{}", bench.upstream)]);
+        match rule {
+            Rule::Default => command.args(["--scope", "header:x-account-id"]),
+            Rule::With(settings) => {
+                let defaults = json!({
+                    "scope": [{"header": "x-account-id"}], "execution": "detached", "in_flight": "wait", "wait_timeout": "30s",
+                    "on_abandoned": "takeover", "fingerprint": {"authority": "host"},
+                });
+                let mut rule = settings.clone();
+                (rule["name"], rule["match"]) = (json!("default"), json!({"path": {"prefix": "/"}}));
+                let file = log.path().join("rules.json");
+                std::fs::write(&file, json!({"defaults": defaults, "rules": [rule]}).to_string())?;
+                command.arg("--config").arg(file)
+            }
+        };
         command.args(["--listen", &port.addr().to_string()]).args(store);
         let (number, path) = (port.number(), log.path().join("log"));
         drop(port);
@@ -79,16 +81,13 @@ impl Instance {
 
     pub fn spent(&self) -> Spent {
         let pid = self.process.pid();
-        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-        let of_store = |thread: std::fs::DirEntry| {
-            let name = read_to_string(thread.path().join("comm")).ok()?;
-            STORE_THREADS.contains(&name.trim()).then(|| on_processor(&thread.path()))
-        };
-        let store: Duration = threads.filter_map(of_store).sum();
+        let [service, engine] = [SERVICE_THREAD, ENGINE_THREAD].map(|name| of_thread(pid, name));
         Spent {
             envoy: children(pid).into_iter().map(cpu_time).sum(),
-            command: cpu_time(pid).saturating_sub(store),
-            store: store + self.server.map(with_children).unwrap_or_default(),
+            command: cpu_time(pid).saturating_sub(service + engine),
+            service,
+            engine,
+            server: self.server.map(with_children).unwrap_or_default(),
         }
     }
 
@@ -97,37 +96,4 @@ impl Instance {
         self.process.terminate();
         wait_until(PATIENCE, "the end of run", || self.process.exited());
     }
-}
-
-impl Spent {
-    /// Microseconds for each of so many executions: of Envoy, the command, the store, and all.
-    pub fn each_since(self, before: Self, executions: u64) -> [f64; 4] {
-        let each = |now: Duration, then| now.saturating_sub(then).as_secs_f64() * 1e6 / executions as f64;
-        let [envoy, command, store] = [
-            each(self.envoy, before.envoy),
-            each(self.command, before.command),
-            each(self.store, before.store),
-        ];
-        [envoy, command, store, envoy + command + store]
-    }
-}
-
-/// The processor time of a server and its children, also of those that have ended, such as PostgreSQL's vacuum.
-pub fn with_children(pid: u32) -> Duration {
-    let stat = read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // `cutime` and `cstime`.
-    let ended = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(13).take(2);
-    let ended = TICK * ended.filter_map(|ticks| ticks.parse::<u32>().ok()).sum::<u32>();
-    let running = children(pid).into_iter().map(|child| on_processor(format!("/proc/{child}").as_ref()));
-    cpu_time(pid) + ended + running.sum()
-}
-
-fn on_processor(thread: &Path) -> Duration {
-    let stat = read_to_string(thread.join("schedstat")).unwrap_or_default();
-    Duration::from_nanos(stat.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or_default())
-}
-
-fn children(pid: u32) -> Vec<u32> {
-    let list = read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
 }

@@ -3,6 +3,9 @@
 mod by_hand;
 mod database;
 mod instance;
+mod served;
+mod spent;
+mod steady;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,11 +18,13 @@ use testkit::{Postgres, RedisServer};
 
 use self::by_hand::ByHand;
 use self::database::Database;
-use self::instance::{Instance, Spent, with_children};
-use crate::envoy::{Around, Proxy, Variant};
+use self::instance::{Instance, Rule};
+use self::served::Served;
+use self::spent::{Each, PARTS, Spent, with_children};
+use crate::envoy::{Around, Proxy, Variant, compact, plugin};
 use crate::load::{Load, Setting, Subject};
 use crate::turns::{Effort, median, round, take_turns};
-use crate::{Bench, Fallible, text, upstream};
+use crate::{Bench, Fallible, records, text, upstream};
 
 const BUSY: Setting = Setting { connections: 64, ..Setting::USUAL };
 const TURN: Duration = Duration::from_millis(200);
@@ -28,7 +33,7 @@ const SIZES: [u64; 2] = [100_000, 1_000_000];
 /// A subject whose processor time counts for the whole round, so that work which it puts off counts too.
 struct Contender<'a> {
     name: &'a str,
-    against: &'a str,
+    against: Vec<&'a str>,
     /// Returns the number of executions.
     turn: Box<dyn FnMut() -> Fallible<u64> + 'a>,
     spent: Box<dyn Fn() -> Spent + 'a>,
@@ -36,41 +41,74 @@ struct Contender<'a> {
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let command = project("dist/idempotency");
-    let on_redis = |name, command: &PathBuf| {
+    let on_redis = |name, command: &PathBuf, rule: &Rule| {
         let redis = RedisServer::start();
-        Instance::start(bench, name, command, &["--redis", &redis.url()], Some(redis.pid()))
+        Instance::start(bench, name, command, rule, &["--redis", &redis.url()], Some(redis.pid()))
             .map(|instance| (instance, redis))
     };
     let on = |name: &str, database: &Database| {
-        Instance::start(bench, name, &command, &["--store", &database.address()], database.server())
+        Instance::start(
+            bench,
+            name,
+            &command,
+            &Rule::Default,
+            &["--store", &database.address()],
+            database.server(),
+        )
     };
     let new_databases = || [Database::Sqlite(Scratch::new()), Database::Postgres(Postgres::start())];
 
-    let (redis, server) = on_redis("redis", &command)?;
-    let old = text("OLD_COMMAND").map(|old| on_redis("old_redis", &old.into())).transpose()?;
+    let (redis, _redis) = on_redis("redis", &command, &Rule::Default)?;
+    let old =
+        text("OLD_COMMAND").map(|old| on_redis("old_redis", &old.into(), &Rule::Default)).transpose()?;
     let databases = new_databases();
     let durable = [on("sqlite", &databases[0])?, on("postgres", &databases[1])?];
-    let memory = Instance::start(bench, "memory", &command, &[], None)?;
+    let memory = Instance::start(bench, "memory", &command, &Rule::Default, &[], None)?;
     let instances: Vec<&Instance> =
         [&redis, &memory].into_iter().chain(old.iter().map(|(it, _)| it)).chain(&durable).collect();
-    let envoy = Proxy::start(2, Around { upstream: bench.upstream, redis: &server }, &[Variant::plain()]);
-    let plain = Subject { against: "redis".to_owned(), ..envoy.subject(&Variant::plain()) };
+    let (direct, _redis) =
+        on_redis("redis_direct", &command, &Rule::With(json!({"execution": "detached_direct"})))?;
+    // The floor of a detached execution: the filter and Redis, without the access logs and the handling of headers that `run` adds.
+    let rule = json!({"execution": "detached", "lock_ttl": "60s"});
+    let variants = [
+        Variant::plain(),
+        Variant::first("redis_bare", plugin(compact("idem:"), rule)).at(upstream::PAYMENT),
+    ];
+    let own_redis = RedisServer::start();
+    let envoys = variants.each_ref().map(|it| {
+        Proxy::start(2, Around { upstream: bench.upstream, redis: &own_redis }, std::slice::from_ref(it))
+    });
+    let [plain, bare] =
+        [0, 1].map(|at| Subject { against: "redis".to_owned(), ..envoys[at].subject(&variants[at]) });
+    records::check_replay(&bare)?;
+    // Only `run` creates a file.
+    let unserved = new_databases();
+    unserved.iter().try_for_each(|database| on("new", database).map(Instance::stop))?;
+    let served = unserved.map(|database| Served::start(&command, database));
     let (folder, server) = (Scratch::new(), Postgres::start());
     let by_hand = [ByHand::sqlite(&folder.path().join("keys.db"))?, ByHand::postgres(&server.url())?];
 
-    let mut contenders: Vec<Contender> =
-        instances.iter().map(|instance| Contender::of_run(instance, "redis")).collect();
-    let of_envoy =
-        || Spent { envoy: plain.processes.iter().copied().map(cpu_time).sum(), ..Spent::default() };
-    contenders.push(Contender::under_load(&plain, "redis", of_envoy));
-    contenders.push(Contender::by_hand("sqlite_by_hand", "sqlite", &by_hand[0], None));
-    contenders.push(Contender::by_hand(
-        "postgres_by_hand",
-        "postgres",
-        &by_hand[1],
-        server.pids().first().copied(),
-    ));
+    let of_envoy = |subject: &Subject, server: Option<u32>| Spent {
+        envoy: subject.processes.iter().copied().map(cpu_time).sum(),
+        server: server.map(with_children).unwrap_or_default(),
+        ..Spent::default()
+    };
+    let mut contenders = vec![
+        Contender::of_run(&redis, &["old_redis"]),
+        Contender::of_run(&direct, &["redis", "old_redis"]),
+        Contender::under_load(&bare, &["redis", "old_redis"], || of_envoy(&bare, Some(own_redis.pid()))),
+        Contender::under_load(&plain, &["redis"], || of_envoy(&plain, None)),
+        Contender::of_run(&memory, &["redis"]),
+        Contender::of_run(&durable[0], &["redis", "sqlite_by_hand"]),
+        Contender::served("sqlite_served", "sqlite_by_hand", &served[0]),
+        Contender::by_hand("sqlite_by_hand", &by_hand[0], None),
+        Contender::of_run(&durable[1], &["redis", "postgres_by_hand"]),
+        Contender::served("postgres_served", "postgres_by_hand", &served[1]),
+        Contender::by_hand("postgres_by_hand", &by_hand[1], server.pids().first().copied()),
+    ];
+    contenders.extend(old.iter().map(|(old, _)| Contender::of_run(old, &[])));
     let busy = compare(contenders, bench.effort)?;
+    drop(served);
     let subjects: Vec<Subject> =
         instances.iter().map(|instance| instance.subject.clone()).chain([plain]).collect();
     let alone = take_turns(&subjects, Setting { connections: 1, ..BUSY }, bench.effort)?.json();
@@ -82,6 +120,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         println!("  {name}: {} bytes for each of {records} records", size / records);
         bytes[name] = json!(size / records);
     }
+    bytes["postgres_parts"] = databases[1].parts()?;
+    println!("  postgres: {}", bytes["postgres_parts"]);
+    bytes["postgres_steady"] = steady::measure(bench, &command)?;
 
     let (small, large) = (new_databases(), new_databases());
     let filled = |name, database, records| {
@@ -94,7 +135,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let pairs = few
         .iter()
         .zip(&many)
-        .flat_map(|(few, many)| [few, many].map(|it| Contender::of_run(it, &few.subject.name)));
+        .flat_map(|(few, many)| [few, many].map(|it| Contender::of_run(it, &[&few.subject.name])));
     let growth = compare(pairs.collect(), bench.effort)?;
     Ok(
         json!({ "connections": BUSY.connections, "busy": busy, "alone": alone, "bytes_per_record": bytes, "growth": growth }),
@@ -102,22 +143,31 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 }
 
 impl<'a> Contender<'a> {
-    fn of_run(instance: &'a Instance, against: &'a str) -> Self {
+    fn of_run(instance: &'a Instance, against: &[&'a str]) -> Self {
         Self::under_load(&instance.subject, against, || instance.spent())
     }
 
-    fn under_load(subject: &'a Subject, against: &'a str, spent: impl Fn() -> Spent + 'a) -> Self {
+    fn under_load(subject: &'a Subject, against: &[&'a str], spent: impl Fn() -> Spent + 'a) -> Self {
         let mut load = Load::connect(subject, BUSY);
         let turn = move || {
             let before = upstream::executed();
             load.run(TURN)?;
             Ok(upstream::executed() - before)
         };
-        Self { name: &subject.name, against, turn: Box::new(turn), spent: Box::new(spent) }
+        Self { name: &subject.name, against: against.to_vec(), turn: Box::new(turn), spent: Box::new(spent) }
+    }
+
+    fn served(name: &'a str, against: &'a str, store: &'a Served) -> Self {
+        Self {
+            name,
+            against: vec![against],
+            turn: Box::new(|| store.run(TURN)),
+            spent: Box::new(|| store.spent()),
+        }
     }
 
     /// It runs in this process, whose time counts only during its turns.
-    fn by_hand(name: &'a str, against: &'a str, store: &'a ByHand, server: Option<u32>) -> Self {
+    fn by_hand(name: &'a str, store: &'a ByHand, server: Option<u32>) -> Self {
         let own = std::rc::Rc::new(std::cell::Cell::new(Duration::ZERO));
         let sum = own.clone();
         let turn = move || {
@@ -127,16 +177,17 @@ impl<'a> Contender<'a> {
             count
         };
         let spent = move || Spent {
-            store: own.get() + server.map(with_children).unwrap_or_default(),
+            engine: own.get(),
+            server: server.map(with_children).unwrap_or_default(),
             ..Spent::default()
         };
-        Self { name, against, turn: Box::new(turn), spent: Box::new(spent) }
+        Self { name, against: Vec::new(), turn: Box::new(turn), spent: Box::new(spent) }
     }
 }
 
-/// Prints and returns each contender's medians, and those of its ratios to the one that it stands against.
+/// Prints and returns each contender's medians, and those of its ratios to those that it stands against.
 fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
-    let mut rounds: Vec<Vec<[f64; 4]>> = Vec::new();
+    let mut rounds: Vec<Vec<Each>> = Vec::new();
     let mut order: Vec<usize> = (0..contenders.len()).collect();
     for _ in 0..=effort.rounds {
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
@@ -157,24 +208,27 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     }
     // The first round is the warm-up.
     let middle =
-        |figure: &dyn Fn(&[[f64; 4]]) -> f64| median(rounds[1..].iter().map(|round| figure(round)).collect());
-    println!(
-        "\n  {:<18} {:>8} {:>8} {:>8} {:>8}   all and store, times that of",
-        "cpu µs", "Envoy", "command", "store", "all"
-    );
+        |figure: &dyn Fn(&[Each]) -> f64| median(rounds[1..].iter().map(|round| figure(round)).collect());
+    let heads = PARTS.map(|part| format!("{part:>11}")).concat();
+    println!("\n  {:<18}{heads}   the last three, times those of", "cpu µs");
     let row = |(at, Contender { name, against, .. }): (usize, &Contender)| {
-        let other = contenders.iter().position(|it| it.name == *against).unwrap_or(at);
-        let [envoy, command, store, all] =
-            [0, 1, 2, 3].map(|part| round(middle(&|round| round[at][part]), 1));
-        let [store_times, times] =
-            [2, 3].map(|part| round(middle(&|round| round[at][part] / round[other][part]), 2));
-        println!(
-            "  {name:<18} {envoy:>8.0} {command:>8.0} {store:>8.0} {all:>8.0}   {times:.2} {store_times:.2} {against}"
-        );
-        json!({
-            "name": name, "cpu_us": { "envoy": envoy, "command": command, "store": store, "all": all },
-            "against": against, "cpu_times": times, "store_cpu_times": store_times,
-        })
+        let (mut row, mut line) = (json!({ "name": name }), format!("  {name:<18}"));
+        for (part, word) in PARTS.into_iter().enumerate() {
+            let time = middle(&|round| round[at][part]);
+            row["cpu_us"][word] = json!(round(time, 1));
+            line += &format!("{time:>11.0}");
+        }
+        for (other, it) in contenders.iter().enumerate().filter(|(_, it)| against.contains(&it.name)) {
+            line += "  ";
+            for (part, word) in PARTS.into_iter().enumerate().skip(PARTS.len() - 3) {
+                let times = round(middle(&|round| round[at][part] / round[other][part]), 2);
+                row["times"][it.name][word] = json!(times);
+                line += &format!(" {times:.2}");
+            }
+            line += &format!(" {}", it.name);
+        }
+        println!("{line}");
+        row
     };
     Ok(contenders.iter().enumerate().map(row).collect())
 }
