@@ -6,17 +6,22 @@
 #![forbid(unsafe_code)]
 
 pub mod answer;
+pub mod blind_spot;
 pub mod change;
 mod connection;
 mod error;
 pub mod grpc;
 pub mod grpc_answer;
 mod kind;
+pub mod labels;
+pub mod locate;
+pub mod plain;
 pub mod record;
 mod redis_store;
 pub mod response;
 pub mod scan;
 pub mod seal;
+pub mod search;
 pub mod session;
 pub mod show_response;
 mod sql_store;

@@ -8,6 +8,7 @@ use idempotency::record::Reason;
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 
 use crate::kind::Kind;
+use crate::labels::Labels;
 
 /// The supported format of a hash. It must match `record.lua`.
 pub(crate) const FORMAT: &str = "1";
@@ -49,6 +50,11 @@ impl State {
     /// Whether it is without a response.
     pub const fn is_open(&self) -> bool {
         matches!(self, Self::InFlight { .. } | Self::Abandoned { .. } | Self::Failed { .. })
+    }
+
+    /// The service's status, if that is why it has failed and the record has it.
+    pub const fn status(&self) -> Option<u16> {
+        if let Self::Failed { reason: Reason::Status(status @ 1..) } = self { Some(*status) } else { None }
     }
 
     pub const fn word(&self) -> &'static str {
@@ -103,6 +109,8 @@ pub struct Found {
     /// The trace ID and request ID of the execution, if the request had them.
     pub trace: String,
     pub request: String,
+    /// Only an open record has any.
+    pub labels: Labels,
     /// Set while the response of a completed record is on its way to the store: how much longer retries wait for it.
     pub response_pending: Option<Duration>,
     /// The encoded response, if it was requested.
@@ -152,7 +160,8 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
     let (from, by, note) = (word("resolved_from"), word("resolved_by"), word("resolved_note"));
     let (rule, trace, request) = (word("rule"), word("trace"), word("request"));
     let number = |text: &Option<String>| text.as_deref().and_then(|text| text.parse::<u64>().ok());
-    let reason = reason.and_then(|word| Reason::ALL.into_iter().find(|reason| reason.as_str() == word));
+    let mut reasons = word("status").parse().ok().map(Reason::Status).into_iter().chain(Reason::ALL);
+    let reason = reason.and_then(|word| reasons.find(|reason| reason.as_str() == word));
     let is_hash =
         |text: &str| text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let unreadable = |why: &str| State::Unreadable { why: why.to_owned() };
@@ -175,6 +184,9 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
             (Some(_) | None, _, _) => unreadable("its state is unknown or incomplete"),
         }
     };
+    // An earlier version completes a hash without dropping them.
+    let labels =
+        if state.is_open() { Labels::stored(word("labels"), word("error")) } else { Labels::default() };
     let created_ms = number(&created).unwrap_or_default();
     let response_pending = number(&response_until)
         .filter(|until| state == State::Completed && now < *until)
@@ -196,6 +208,7 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
         rule,
         trace,
         request,
+        labels,
         response_pending,
         response,
     }

@@ -16,6 +16,20 @@ pub fn keys(protect: Option<&ProtectConfig>) -> Result<Protection, Error> {
     Protection::load(protect, |name| std::env::var(name).ok()).map_err(Error::invalid)
 }
 
+/// Those of the keys that the environment has, for [`reveal_labels`] only: they seal nothing, and hash wrongly.
+pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
+    let Some(mut protect) = protect.cloned() else { return Protection::default() };
+    let variable = |name: &str| {
+        std::env::var(name).ok().filter(|text| parse_hex(text.trim_ascii().as_bytes()).is_some())
+    };
+    protect.keys.retain(|key| variable(&key.env).is_some());
+    protect.seal_with = None;
+    // Labels don't need the key for fingerprints, so any other stands in for it.
+    let Some(first) = protect.keys.first() else { return Protection::default() };
+    protect.hash_key_env = first.env.clone();
+    Protection::load(&protect, variable).unwrap_or_default()
+}
+
 /// Decrypts a sealed response in place.
 pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
     let Some(response) = &found.response else { return Ok(()) };
@@ -25,6 +39,15 @@ pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
     })?;
     found.response = Some(opened);
     Ok(())
+}
+
+/// Decrypts the labels for which `keys` has the key. The others stay sealed.
+pub fn reveal_labels(found: &mut Found, keys: &Protection) {
+    if found.labels.sealed_with().is_some()
+        && let Ok((key, _)) = identity(found)
+    {
+        found.labels.reveal(&key, keys);
+    }
 }
 
 /// Returns the key and fingerprint that a sealed response is bound to.

@@ -12,7 +12,7 @@ use crate::record::{DENIED, Found, Stored, interpret};
 use crate::scan::Read;
 use crate::session::{Node, has_moved};
 
-const FIELDS: [&str; 17] = [
+const FIELDS: [&str; 20] = [
     "v",
     "state",
     "owner",
@@ -30,6 +30,9 @@ const FIELDS: [&str; 17] = [
     "trace",
     "request",
     "response_until",
+    "status",
+    "labels",
+    "error",
 ];
 
 const FOREIGN: &str = "it is not a hash, nor a compact record of this version";

@@ -10,6 +10,7 @@ use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 use idempotency::request::key::hex;
 
 use crate::kind::Kind;
+use crate::labels::Labels;
 use crate::record::{FORMAT, Found, Resolved, State};
 
 /// `None` if the row has expired. Leases and expiry go by the store's clock, and moments and ages by the time of day.
@@ -37,7 +38,8 @@ pub fn interpret(
         record,
         fingerprint_version,
         claimed_at,
-        provenance: Provenance { rule, trace, request },
+        provenance: Provenance { rule, trace, request, labels },
+        error,
         upload,
         resolution,
     } = head;
@@ -60,6 +62,7 @@ pub fn interpret(
         rule,
         trace,
         request,
+        labels: Labels::stored(labels, error),
         response_pending: upload
             .map(|upload| upload.until.since(now.store))
             .filter(|left| is_completed && !left.is_zero()),

@@ -1,0 +1,76 @@
+//! What an open record says about its request.
+
+use idempotency::record::encryption::{LabelPart, Protection, label_sealed_with};
+use idempotency::request::key::StoreKey;
+use serde_json::{Map, Value};
+
+/// A client has chosen the values, so whoever shows one has to keep it text.
+#[derive(Debug, Clone, Default)]
+pub struct Labels {
+    /// Strings by name. `caller` is a list if the scope has several parts, and `null` if all callers share it.
+    pub values: Map<String, Value>,
+    /// The parts that [`Self::reveal`] has not opened.
+    sealed: Vec<(LabelPart, String)>,
+}
+
+impl Labels {
+    /// Takes a record's two texts, which are empty if it lacks them.
+    pub(crate) fn stored(labels: String, error: String) -> Self {
+        let mut all = Self::default();
+        for (part, text) in [(LabelPart::Request, labels), (LabelPart::Error, error)] {
+            if label_sealed_with(&text).is_some() {
+                all.sealed.push((part, text));
+            } else {
+                all.add(part, &text);
+            }
+        }
+        all
+    }
+
+    /// Opens the sealed parts for which `keys` has the key.
+    pub(crate) fn reveal(&mut self, record: &StoreKey, keys: &Protection) {
+        for (part, text) in std::mem::take(&mut self.sealed) {
+            match keys.open_label(record, part, &text) {
+                Some(json) => self.add(part, &json),
+                None => self.sealed.push((part, text)),
+            }
+        }
+    }
+
+    fn add(&mut self, part: LabelPart, json: &str) {
+        match (part, serde_json::from_str(json)) {
+            (LabelPart::Request, Ok(Value::Object(values))) => self.values.extend(values),
+            (LabelPart::Error, Ok(text @ Value::String(_))) => {
+                drop(self.values.insert("error".to_owned(), text))
+            }
+            (LabelPart::Request | LabelPart::Error, _) => {}
+        }
+    }
+
+    /// The id of the key that is needed to read the rest.
+    pub fn sealed_with(&self) -> Option<&str> {
+        self.sealed.iter().find_map(|(_, text)| label_sealed_with(text))
+    }
+
+    /// Whether they have the whole key and say whose it is. Only then can a service tell which request is meant.
+    pub fn identify_request(&self) -> bool {
+        self.values.get("key").is_some_and(Value::is_string) && self.values.contains_key("caller")
+    }
+
+    /// The texts of a label: none if it is absent or a shared scope, and several for a caller with several parts.
+    pub fn texts(&self, name: &str) -> Vec<&str> {
+        match self.values.get(name) {
+            Some(Value::Array(parts)) => parts.iter().filter_map(Value::as_str).collect(),
+            value => value.and_then(Value::as_str).into_iter().collect(),
+        }
+    }
+
+    /// Names and values for people: the request first, then the operator's own values, then the error.
+    pub fn shown(&self) -> Vec<(&str, String)> {
+        const FIRST: [&str; 4] = ["method", "path", "key", "caller"];
+        let own =
+            self.values.keys().map(String::as_str).filter(|name| !FIRST.contains(name) && *name != "error");
+        let names = FIRST.into_iter().chain(own).chain(["error"]);
+        names.map(|name| (name, self.texts(name).join(", "))).filter(|(_, text)| !text.is_empty()).collect()
+    }
+}
