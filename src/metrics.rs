@@ -137,7 +137,9 @@ metrics! {
         Detached = "detached",
         /// Requests of a detached rule that ran inline, because the filter could not send them itself.
         DetachedInline = "detached_inline",
-        /// Detached executions that ended after their client had disconnected.
+        /// 504: a detached execution has passed `respond_timeout`, and goes on.
+        RespondTimeouts = "respond_timeouts",
+        /// Detached executions that ended after their client had disconnected, or had got that 504.
         FinishedWithoutClient = "finished_without_client",
         /// 503: no memory for the request body, or a detached execution could not start; nothing ran.
         ExecutionUnavailable = "execution_unavailable",

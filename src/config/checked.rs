@@ -8,6 +8,7 @@ use super::event_streams::EventStreams;
 use super::fingerprint::FingerprintSpec;
 use super::grpc::GrpcCalls;
 use super::key_source::KeySource;
+use super::labels::Labels;
 use super::matcher::Matcher;
 use super::refusals::{Refusals, Statuses};
 use super::scope::Scope;
@@ -187,6 +188,9 @@ pub struct Rule {
     pub execution: Execution,
     /// `execution` is `"detached_direct"`: the callout goes to the route's cluster, not to the execution listener.
     pub is_direct: bool,
+    /// `None`: the client waits until the execution ends, as it does under every inline rule.
+    pub respond_timeout: Option<Duration>,
+    pub labels: Labels,
     pub commit: Commit,
     /// As written.
     pub replay_header: String,

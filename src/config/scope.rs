@@ -40,6 +40,36 @@ pub enum ScopePart {
     Cookie(String),
 }
 
+impl ScopePart {
+    /// Whether its value lets a client act as the caller.
+    #[must_use]
+    pub fn is_credential(&self) -> bool {
+        match self {
+            Self::Authorization | Self::Cookie(_) => true,
+            Self::Header(name) => is_credential_header(name),
+            Self::Property(path) => is_credential_attribute(path),
+            Self::JwtClaim { .. } | Self::PeerCertificate(_) | Self::Constant(_) => false,
+        }
+    }
+}
+
+fn is_credential_header(name: &str) -> bool {
+    ["authorization", "proxy-authorization", "cookie"].iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// Whether the attribute is such a header of the request, or all of its headers.
+pub(super) fn is_credential_attribute(path: &[String]) -> bool {
+    match path {
+        [request, rest @ ..] if request == "request" => match rest {
+            [] => true,
+            [headers, name @ ..] => {
+                headers == "headers" && name.first().is_none_or(|name| is_credential_header(name))
+            }
+        },
+        _ => false,
+    }
+}
+
 words! {
     /// A field of the client's verified certificate.
     pub enum CertificateField {

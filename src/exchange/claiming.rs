@@ -195,6 +195,7 @@ impl Claiming {
                 cx,
             );
         }
+        let mut executed_as = String::new();
         let (outcome, problem, counter) = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let claim = claim(attempt);
@@ -218,7 +219,7 @@ impl Claiming {
             }
             Ok(
                 ClaimReply::InFlight { fingerprint: found, .. }
-                | ClaimReply::Abandoned { fingerprint: found }
+                | ClaimReply::Abandoned { fingerprint: found, .. }
                 | ClaimReply::Completed { fingerprint: found, .. }
                 | ClaimReply::Failed { fingerprint: found, .. },
             ) if found != fingerprint => {
@@ -244,8 +245,12 @@ impl Claiming {
                 let retry_after = retry_after_seconds(cx.env.usual_time(&request.rule), elapsed, remaining);
                 ("in_flight", Problem::InFlight { retry_after }, Counter::Conflicts)
             }
-            Ok(ClaimReply::Abandoned { .. }) => ("abandoned", Problem::Abandoned, Counter::FailedReplies),
-            Ok(ClaimReply::Failed { reason, .. }) => {
+            Ok(ClaimReply::Abandoned { request, .. }) => {
+                executed_as = request;
+                ("abandoned", Problem::Abandoned, Counter::FailedReplies)
+            }
+            Ok(ClaimReply::Failed { reason, request, .. }) => {
+                executed_as = request;
                 ("failed", Problem::Failed { reason }, Counter::FailedReplies)
             }
             Ok(ClaimReply::Completed { response, .. }) => {
@@ -277,7 +282,8 @@ impl Claiming {
         };
         cx.count(counter);
         cx.publish(outcome, &request.rule, 0, &request.key);
-        cx.refuse_key(problem, &request.client_key, &request.key)
+        let reply = cx.problem_about(&executed_as, problem, (&request.client_key, &request.key));
+        cx.send(reply)
     }
 
     /// Releases the claim, since nothing was forwarded.

@@ -98,6 +98,11 @@ impl ExchangeEnv {
         }
     }
 
+    /// The embedded store keeps none.
+    pub(super) const fn stores_labels(&self, rule: &Rule) -> bool {
+        !rule.labels.is_empty() && matches!(self.config.store, StoreConfig::Redis(_))
+    }
+
     /// Compresses a response for the store, if the record format asks for it, and notes the work.
     pub(super) fn compress(&mut self, claim: &ClaimRef, encoded: Vec<u8>) -> Vec<u8> {
         let is_compact =

@@ -107,8 +107,7 @@ impl Forwarded {
 
     /// Ends a request of which the upstream may have a part, so the outcome is unknown.
     fn abort(self, reason: Reason, cx: &mut StepContext<'_>) -> State {
-        let reply =
-            cx.problem(Problem::NoAnswer { reason }, Some((&self.lease.client_key, &self.lease.claim.key)));
+        let reply = self.lease.refusal(Problem::NoAnswer { reason }, cx);
         let mut saving = self.lease.end(Outcome::Failed(reason), None, Delivery::NoClient, cx);
         saving.delivery = Delivery::Before(cx.deliver(reply));
         State::Saving(Box::new(saving))

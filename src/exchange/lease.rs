@@ -10,12 +10,16 @@ use std::time::Duration;
 use super::control::report_objection;
 use super::{Effect, Forwarded, State, StepContext, StoreOp, Warning};
 use crate::clock::Timestamp;
-use crate::config::Rule;
+use crate::config::{LabelWord, Rule};
 use crate::metrics::Counter;
+use crate::record::encryption::LabelPart;
 use crate::record::{Provenance, Reason, in_flight_ttl};
 use crate::request::key::IdempotencyKey;
+use crate::response::capture::Capture;
 use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
-use crate::response::verdict::{RecordTerms, Verdict};
+use crate::response::refusal::Problem;
+use crate::response::reply::LocalReply;
+use crate::response::verdict::RecordTerms;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
 /// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`LONGEST_PAUSE`].
@@ -44,6 +48,8 @@ pub(super) struct Lease {
     /// route's retries. Such a claim is never released as not processed.
     pub ran_before: Option<Reason>,
     pub terms: RecordTerms,
+    /// The label `error`, as it is stored.
+    pub error: Option<Rc<str>>,
 }
 
 impl Lease {
@@ -56,8 +62,20 @@ impl Lease {
         asked_at: Timestamp,
     ) -> Self {
         let renew_at = asked_at.after(rule.lock_ttl / 3);
-        let (renewal, is_lost, ran_before, terms) = (None, false, None, RecordTerms::default());
-        Self { client_key, claim, rule, provenance, asked_at, renew_at, renewal, is_lost, ran_before, terms }
+        let (renewal, is_lost, ran_before, terms, error) = (None, false, None, RecordTerms::default(), None);
+        Self {
+            client_key,
+            claim,
+            rule,
+            provenance,
+            asked_at,
+            renew_at,
+            renewal,
+            is_lost,
+            ran_before,
+            terms,
+            error,
+        }
     }
 
     /// Whether no other worker can have taken over.
@@ -72,10 +90,20 @@ impl Lease {
         }
     }
 
-    /// Notes what the service has asked for its record.
-    pub fn note_verdict(&mut self, verdict: &Verdict, cx: &mut StepContext<'_>) {
-        self.terms = verdict.terms;
-        report_objection(verdict, &self.rule, cx);
+    /// Notes what the service has asked for its record, and what it has said about a failure. A claim has one final response.
+    pub fn note_response(&mut self, response: &Capture, cx: &mut StepContext<'_>) {
+        self.terms = response.verdict().terms;
+        report_objection(response.verdict(), &self.rule, cx);
+        if self.rule.labels.has(LabelWord::Error) && cx.env.stores_labels(&self.rule) {
+            let ClaimRef { key, owner, .. } = &self.claim;
+            let sealed = |json| cx.env.protection.seal_label(key, owner, LabelPart::Error, json).into();
+            self.error = response.error_label().map(sealed);
+        }
+    }
+
+    /// The refusal for this execution's own client.
+    pub fn refusal(&self, problem: Problem, cx: &StepContext<'_>) -> LocalReply {
+        cx.problem_about(&self.provenance.request, problem, (&self.client_key, &self.claim.key))
     }
 
     /// Asks for a renewal when a third of the lease is over.
@@ -138,7 +166,7 @@ impl Handover {
         let rule = self.rule();
         match claim_end(rule, Outcome::Failed(Reason::Redirected)) {
             ClaimEnd::Fail(reason) => {
-                (Write::Fail { reason, failed_ttl: rule.failed_ttl }, Counter::retained(reason))
+                (Write::Fail { reason, failed_ttl: rule.failed_ttl, error: None }, Counter::retained(reason))
             }
             ClaimEnd::Release(released) => (Write::Release, Counter::released(released)),
             ClaimEnd::Complete => (Write::Release, Counter::UnexpectedEvents),

@@ -16,8 +16,10 @@ use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::quota::budget::{QuotaError, Reservation};
 use crate::record::Owner;
+use crate::record::encryption::LabelPart;
 use crate::request::fingerprint::FingerprintHasher;
 use crate::request::grpc::{PREFIX_BYTES, is_call};
+use crate::request::labels::LabelReader;
 use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
 use crate::response::refusal_reply::LONGEST_ORIGIN;
@@ -37,6 +39,7 @@ pub(super) struct Reading {
     hasher: FingerprintHasher,
     /// Set for a gRPC call, which is hashed at its end.
     call: Option<OpenCall>,
+    labels: Option<Box<LabelReader>>,
     progress_at: Timestamp,
     /// When the whole body must have arrived.
     until: Timestamp,
@@ -74,6 +77,7 @@ pub(super) fn on_head(
         return cx.refuse(problem, counter, Some(&rule));
     }
     let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
+    let labels = cx.env.stores_labels(&rule).then(|| Box::new(LabelReader::start(&rule, head, is_call)));
     let request = Request {
         key,
         client_key,
@@ -94,11 +98,21 @@ pub(super) fn on_head(
         rule,
     };
     if end || !hasher.takes_body() {
-        return claim(request, unread, hasher, cx);
+        return claim(request, unread, hasher, labels, cx);
     }
-    let body = if hasher.takes_whole_body() && call.is_none() { Body::Whole } else { Body::Bytes };
+    let takes_whole_body = hasher.takes_whole_body() || labels.is_some() && request.rule.labels.reads_body();
+    let body = if takes_whole_body && call.is_none() { Body::Whole } else { Body::Bytes };
     let until = cx.now.after(request.rule.body_deadline);
-    State::Reading(Box::new(Reading { body, request, unread, hasher, call, progress_at: cx.now, until }))
+    State::Reading(Box::new(Reading {
+        body,
+        request,
+        unread,
+        hasher,
+        call,
+        labels,
+        progress_at: cx.now,
+        until,
+    }))
 }
 
 /// Refuses or bypasses an unclaimed request.
@@ -128,6 +142,7 @@ fn claim(
     mut request: Request,
     unread: Option<Unread>,
     hasher: FingerprintHasher,
+    labels: Option<Box<LabelReader>>,
     cx: &mut StepContext<'_>,
 ) -> State {
     let taken = hasher.finish();
@@ -142,6 +157,10 @@ fn claim(
     if let Err(why) = request.hold_upload(PENDING_UPLOAD_BYTES, cx) {
         let (problem, counter) = StepContext::no_room(why);
         return cx.refuse(problem, counter, Some(&request.rule));
+    }
+    if let Some(json) = labels.and_then(|labels| labels.finish(&request.rule, &request.client_key)) {
+        Rc::make_mut(&mut request.provenance).labels =
+            cx.env.protection.seal_label(&request.key, &request.owner, LabelPart::Request, json);
     }
     ask(request, taken, None, cx)
 }
@@ -234,10 +253,13 @@ impl Reading {
         }
         self.hasher.update_body(unhashed);
         cx.env.add_work(self.hasher.inflated_bytes());
+        if let Some(labels) = &mut self.labels {
+            cx.env.add_work(labels.read_body(&self.request.rule, unhashed));
+        }
         if let Cow::Owned(copy) = last {
             self.request.copy = self.request.target.is_some().then_some(copy);
         }
-        claim(self.request, self.unread, self.hasher, cx)
+        claim(self.request, self.unread, self.hasher, self.labels, cx)
     }
 
     pub fn on_copied(

@@ -40,6 +40,16 @@ impl StepContext<'_> {
         self.refusal_context.reply(&problem, &self.env.config, key)
     }
 
+    /// The refusal that is about the execution with this `request_id`.
+    pub(super) fn problem_about(
+        &self,
+        request_id: &str,
+        problem: Problem,
+        key: (&IdempotencyKey, &StoreKey),
+    ) -> LocalReply {
+        self.refusal_context.reply_about(request_id, &problem, &self.env.config, Some(key))
+    }
+
     /// Adapts a replay, or the response of a detached execution, to the request's protocol. `end` is how the response's claim ends.
     pub(super) fn answer(
         &self,

@@ -140,14 +140,14 @@ impl Responding {
 
     pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
         let Some(outcome) = self.capture.on_closed(facts, &self.lease.rule) else { return self.finish(cx) };
-        self.lease.note_verdict(self.capture.verdict(), cx);
+        self.lease.note_response(&self.capture, cx);
         self.lease.end_stream(outcome, None, false, cx)
     }
 
     /// Ends the claim after the upstream response has ended.
     pub fn finish(mut self, cx: &mut StepContext<'_>) -> State {
         self.capture.end(&self.lease.rule);
-        self.lease.note_verdict(self.capture.verdict(), cx);
+        self.lease.note_response(&self.capture, cx);
         cx.env.learn_time(&self.lease.rule, cx.now.since(self.started));
         let outcome = self.capture.outcome();
         self.lease.end_stream(outcome, self.capture.finish(), true, cx)

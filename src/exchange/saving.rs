@@ -114,7 +114,7 @@ impl Lease {
         cx: &mut StepContext<'_>,
     ) -> Saving {
         let outcome = self.overall(outcome, response.is_some());
-        let Self { claim, rule, terms, .. } = self;
+        let Self { claim, rule, terms, error, .. } = self;
         if let Some(redirect) = response.take_if(|_| outcome == Outcome::SentElsewhere) {
             keep_redirect(&claim, redirect.encoded, &rule, cx);
         }
@@ -136,7 +136,7 @@ impl Lease {
             ClaimEnd::Fail(reason) => {
                 cx.count(Counter::retained(reason));
                 (
-                    Write::Fail { reason, failed_ttl: terms.failed_ttl(&rule, reason) },
+                    Write::Fail { reason, failed_ttl: terms.failed_ttl(&rule, reason), error },
                     format!("failed.{}", reason.as_str()).into(),
                 )
             }

@@ -277,7 +277,7 @@ impl Shadow {
             }
             Ok(
                 ClaimReply::InFlight { fingerprint: found, .. }
-                | ClaimReply::Abandoned { fingerprint: found }
+                | ClaimReply::Abandoned { fingerprint: found, .. }
                 | ClaimReply::Completed { fingerprint: found, .. }
                 | ClaimReply::Failed { fingerprint: found, .. },
             ) if !taken.all().any(|plain| cx.env.protection.is_of(found, plain)) => Counter::ShadowMismatches,
@@ -393,9 +393,11 @@ impl Shadow {
                         response: encode(kept, &self.spelling),
                         record_ttl: self.terms.record_ttl(&self.rule),
                     },
-                    ClaimEnd::Fail(reason) => {
-                        Write::Fail { reason, failed_ttl: self.terms.failed_ttl(&self.rule, reason) }
-                    }
+                    ClaimEnd::Fail(reason) => Write::Fail {
+                        reason,
+                        failed_ttl: self.terms.failed_ttl(&self.rule, reason),
+                        error: None,
+                    },
                     ClaimEnd::Release(_) => Write::Release,
                 };
                 cx.env.records.end(&lease.claim, &write, &self.rule, cx.now);

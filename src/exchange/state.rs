@@ -106,6 +106,7 @@ impl State {
             Self::Forwarded(forwarded) if forwarded.upload_until.is_some() => row(Frames, Source, Unseen, true, Pass),
             Self::Forwarded(_)                    => row(Unseen, Source,          Unseen,           true,  Pass),
             Self::Responding(responding)          => row(Unseen, Head::Unseen,    responding.needs(), true, if responding.is_holding() { HoldResponse } else { Pass }),
+            Self::Executing(executing) if executing.own_head.is_some() => row(Unseen, Lines, Unseen, false, HoldRequest),
             Self::Executing(_)                    => row(Unseen, Arrival,         Unseen,           false, HoldRequest),
             Self::Saving(saving)                  => row(Unseen, saving.delivery.head(), Unseen,  false, saving.delivery.gate()),
             Self::Replying(own)                   => row(Unseen, if own.is_some() { Lines } else { Head::Unseen }, Unseen, false, Pass),

@@ -1,10 +1,11 @@
-//! Protects records from readers of the store: it encrypts stored responses, and computes fingerprints with a secret key.
+//! Protects records from readers of the store: it encrypts stored responses and labels, and computes fingerprints with a secret key.
 //!
 //! A sealed response is bound to its key and request, and fails to decrypt elsewhere. Unsealed records and both fingerprint forms are
 //! accepted, so settings can change while requests run.
 
 use std::fmt;
 
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit};
 use hmac::{Hmac, Mac as _};
@@ -12,18 +13,30 @@ use sha2::Sha256;
 
 use crate::clock::Timestamp;
 use crate::config::ProtectConfig;
-use crate::record::ClaimRef;
 use crate::record::codec::{
     DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, is_sealed, seal_in_place,
     status_and_origin,
 };
 use crate::record::compression::compressed_status;
+use crate::record::{ClaimRef, Owner};
 use crate::request::fingerprint::{Fingerprint, Plain};
 use crate::request::key::{StoreKey, parse_hex};
 
 const NONCE: usize = 24;
 /// The bytes that a seal adds at most: the header, the nonce, a key's id and the tag.
 const MAX_SEAL_BYTES: usize = 192;
+
+/// A sealed label is this, the id of its key, a colon, and the claim's owner and the ciphertext in base64. No JSON begins so.
+const SEALED_LABEL: &str = "sealed:";
+
+/// The two texts of an open record that may be sealed. The number ends the nonce, where that of a response has a zero.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LabelPart {
+    /// The labels of the request.
+    Request = 1,
+    /// The beginning of the service's error response.
+    Error = 2,
+}
 
 /// The keys of one plugin configuration. Without any, nothing is sealed.
 #[derive(Default)]
@@ -142,6 +155,47 @@ impl Protection {
             Err(_) => Err(OpenError::Sealed { status }),
         }
     }
+
+    /// Seals a label's JSON for the record under `key`. An `owner` must seal each part only once.
+    #[must_use]
+    pub fn seal_label(&self, key: &StoreKey, owner: &Owner, part: LabelPart, json: String) -> String {
+        let Some((id, cipher)) = self.seals_with.and_then(|at| self.keys.get(at)) else { return json };
+        let mut text = json.into_bytes();
+        match cipher.encrypt_in_place(&label_nonce(owner.bytes(), part).into(), key.bytes(), &mut text) {
+            Ok(()) => {
+                let encoded = BASE64_STANDARD_NO_PAD.encode([owner.bytes().as_slice(), &text].concat());
+                format!("{SEALED_LABEL}{id}:{encoded}")
+            }
+            Err(_) => String::new(),
+        }
+    }
+
+    /// Returns a stored label's JSON; `None` if its key is missing, it was changed, or it is another record's.
+    #[must_use]
+    pub fn open_label(&self, key: &StoreKey, part: LabelPart, stored: &str) -> Option<String> {
+        let Some(sealed) = stored.strip_prefix(SEALED_LABEL) else { return Some(stored.to_owned()) };
+        let (id, encoded) = sealed.rsplit_once(':')?;
+        let (_, cipher) = self.keys.iter().find(|(known, _)| known == id)?;
+        let bytes = BASE64_STANDARD_NO_PAD.decode(encoded).ok()?;
+        let (owner, text) = bytes.split_first_chunk()?;
+        let mut text = text.to_vec();
+        cipher.decrypt_in_place(&label_nonce(owner, part).into(), key.bytes(), &mut text).ok()?;
+        String::from_utf8(text).ok()
+    }
+}
+
+fn label_nonce(owner: &[u8; 16], part: LabelPart) -> [u8; NONCE] {
+    let mut nonce = [0; NONCE];
+    let (start, end) = nonce.split_at_mut(owner.len());
+    start.copy_from_slice(owner);
+    end.copy_from_slice(&(part as u64).to_be_bytes());
+    nonce
+}
+
+/// The id of the key that a stored label was sealed with.
+#[must_use]
+pub fn label_sealed_with(stored: &str) -> Option<&str> {
+    Some(stored.strip_prefix(SEALED_LABEL)?.rsplit_once(':')?.0)
 }
 
 impl fmt::Debug for Protection {
@@ -166,7 +220,6 @@ fn record(key: &StoreKey, fingerprint: &Fingerprint, status: u16) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::config::SealKey;
-    use crate::record::Owner;
     use crate::request::key::hex;
 
     /// The key named `a` is 32 bytes 0x0a, and so on.
@@ -231,6 +284,25 @@ mod tests {
                 assert!(opened.is_err() && is_known == (at > 0), "bit {bit} of byte {at}");
             }
         }
+    }
+
+    #[test]
+    fn a_sealed_label_opens_only_as_its_own_part_of_its_own_record() {
+        let sealing = protection(&["a"], Some("a"));
+        let ClaimRef { key, owner, .. } = claim_ref(&sealing);
+        let json = r#"{"key":"k-1"}"#;
+        let sealed = sealing.seal_label(&key, &owner, LabelPart::Request, json.to_owned());
+        // libsodium gives the same.
+        assert_eq!(sealed, "sealed:a:AwMDAwMDAwMDAwMDAwMDAwAXo+xMCk3gQSHMLT9BJRyyqtjS0yiSJn68kWk1");
+        assert_eq!(label_sealed_with(&sealed), Some("a"));
+        assert_eq!(
+            protection(&["c", "a"], None).open_label(&key, LabelPart::Request, &sealed).unwrap(),
+            json
+        );
+        assert_eq!(sealing.open_label(&key, LabelPart::Error, &sealed), None);
+        assert_eq!(sealing.open_label(&StoreKey::from_bytes([9; 32]), LabelPart::Request, &sealed), None);
+        assert_eq!(protection(&["c"], None).open_label(&key, LabelPart::Request, &sealed), None);
+        assert_eq!(sealing.open_label(&key, LabelPart::Request, json).unwrap(), json);
     }
 
     #[test]

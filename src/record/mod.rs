@@ -29,6 +29,7 @@ use crate::config::{OnAbandoned, Rule};
 use crate::request::fingerprint::Fingerprint;
 
 pub use provenance::Provenance;
+pub(crate) use provenance::identifier;
 
 /// The random 128-bit token of a claim; every later write is fenced by it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

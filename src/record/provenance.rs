@@ -6,7 +6,7 @@ use crate::http::headers::HeaderBlock;
 const LONGEST: usize = 128;
 
 /// The rule and the execution that made a record. No decision depends on it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
 pub struct Provenance {
     /// The rule's name.
@@ -15,6 +15,17 @@ pub struct Provenance {
     pub trace: String,
     /// Its `x-request-id`; empty if it had none.
     pub request: String,
+    /// Its labels: a JSON object, which may be [sealed](super::encryption::Protection::seal_label). Empty if it has none.
+    #[cfg_attr(feature = "serialize", serde(default))]
+    pub labels: String,
+}
+
+/// Labels may hold a key or a caller.
+impl std::fmt::Debug for Provenance {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { rule, trace, request, labels } = self;
+        write!(f, "Provenance({rule:?}, {trace:?}, {request:?}, {} bytes of labels)", labels.len())
+    }
 }
 
 impl Provenance {
@@ -26,12 +37,13 @@ impl Provenance {
             rule: rule.to_owned(),
             trace: identifier(parent.or_else(|| headers.first("x-b3-traceid"))),
             request: identifier(headers.first("x-request-id")),
+            labels: String::new(),
         }
     }
 }
 
 /// Clients choose these values, and they are shown on terminals and in logs.
-fn identifier(value: Option<&[u8]>) -> String {
+pub(crate) fn identifier(value: Option<&[u8]>) -> String {
     let value = value.and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default();
     let is_identifier = value.len() <= LONGEST && value.bytes().all(|byte| byte.is_ascii_graphic());
     if is_identifier { value.to_owned() } else { String::new() }

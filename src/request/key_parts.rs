@@ -26,7 +26,7 @@ pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) ->
     }
 }
 
-fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, KeyError> {
+pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, KeyError> {
     let query = target.splitn(2, |byte| *byte == b'?').nth(1).unwrap_or_default();
     let mut found = None;
     for pair in query.split(|byte| *byte == b'&') {
@@ -82,7 +82,7 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
 }
 
 /// Envoy encodes metadata numbers as 8-byte doubles.
-fn as_text(value: Vec<u8>) -> Vec<u8> {
+pub(super) fn as_text(value: Vec<u8>) -> Vec<u8> {
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
     let is_text = value.iter().all(u8::is_ascii_graphic);
     match <[u8; 8]>::try_from(value.as_slice()).map(f64::from_le_bytes) {

@@ -8,6 +8,7 @@ pub mod grpc;
 pub mod key;
 mod key_parts;
 pub mod key_sources;
+pub mod labels;
 pub(crate) mod mcp;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod native_attributes;

@@ -259,6 +259,17 @@ fn push_part(
     Ok(())
 }
 
+/// The value of a part that is neither a constant nor a credential.
+pub(super) fn part_value(part: &ScopePart, max_length: usize, head: &RequestHead<'_>) -> Option<Vec<u8>> {
+    match part {
+        ScopePart::Header(name) => header_value(head, name, max_length).ok().map(<[u8]>::to_vec),
+        ScopePart::JwtClaim { .. } | ScopePart::PeerCertificate(_) | ScopePart::Property(_) => {
+            attribute_value(head, part, max_length).ok()
+        }
+        ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => None,
+    }
+}
+
 fn push_source(values: &mut ScopeValues, source: u8, names: &[&str]) {
     values.framed.push(source);
     values.framed.extend_from_slice(&frame_length(names.len()));

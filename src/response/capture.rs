@@ -2,6 +2,7 @@
 
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
+use super::intermediary::readable;
 use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
 use super::mcp::Progress;
@@ -18,6 +19,7 @@ use crate::http::headers::HeaderBlock;
 use crate::record::Reason;
 use crate::record::codec::ResponseEncoder;
 use crate::request::key::IdempotencyKey;
+use crate::request::labels::{MAX_ERROR_BYTES, error_label};
 
 /// A response that is arriving.
 #[derive(Debug)]
@@ -131,6 +133,12 @@ impl Capture {
     /// Final only after [`Self::end`] or [`Self::on_closed`], because the status of a gRPC response comes last.
     pub const fn verdict(&self) -> &Verdict {
         &self.verdict
+    }
+
+    /// Returns the label `error` of a failure.
+    pub fn error_label(&self) -> Option<String> {
+        let begun = self.telltale.as_deref().filter(|_| self.verdict.meaning != StatusMeaning::Replay)?;
+        error_label(&readable(begun, MAX_ERROR_BYTES))
     }
 
     /// Whether it reads the body's bytes, and not only their number.

@@ -19,6 +19,7 @@ impl Problem {
         match self {
             // Never ABORTED for `InFlight`: a hedging client would cancel the attempt that is running.
             Self::InFlight { .. }
+            | Self::StillRunning { .. }
             | Self::StoreUnavailable
             | Self::StoreFull
             | Self::ExecutionUnavailable
@@ -60,12 +61,14 @@ impl Problem {
         should_retry: bool,
         type_uri: &str,
         instance: Option<&str>,
+        request_id: Option<&str>,
     ) -> Vec<(&'static [u8], String)> {
         let code = self.grpc_code();
         let message = format!("{}. {}", self.title(), self.grpc_detail(should_retry));
         let metadata = [
             ("type", Some(type_uri)),
             ("instance", instance),
+            ("request_id", request_id),
             ("reason", self.reason()),
             ("original_status", self.original_code().map(Code::name)),
         ];

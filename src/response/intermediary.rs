@@ -1,5 +1,7 @@
 //! Recognises the error of another Envoy between this one and the service, which may have lost a request that ran.
 
+use std::borrow::Cow;
+
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 
 use super::code_details::{EARLY_RESET, NEVER_PROCESSED, TIMEOUTS};
@@ -34,15 +36,17 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
 
 /// Whether a body holds an upstream Envoy's error for a request which may have run.
 pub(super) fn is_intermediary_failure(body: &[u8]) -> bool {
-    let body = body.get(..TELLTALE_BYTES).unwrap_or(body);
-    if body.starts_with(GZIP_MAGIC) {
-        let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
-        // A stream that is cut off or too long still yields its beginning.
-        let text =
-            decompress_to_vec_with_limit(deflated, TELLTALE_BYTES).unwrap_or_else(|error| error.output);
-        return reports_loss(&text);
+    reports_loss(&readable(body.get(..TELLTALE_BYTES).unwrap_or(body), TELLTALE_BYTES))
+}
+
+/// Returns the beginning of a body as it is, or its first `most` bytes if it is gzip.
+pub(super) fn readable(body: &[u8], most: usize) -> Cow<'_, [u8]> {
+    if !body.starts_with(GZIP_MAGIC) {
+        return body.into();
     }
-    reports_loss(body)
+    let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
+    // A stream that is cut off or too long still yields its beginning.
+    decompress_to_vec_with_limit(deflated, most).unwrap_or_else(|error| error.output).into()
 }
 
 /// Whether a text reports a timeout, a retried reset, or a reset for a reason that proves nothing

@@ -81,6 +81,8 @@ pub enum Problem {
         /// When to retry, in seconds.
         retry_after: u64,
     },
+    /// This request's detached execution has passed `respond_timeout`, and goes on.
+    StillRunning { retry_after: u64 },
     /// The key was used for another request.
     Mismatch,
     /// The execution failed.
@@ -123,7 +125,7 @@ impl Problem {
             Self::UpgradeNotProtected => "upgrade-not-protected",
             Self::BodyTimeout => "body-timeout",
             Self::PayloadTooLarge { .. } => "payload-too-large",
-            Self::InFlight { .. } => "in-flight",
+            Self::InFlight { .. } | Self::StillRunning { .. } => "in-flight",
             Self::Mismatch => "mismatch",
             Self::Failed { .. } => "failed",
             Self::Abandoned => "abandoned",
@@ -151,6 +153,7 @@ impl Problem {
             Self::BodyTimeout => "idempotency_body_timeout",
             Self::PayloadTooLarge { .. } => "idempotency_payload_too_large",
             Self::InFlight { .. } => "idempotency_in_flight",
+            Self::StillRunning { .. } => "idempotency_still_running",
             Self::Mismatch => "idempotency_mismatch",
             Self::Failed { .. } => "idempotency_failed",
             Self::Abandoned => "idempotency_abandoned",
@@ -192,7 +195,7 @@ impl Problem {
             Self::OverShare => statuses.over_share,
             Self::ExecutionUnavailable => statuses.execution_unavailable,
             // Match Envoy's own status.
-            Self::NoAnswer { reason: Reason::Timeout } => 504,
+            Self::NoAnswer { reason: Reason::Timeout } | Self::StillRunning { .. } => 504,
             Self::NoAnswer { .. } => 502,
             Self::Misconfigured => 500,
         }
@@ -203,6 +206,7 @@ impl Problem {
         match self {
             Self::BodyTimeout
             | Self::InFlight { .. }
+            | Self::StillRunning { .. }
             | Self::StoreUnavailable
             | Self::StoreFull
             | Self::OverShare
@@ -229,7 +233,7 @@ impl Problem {
 
     /// `Retry-After` in seconds. A full store has none, because space is freed when records expire, which can take as long as `record_ttl`.
     pub(super) const fn retry_after(&self) -> Option<u64> {
-        if let Self::InFlight { retry_after } = self {
+        if let Self::InFlight { retry_after } | Self::StillRunning { retry_after } = self {
             Some(*retry_after)
         } else if matches!(self, Self::StoreUnavailable | Self::ExecutionUnavailable) {
             Some(1)

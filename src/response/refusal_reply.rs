@@ -44,6 +44,9 @@ struct ProblemDetails<'a> {
     /// Identifies the record for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
     instance: Option<&'a str>,
+    /// The `x-request-id` of the request that ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,6 +125,19 @@ impl RefusalContext {
         config: &Config,
         key: Option<(&IdempotencyKey, &StoreKey)>,
     ) -> LocalReply {
+        self.reply_about("", problem, config, key)
+    }
+
+    /// Like [`Self::reply`], for a problem of the execution with this `request_id`, which is empty if it is not known.
+    #[must_use]
+    pub fn reply_about(
+        &self,
+        request_id: &str,
+        problem: &Problem,
+        config: &Config,
+        key: Option<(&IdempotencyKey, &StoreKey)>,
+    ) -> LocalReply {
+        let request_id = Some(request_id).filter(|id| !id.is_empty());
         let rule = self.rule.as_deref();
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
@@ -132,13 +148,13 @@ impl RefusalContext {
             Some(call) => Form {
                 status: 200,
                 content_type: call.content_type(),
-                headers: problem.grpc_headers(should_retry, &type_uri, instance.as_deref()),
+                headers: problem.grpc_headers(should_retry, &type_uri, instance.as_deref(), request_id),
                 content: Vec::new(),
                 exposed: EXPOSED_OF_GRPC,
             },
             None => {
                 let id = self.mcp().and_then(McpCall::id);
-                Form::of_http(problem, refusals, should_retry, &type_uri, instance.as_deref(), id)
+                Form::of_http(problem, refusals, should_retry, &type_uri, instance.as_deref(), request_id, id)
             }
         };
 
@@ -184,6 +200,7 @@ impl<'a> Form<'a> {
         should_retry: bool,
         type_uri: &str,
         instance: Option<&str>,
+        request_id: Option<&str>,
         jsonrpc_id: Option<&str>,
     ) -> Self {
         let values = RefusalValues {
@@ -197,7 +214,7 @@ impl<'a> Form<'a> {
         };
         let (content_type, content) = match refusals.format(values.refusal) {
             Some(format) => (format.content_type.as_str(), format.render_for(&values, jsonrpc_id)),
-            None => ("application/problem+json", problem_details(problem, type_uri, &values)),
+            None => ("application/problem+json", problem_details(problem, type_uri, request_id, &values)),
         };
         let retry_after = values.retry_after.map(|seconds| (&b"retry-after"[..], seconds.to_string()));
         // RFC 9110 section 15.5.2
@@ -213,7 +230,12 @@ impl<'a> Form<'a> {
     }
 }
 
-fn problem_details(problem: &Problem, type_uri: &str, values: &RefusalValues<'_>) -> Vec<u8> {
+fn problem_details(
+    problem: &Problem,
+    type_uri: &str,
+    request_id: Option<&str>,
+    values: &RefusalValues<'_>,
+) -> Vec<u8> {
     let RefusalValues { status, refusal, title, detail, reason, instance, .. } = *values;
     let error = (status >= 400).then(|| SdkError {
         r#type: problem.error_type(),
@@ -221,8 +243,17 @@ fn problem_details(problem: &Problem, type_uri: &str, values: &RefusalValues<'_>
         message: format!("{title}. {detail}"),
     });
     let original_status = problem.original_status();
-    let details =
-        ProblemDetails { r#type: type_uri, title, status, detail, instance, reason, original_status, error };
+    let details = ProblemDetails {
+        r#type: type_uri,
+        title,
+        status,
+        detail,
+        instance,
+        request_id,
+        reason,
+        original_status,
+        error,
+    };
     // Strings and numbers always serialize; an empty body would still carry the status and the type header.
     serde_json::to_vec(&details).unwrap_or_default()
 }

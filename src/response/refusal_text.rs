@@ -25,6 +25,7 @@ impl Problem {
             Self::BodyTimeout => "The request body did not arrive in time",
             Self::PayloadTooLarge { .. } => "The request body is too large",
             Self::InFlight { .. } => "A request with this idempotency key is still being executed",
+            Self::StillRunning { .. } => "The request is still being executed",
             Self::Mismatch => "This idempotency key was used for a different request",
             Self::Failed { .. } | Self::NoAnswer { .. } => "The request with this idempotency key failed",
             Self::Abandoned => "The request with this idempotency key was abandoned",
@@ -58,6 +59,10 @@ impl Problem {
             }
             Self::InFlight { retry_after } => format!(
                 "Send the same request again in {retry_after} s: you will get the response of the first one."
+            ),
+            Self::StillRunning { retry_after } => format!(
+                "The service has not answered yet. Send the same request with the same key in {retry_after} s: you will \
+                 get its response. Don't use a new key."
             ),
             Self::Mismatch => "The method, the host, the path, the query, the body or a compared header differs \
                                from the request this key was first used for. Use a new key for a new request; \
@@ -122,6 +127,7 @@ impl Problem {
             Self::OverShare => "rate_limit_error",
             // What may have run is no `idempotency_error`, which invites a retry with a new key.
             Self::InFlight { .. }
+            | Self::StillRunning { .. }
             | Self::Failed { .. }
             | Self::Abandoned
             | Self::ResponseNotKept { .. }

@@ -65,6 +65,8 @@ pub enum Write {
         reason: Reason,
         /// The record's TTL, from now.
         failed_ttl: Duration,
+        /// The label `error`, for operators. A store or the outbox may leave it out.
+        error: Option<Rc<str>>,
     },
     /// Release the claim.
     Release,
@@ -108,7 +110,11 @@ pub enum ClaimReply {
         remaining: Duration,
     },
     /// The lease has expired, and this claim may not take over.
-    Abandoned { fingerprint: Fingerprint },
+    Abandoned {
+        fingerprint: Fingerprint,
+        /// The id of the request that ran; empty if the store doesn't have it.
+        request: String,
+    },
     /// An earlier request has completed.
     Completed {
         fingerprint: Fingerprint,
@@ -116,7 +122,7 @@ pub enum ClaimReply {
         response: Vec<u8>,
     },
     /// An earlier request has failed.
-    Failed { fingerprint: Fingerprint, reason: Reason },
+    Failed { fingerprint: Fingerprint, reason: Reason, request: String },
 }
 
 impl ClaimReply {
@@ -126,7 +132,7 @@ impl ClaimReply {
         match self {
             Self::Claimed { .. } => None,
             Self::InFlight { fingerprint, .. }
-            | Self::Abandoned { fingerprint }
+            | Self::Abandoned { fingerprint, .. }
             | Self::Completed { fingerprint, .. }
             | Self::Failed { fingerprint, .. } => Some(*fingerprint),
         }

@@ -24,7 +24,7 @@ pub fn changed<R>(
                 None => renewed,
             })
         }
-        Write::Fail { reason, failed_ttl } => {
+        Write::Fail { reason, failed_ttl, .. } => {
             let record = live.unwrap_or_else(|| re_created(claim, Duration::ZERO, *failed_ttl, now));
             let state = RecordState::Failed { reason: *reason };
             Some(Record { state, expires: now.after(*failed_ttl), ..record })

@@ -293,7 +293,7 @@ fn queue_of(owner: &Owner) -> u64 {
 pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
     match asked {
         Asked::Claim | Asked::PatientClaim => StoreAnswer::Claim(match answer {
-            Answer::Claim(Ok(ClaimReply::Abandoned { fingerprint }))
+            Answer::Claim(Ok(ClaimReply::Abandoned { fingerprint, .. }))
                 if matches!(asked, Asked::PatientClaim) =>
             {
                 Ok(ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: GRACE })

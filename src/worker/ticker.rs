@@ -27,13 +27,18 @@ impl Ticker {
     pub fn for_config(config: &Config) -> Self {
         let leases = config.rules.iter().map(|rule| rule.lock_ttl.min(rule.body_timeout));
         let call_ends = config.rules.iter().filter_map(|rule| Some(rule.grpc_calls.as_ref()?.end_timeout));
+        let responses = config.rules.iter().filter_map(|rule| rule.respond_timeout);
         let waits = config.rules.iter().any(|rule| rule.in_flight == InFlight::Wait);
         let store_timeout = match &config.store {
             StoreConfig::SharedData(_) => None,
             StoreConfig::Redis(settings) => Some(settings.timeout),
         };
-        let shortest =
-            leases.chain(call_ends).chain(store_timeout).chain(waits.then_some(SHORTEST_WAIT)).min();
+        let shortest = leases
+            .chain(call_ends)
+            .chain(responses)
+            .chain(store_timeout)
+            .chain(waits.then_some(SHORTEST_WAIT))
+            .min();
         let period = shortest.map_or(LONGEST, |time| (time / 10).clamp(SHORTEST, LONGEST));
         Self { period, is_fast: false, quiet_ticks: 0 }
     }

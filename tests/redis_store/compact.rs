@@ -32,7 +32,9 @@ fn replay(response: &[u8]) -> Result<ClaimReply, StoreError> {
 fn claim_with_request_id(holder: &ClaimRef) -> Operation {
     let Operation::Claim(mut claim) = claim(holder) else { panic!() };
     let request = "5f0c6b1e-8a3d-4c57-9b21-7e4d2a90c3f8".to_owned();
-    claim.provenance = Provenance { rule: "payments".to_owned(), trace: String::new(), request }.into();
+    claim.provenance =
+        Provenance { rule: "payments".to_owned(), trace: String::new(), request, labels: String::new() }
+            .into();
     Operation::Claim(claim)
 }
 
@@ -44,7 +46,7 @@ fn allow(redis: &RedisServer, rights: &str) {
 #[test]
 fn a_compact_record_has_the_fields_of_a_hash() {
     let redis = RedisServer::start();
-    let fail = |reason| Write::Fail { reason, failed_ttl: LIFE };
+    let fail = |reason| Write::Fail { reason, failed_ttl: LIFE, error: None };
     let ends = [
         RENEW,
         completion(b"\0kept\xff"),

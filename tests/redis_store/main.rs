@@ -13,6 +13,7 @@
 mod compact;
 mod forms;
 mod grace;
+mod labels;
 mod scripts;
 mod strays;
 mod transfers;

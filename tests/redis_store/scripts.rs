@@ -63,7 +63,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
 
     let failed = claim_ref(2, 0xcd);
     worker.claim(claim(&failed)).unwrap();
-    worker.write(&failed, Write::Fail { reason: Reason::ClientGone, failed_ttl: LIFE }).unwrap();
+    worker.write(&failed, Write::Fail { reason: Reason::ClientGone, failed_ttl: LIFE, error: None }).unwrap();
     assert_eq!(redis.command(&["HMGET", &name(&failed), "state", "reason"]), "failed\nclient_gone");
     assert_eq!(redis.command(&["HLEN", &name(&failed)]), "11");
 
@@ -100,7 +100,7 @@ fn every_write_sets_the_records_end() {
         worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     }
     let complete = Write::Complete { response: (*b"kept").into(), record_ttl: 90 * second };
-    let fail = Write::Fail { reason: Reason::Reset, failed_ttl: 90 * second };
+    let fail = Write::Fail { reason: Reason::Reset, failed_ttl: 90 * second, error: None };
     redis.in_flight(4);
     redis.in_flight(6);
     for (key, write) in [(4, &complete), (5, &complete), (6, &fail), (7, &fail)] {
@@ -151,7 +151,7 @@ fn what_is_unreadable_is_never_absent() {
         [
             Write::Renew { lock_ttl: LEASE, record_ttl: LIFE },
             Write::Complete { response: (*b"kept").into(), record_ttl: LIFE },
-            Write::Fail { reason: Reason::Reset, failed_ttl: LIFE },
+            Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None },
             Write::Release,
         ]
     };
@@ -244,7 +244,10 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
         Operation::Write(holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }),
         complete(&holder, b"kept"),
         claim(&claim_ref(1, 2)),
-        Operation::Write(claim_ref(2, 1), Write::Fail { reason: Reason::Reset, failed_ttl: LIFE }),
+        Operation::Write(
+            claim_ref(2, 1),
+            Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None },
+        ),
         claim(&claim_ref(3, 1)),
         Operation::Write(claim_ref(3, 1), Write::Release),
     ];

@@ -119,7 +119,7 @@ fn a_full_redis_ends_a_cut_off_upload(form: &Scripts) {
 fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
     let (holder, stranger) = (claim_ref(1, 1), claim_ref(1, 2));
     let write = |size| Write::Complete { response: large(size).into(), record_ttl: LIFE };
-    let fail = Write::Fail { reason: Reason::Truncated, failed_ttl: LIFE };
+    let fail = Write::Fail { reason: Reason::Truncated, failed_ttl: LIFE, error: None };
     for (end, size) in [
         (write(300_000), Some(300_000)),
         (write(200_000), Some(200_000)),

@@ -21,7 +21,7 @@ const CLAIMED: Reply = Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }));
 const FULL: Reply = Reply::Claim(Err(StoreError::Full));
 
 fn fail() -> Write {
-    Write::Fail { reason: Reason::Reset, failed_ttl: LIFE }
+    Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None }
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_flood_of_keys_leaves_what_it_found() {
     for keeping in [alive, keeping(u64::MAX - 1), keeping(u64::MAX - 2)] {
         assert_eq!(Operation::Claim(keeping).run(&mut store, at(0)), CLAIMED);
     }
-    let failure = Write::Fail { reason: Reason::Reset, failed_ttl: day };
+    let failure = Write::Fail { reason: Reason::Reset, failed_ttl: day, error: None };
     write(u64::MAX - 2, u64::MAX - 2, failure).run(&mut store, at(0));
     let mut flood = |from: u64, keys: u64| {
         for key in from..from + keys {

@@ -50,7 +50,7 @@ fn applied(reply: &Reply) -> bool {
 #[test]
 fn a_worker_that_dies_leaves_the_operation_done_or_not() {
     let config = table_with_room_for(8, 100, WhenFull::Reject);
-    let fail = write(1, 1, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE });
+    let fail = write(1, 1, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None });
     for operation in [complete(1, 1, &response(1, 100)), fail, write(1, 1, Write::Release)] {
         let mut last_was_done = false;
         for step in 0.. {
@@ -111,7 +111,7 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
     let ends: [&[Operation]; 5] = [
         &[],
         &[write(1, 2, Write::Release)],
-        &[write(1, 2, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE })],
+        &[write(1, 2, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None })],
         &[complete(1, 2, &idempotency::record::codec::ResponseEncoder::tombstone(204, []).unwrap().into())],
         &[complete(1, 2, &response(2, 50))],
     ];

@@ -29,7 +29,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
             write(key, owner, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE })
         }),
         1 => (key.clone(), owner.clone(), reason).prop_map(|(key, owner, reason)| {
-            write(key, owner, Write::Fail { reason, failed_ttl: LIFE })
+            write(key, owner, Write::Fail { reason, failed_ttl: LIFE, error: None })
         }),
         1 => (key, owner).prop_map(|(key, owner)| write(key, owner, Write::Release)),
     ]

@@ -51,7 +51,7 @@ fn scenes() -> Vec<Scene> {
 }
 
 fn fail() -> Write {
-    Write::Fail { reason: Reason::Timeout, failed_ttl: LIFE }
+    Write::Fail { reason: Reason::Timeout, failed_ttl: LIFE, error: None }
 }
 
 fn renew() -> Write {

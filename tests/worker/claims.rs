@@ -156,9 +156,15 @@ fn every_answer_to_a_claim_has_its_reaction() {
         assert_eq!(outcome(&|_| Ok(ClaimReply::Claimed { attempt: 1 })), "forwarded");
         let in_flight = |fingerprint| Ok(ClaimReply::InFlight { fingerprint, elapsed, remaining });
         assert_eq!(outcome(&in_flight), "409 in-flight");
-        assert_eq!(outcome(&|fingerprint| Ok(ClaimReply::Abandoned { fingerprint })), "424 abandoned");
+        assert_eq!(
+            outcome(&|fingerprint| Ok(ClaimReply::Abandoned { fingerprint, request: String::new() })),
+            "424 abandoned"
+        );
         let reason = Reason::Reset;
-        assert_eq!(outcome(&|fingerprint| Ok(ClaimReply::Failed { fingerprint, reason })), "424 failed");
+        assert_eq!(
+            outcome(&|fingerprint| Ok(ClaimReply::Failed { fingerprint, reason, request: String::new() })),
+            "424 failed"
+        );
         assert_eq!(outcome(&|fingerprint| completed(fingerprint, response.clone())), "replayed 201");
         assert_eq!(outcome(&|_| completed(other, response.clone())), "422 mismatch");
         let unreadable = |fingerprint| completed(fingerprint, vec![99; 9]);

@@ -378,7 +378,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     } else {
         let reason = Reason::ALL.into_iter().find(|reason| reason.as_str() == text(5)).unwrap();
         let reason = Reason::from_code(reason.code(), text(6).parse().unwrap()).unwrap();
-        Write::Fail { reason, failed_ttl: millis(4) }
+        Write::Fail { reason, failed_ttl: millis(4), error: None }
     };
     let fingerprint = Fingerprint::from_bytes(unhex(arguments[1]));
     Operation::Write(ClaimRef { key, owner, fingerprint, attempt: text(3).parse().unwrap() }, write)
@@ -392,11 +392,11 @@ fn words_of(reply: &ClaimReply) -> Vec<Vec<u8>> {
             let (elapsed, remaining) = (number(elapsed.as_millis()), number(remaining.as_millis()));
             vec![text("in_flight"), digits(fingerprint), elapsed, remaining]
         }
-        ClaimReply::Abandoned { fingerprint } => vec![text("abandoned"), digits(fingerprint)],
+        ClaimReply::Abandoned { fingerprint, .. } => vec![text("abandoned"), digits(fingerprint)],
         ClaimReply::Completed { fingerprint, response } => {
             vec![text("completed"), digits(fingerprint), text(response)]
         }
-        ClaimReply::Failed { fingerprint, reason } => {
+        ClaimReply::Failed { fingerprint, reason, .. } => {
             vec![text("failed"), digits(fingerprint), text(reason.as_str()), number(reason.status())]
         }
     }

@@ -90,7 +90,10 @@ fn moves_between_instances_without_redis_do_not_hide_the_outage() {
     proxy.post("after", "b");
     greet(&mut proxy);
     let (_, claim) = redis.take(&mut proxy).unwrap();
-    assert!(claim.ends_with(b"$1\r\n1\r\n"), "the last argument asks for the grace");
+    assert!(
+        claim.ends_with(b"$1\r\n1\r\n$1\r\n-\r\n$1\r\n-\r\n"),
+        "the argument before the identity asks for the grace"
+    );
     assert_eq!(proxy.executions.len(), 1);
 }
 

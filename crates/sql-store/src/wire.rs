@@ -9,6 +9,7 @@ use idempotency::record::{ClaimTerms, Owner, Provenance, Reason};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::{hex, parse_hex};
 use idempotency::store::redis::MAX_RESPONSE_BYTES;
+use idempotency::store::redis::command::ABSENT;
 use idempotency::store::redis::resp::{push_bulk, push_length};
 
 use crate::batch::Job;
@@ -81,10 +82,12 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
     };
     let (room, grace, suspects_outage) = match optional {
         [] => (MAX_RESPONSE_BYTES, Duration::ZERO, false),
-        [room, grace, outage] | [room, grace, outage, _] => (number(room)?, millis(grace)?, *outage == b"1"),
+        [room, grace, outage, rest @ ..] if rest.len() <= 2 => {
+            (number(room)?, millis(grace)?, *outage == b"1")
+        }
         _ => return None,
     };
-    let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
+    let labels = optional.get(4).copied();
     let (owner, fingerprint) = (owner(own)?, fingerprint(print)?);
     Some(Claim {
         terms: ClaimTerms {
@@ -95,10 +98,16 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
             on_abandoned,
         },
         fingerprint_version: number(version)?,
-        provenance: Provenance { rule: text(rule), trace: text(trace), request: text(request) },
+        provenance: Provenance {
+            rule: text(rule),
+            trace: text(trace),
+            request: text(request),
+            labels: labels.filter(|labels| *labels != ABSENT.as_bytes()).map(text).unwrap_or_default(),
+        },
         room,
         grace,
         suspects_outage,
+        reads_request_id: labels.is_some(),
     })
 }
 
@@ -110,12 +119,13 @@ fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request
         ("complete", [life, response] | [life, response, _]) => {
             Request::Complete { writer, life: millis(life)?, response: response.to_vec() }
         }
-        ("fail", [life, word, status]) => {
+        ("fail", [life, word, status, error @ ..]) if error.len() <= 1 => {
             let mut reasons = [Reason::Status(number(status)?)].into_iter().chain(Reason::ALL);
             Request::Fail {
                 writer,
                 life: millis(life)?,
                 reason: reasons.find(|reason| reason.as_str().as_bytes() == *word)?,
+                error: error.first().copied().map(text).unwrap_or_default(),
             }
         }
         ("upload", [life, total, b"outcome", wait, tombstone]) => Request::Outcome {
@@ -161,22 +171,25 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
                     .collect::<Vec<_>>(),
             )
         }
-        Reply::Abandoned { fingerprint } => texts(&["abandoned", &hex(fingerprint.bytes())]),
+        Reply::Abandoned { fingerprint, request } if request.is_empty() => {
+            texts(&["abandoned", &hex(fingerprint.bytes())])
+        }
+        Reply::Abandoned { fingerprint, request } => {
+            texts(&["abandoned", &hex(fingerprint.bytes()), request])
+        }
         Reply::Completed { fingerprint, response } => {
             framed(&[b"completed", hex(fingerprint.bytes()).as_bytes(), response])
         }
         Reply::Large { fingerprint, owner, length } => {
             texts(&["large", &hex(fingerprint.bytes()), &hex(owner.bytes()), &length.to_string()])
         }
-        Reply::Failed { fingerprint, reason } => {
-            let (digits, status) =
-                (hex(fingerprint.bytes()), (reason.status() != 0).then(|| reason.status().to_string()));
-            texts(
-                &["failed", &digits, reason.as_str()]
-                    .into_iter()
-                    .chain(status.as_deref())
-                    .collect::<Vec<_>>(),
-            )
+        Reply::Failed { fingerprint, reason, request } => {
+            let (digits, status) = (hex(fingerprint.bytes()), reason.status().to_string());
+            match (reason.status(), request.as_str()) {
+                (0, "") => texts(&["failed", &digits, reason.as_str()]),
+                (_, "") => texts(&["failed", &digits, reason.as_str(), &status]),
+                (_, _) => texts(&["failed", &digits, reason.as_str(), &status, request]),
+            }
         }
         Reply::Applied => texts(&["applied"]),
         Reply::Tombstone => texts(&["tombstone"]),
@@ -188,6 +201,10 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
         Reply::Gone => texts(&["gone"]),
         Reply::Alive => texts(&["alive"]),
     }
+}
+
+fn text(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).into_owned()
 }
 
 fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {

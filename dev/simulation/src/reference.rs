@@ -30,8 +30,10 @@ impl Store for ReferenceStore {
             ClaimDecision::InFlight { elapsed, remaining } => {
                 ClaimReply::InFlight { fingerprint, elapsed, remaining }
             }
-            ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint },
-            ClaimDecision::Failed { reason } => ClaimReply::Failed { fingerprint, reason },
+            ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint, request: String::new() },
+            ClaimDecision::Failed { reason } => {
+                ClaimReply::Failed { fingerprint, reason, request: String::new() }
+            }
             ClaimDecision::Completed => {
                 let RecordState::Completed { response } = &record.state else { panic!("{record:?}") };
                 ClaimReply::Completed { fingerprint, response: response.clone() }
@@ -72,7 +74,7 @@ impl Store for ReferenceStore {
             Write::Complete { response, record_ttl } => {
                 (RecordState::Completed { response: response.to_vec() }, now.after(*record_ttl))
             }
-            Write::Fail { reason, failed_ttl } => {
+            Write::Fail { reason, failed_ttl, .. } => {
                 (RecordState::Failed { reason: *reason }, now.after(*failed_ttl))
             }
         };

@@ -83,7 +83,7 @@ pub fn completion(body: &[u8]) -> Write {
 }
 
 pub fn failure() -> Write {
-    Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE }
+    Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE, error: None }
 }
 
 impl RedisServer {

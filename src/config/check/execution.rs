@@ -22,7 +22,7 @@ fn needs_listener(rule: &SharedSettings) -> bool {
 }
 
 /// Whether the key can be in the body. The rule then holds each body, whatever its fingerprint is.
-fn has_key_in_body(rule: &SharedSettings) -> bool {
+pub(super) fn has_key_in_body(rule: &SharedSettings) -> bool {
     key_sources(rule).iter().flat_map(|source| &source.0).any(|part| matches!(part, KeyPart::Body(_)))
 }
 
@@ -44,10 +44,9 @@ pub(super) fn check_detached(
             "missing, expected the Envoy cluster of the execution listener, since a rule's execution is \"detached\"",
         );
     }
-    for rule in rules {
-        if let (false, Some((_, at))) = (is_detached(&rule.shared), rule.shared.execute_timeout.given())
-            && (in_rule(at) || !any_detached)
-        {
+    for RuleSettings { shared, .. } in rules.iter().filter(|rule| !is_detached(&rule.shared)) {
+        let given = [&shared.execute_timeout, &shared.respond_timeout].into_iter().filter_map(Field::given);
+        for (_, at) in given.filter(|(_, at)| in_rule(at) || !any_detached) {
             problems.warn(at, "has no effect without execution \"detached\"");
         }
     }
@@ -58,6 +57,11 @@ pub(super) fn check_detached(
                 "missing here and in defaults, expected how long a detached execution may take, such as \"60s\": \
                  above the route's own timeout",
             );
+        }
+        if let Some((respond, at)) = rule.shared.respond_timeout.given()
+            && rule.shared.execute_timeout.get().is_some_and(|execute| respond >= execute)
+        {
+            problems.warn(at, "has no effect unless it is below execute_timeout");
         }
         if let Some(fingerprint) = rule.shared.fingerprint.get()
             && let Some((BodyPart::Ignored, at)) = fingerprint.body.given()

@@ -3,6 +3,7 @@
 mod conflicts;
 mod execution;
 mod grpc;
+mod labels;
 mod rule;
 mod store;
 
@@ -15,6 +16,7 @@ use std::rc::Rc;
 use self::conflicts::compare;
 use self::execution::{check_any_size, check_detached};
 use self::grpc::check_grpc;
+use self::labels::check_labels;
 use self::rule::check_rule;
 use self::store::{check_store, compare_store};
 use crate::config::checked::{Config, ProtectConfig};
@@ -72,6 +74,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     warn_about_limits(&limits, &rules, problems);
     for rule in &rules {
         compare_rule(rule, problems);
+        check_labels(&rule.shared, settings.store.get(), problems);
     }
     let rules = rules.iter().map(|rule| check_rule(rule).map(Rc::new)).collect::<Option<Vec<_>>>()?;
     let mut key_headers = Vec::new();

@@ -4,6 +4,7 @@ use crate::config::checked::{Execution, Rule};
 use crate::config::event_streams::EventStreams;
 use crate::config::grpc::{GrpcCalls, GrpcPolicy};
 use crate::config::key_source::{KeyPart, KeySource};
+use crate::config::labels::Labels;
 use crate::config::matcher::{Matcher, PathMatcher};
 use crate::config::reader::field::Field;
 use crate::config::reader::value::SizeLimit;
@@ -92,6 +93,11 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         trust_route_retries: shared.trust_route_retries.value()?,
         execution,
         is_direct: matches!(kind, ExecutionKind::DetachedDirect),
+        respond_timeout: shared
+            .respond_timeout
+            .value()
+            .filter(|respond| matches!(execution, Execution::Detached { timeout } if *respond < timeout)),
+        labels: Labels::of(shared.labels.get()?),
         commit: shared.commit.value()?,
         replay_header: shared.replay_header.value()?,
         drop_response_headers: shared.drop_response_headers.value()?,

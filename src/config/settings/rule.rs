@@ -15,6 +15,7 @@ use crate::config::event_streams::EventStreamSettings;
 use crate::config::fingerprint::FingerprintSettings;
 use crate::config::grpc::{CODES, GrpcPolicy};
 use crate::config::key_source::{KEY_HEADER, KeySource};
+use crate::config::labels::{LABELS, Label};
 use crate::config::matcher::HostPattern;
 use crate::config::reader::field::{Field, Object};
 use crate::config::reader::json::{Json, got};
@@ -176,6 +177,12 @@ settings! {
         /// How long the upstream may take, with all retries of the execution listener: above the route's own timeout,
         /// and below the `stream_idle_timeout` of the main listener. A detached rule must have it.
         execute_timeout: Duration [Span("100ms", "1h", "60s")];
+        /// How long the client of a detached execution waits: below `execute_timeout`. Then it gets 504, which tells it to retry
+        /// with the same key, and the execution goes on. Without it, the client waits for the end.
+        respond_timeout: Duration [Span("100ms", "1h", "10s")];
+        /// What is stored with a claim, so that a failed or abandoned record [says which request it was](labels.md). A completed
+        /// record drops it.
+        labels: Vec<Label> [LABELS] = [];
         /// The header that marks a replay.
         replay_header: String [REPLAY_HEADER] = "Idempotent-Replayed";
         /// Response headers that are not kept, beside [those that never are](#headers).

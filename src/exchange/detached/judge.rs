@@ -81,7 +81,7 @@ pub(super) fn judge(
     };
     let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
     capture.on_rest(body, response.trailers.as_ref(), &lease.rule);
-    lease.note_verdict(capture.verdict(), cx);
+    lease.note_response(&capture, cx);
     let outcome = if body.is_some() { capture.outcome() } else { capture.outcome_without_body() };
     (outcome, capture.finish())
 }

@@ -19,16 +19,17 @@ use self::reply::reply_for;
 use super::lease::{self, Lease};
 use super::request::Request;
 use super::reservation::ExecutionMemory;
-use super::saving::Delivery;
+use super::saving::{Delivery, replace_head};
 use super::{Effect, ExchangeEnv, HeldBody, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
 pub use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
+use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::QuotaError;
 use crate::record::Reason;
 use crate::response::outcome::Outcome;
-use crate::response::refusal::Problem;
+use crate::response::refusal::{Problem, retry_after_seconds};
 use crate::store::{ClaimRef, Write};
 
 /// Tolerance for callout timeouts that fire early.
@@ -44,7 +45,9 @@ pub(super) struct Executing {
     until: Timestamp,
     protected: bool,
     /// The client is connected and has no response yet.
-    pub client_waits: bool,
+    client_waits: bool,
+    /// The headers of the 504 after `respond_timeout`, until Envoy builds the response.
+    pub own_head: Option<HeaderBlock>,
     room: ExecutionMemory,
 }
 
@@ -96,17 +99,33 @@ impl Request {
             until: cx.now.after(timeout),
             protected,
             client_waits: true,
+            own_head: None,
             room,
         }))
     }
 }
 
 impl Executing {
-    /// Renews the lease until the execution deadline.
+    /// Renews the lease until the execution deadline, and answers a client that has waited for `respond_timeout`.
     pub fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
-        if cx.now < self.until {
-            self.lease.renew_if_due(cx);
+        if cx.now >= self.until {
+            return;
         }
+        self.lease.renew_if_due(cx);
+        let (rule, elapsed) = (&self.lease.rule, cx.now.since(self.started));
+        // The retry of a request without a claim would run again.
+        if self.client_waits && self.protected && rule.respond_timeout.is_some_and(|limit| elapsed >= limit) {
+            let retry_after = retry_after_seconds(cx.env.usual_time(rule), elapsed, self.until.since(cx.now));
+            cx.count(Counter::RespondTimeouts);
+            let reply = self.lease.refusal(Problem::StillRunning { retry_after }, cx);
+            (self.client_waits, self.own_head) = (false, cx.deliver(reply));
+        }
+    }
+
+    /// Notes that the client has left, or gets a response with these `headers`.
+    pub fn lose_client(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
+        self.client_waits = false;
+        replace_head(self.own_head.take(), headers, cx);
     }
 
     /// Reserves memory for a detached response body; returns `false` on failure.
@@ -115,7 +134,7 @@ impl Executing {
     }
 
     pub fn on_executed(self, answer: ExecutionAnswer<'_>, cx: &mut StepContext<'_>) -> State {
-        let Self { mut lease, request_origin, started, until, protected, client_waits, room } = self;
+        let Self { mut lease, request_origin, started, until, protected, client_waits, room, .. } = self;
         if !client_waits {
             cx.count(Counter::FinishedWithoutClient);
         }
@@ -132,11 +151,7 @@ impl Executing {
             ExecutionAnswer::Unanswered => {
                 // Envoy's timers count from the start of an event loop iteration, so they may fire early.
                 let reason = if until.since(cx.now) > TIMER_SLACK { Reason::Reset } else { Reason::Timeout };
-                (
-                    Outcome::Failed(reason),
-                    None,
-                    cx.problem(Problem::NoAnswer { reason }, Some((&lease.client_key, &lease.claim.key))),
-                )
+                (Outcome::Failed(reason), None, lease.refusal(Problem::NoAnswer { reason }, cx))
             }
             ExecutionAnswer::Answered(answered) => {
                 cx.env.learn_time(&lease.rule, cx.now.since(started));

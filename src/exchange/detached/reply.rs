@@ -32,7 +32,7 @@ pub(super) fn reply_for(
         }
         // Envoy aborted the callout and generated this response.
         Outcome::Failed(reason @ (Reason::Timeout | Reason::Reset)) if report.is_none() => {
-            cx.problem(Problem::NoAnswer { reason }, Some(key))
+            lease.refusal(Problem::NoAnswer { reason }, cx)
         }
         Outcome::Completed
         | Outcome::NotProcessed

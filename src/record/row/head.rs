@@ -12,6 +12,7 @@
 //! | 4, 8, 4 | `u`, completed while its response is uploaded: that of the tombstone, how long retries wait, the whole length |
 //! | | the rule, the trace and the request id, each after 2 bytes of length |
 //! | 8 | only if an operator has resolved it: when; then the former state, who and why, as texts |
+//! | | only in `i` and `f`, if it has either: the labels and the error, as texts |
 
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub struct Head {
     /// `created` in milliseconds since 1970.
     pub claimed_at: u64,
     pub provenance: Provenance,
+    /// Of a failed record: the label `error`, or nothing.
+    pub error: String,
     /// Set while the response is a tombstone that the whole one is to replace.
     pub upload: Option<Upload>,
     pub resolution: Option<Resolution>,
@@ -111,8 +114,11 @@ impl Head {
                 }
             }
         }
-        let Provenance { rule, trace, request } = &self.provenance;
+        let Provenance { rule, trace, request, labels } = &self.provenance;
         push_texts(&mut out, [rule, trace, request]);
+        if self.open_since().is_some() && !(labels.is_empty() && self.error.is_empty()) {
+            push_texts(&mut out, [labels, &self.error]);
+        }
         if let Some(Resolution { at, from, by, note }) = &self.resolution {
             out.extend(at.to_be_bytes());
             push_texts(&mut out, [from, by, note]);
@@ -141,8 +147,11 @@ impl Head {
         };
         let upload =
             if letter == b'u' { Some(Upload { until: time(rest)?, total: length(rest)? }) } else { None };
-        let provenance =
-            Provenance { rule: take_text(rest)?, trace: take_text(rest)?, request: take_text(rest)? };
+        let (rule, trace, request) = (take_text(rest)?, take_text(rest)?, take_text(rest)?);
+        let has_labels = matches!(letter, b'i' | b'f') && !rest.is_empty();
+        let (labels, error) =
+            if has_labels { (take_text(rest)?, take_text(rest)?) } else { Default::default() };
+        let provenance = Provenance { rule, trace, request, labels };
         let resolution = if rest.is_empty() {
             None
         } else {
@@ -155,13 +164,14 @@ impl Head {
             fingerprint_version,
             claimed_at,
             provenance,
+            error,
             upload,
             resolution,
         })
     }
 }
 
-fn push_texts(out: &mut Vec<u8>, texts: [&String; 3]) {
+fn push_texts<const N: usize>(out: &mut Vec<u8>, texts: [&String; N]) {
     for text in texts {
         let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
         out.extend(length.to_be_bytes());

@@ -70,6 +70,8 @@ pub struct Claim {
     pub grace: Duration,
     /// Whether the store may just have had one.
     pub suspects_outage: bool,
+    /// Whether its sender can read a reply with the id of the request that ran. Version 0.3.0 can't.
+    pub reads_request_id: bool,
 }
 
 /// A `life` is the time from now after which the record expires.
@@ -90,6 +92,8 @@ pub enum Request {
         writer: Writer,
         life: Duration,
         reason: Reason,
+        /// The label `error`, or nothing.
+        error: String,
     },
     Release {
         owner: Owner,
@@ -160,8 +164,10 @@ pub enum Reply {
         remaining: Duration,
         received: Option<usize>,
     },
+    /// `request` is the id of the request that ran, or empty.
     Abandoned {
         fingerprint: Fingerprint,
+        request: String,
     },
     Completed {
         fingerprint: Fingerprint,
@@ -176,6 +182,7 @@ pub enum Reply {
     Failed {
         fingerprint: Fingerprint,
         reason: Reason,
+        request: String,
     },
     Applied,
     /// Applied, but retries have been given the tombstone, which therefore stays.

@@ -24,8 +24,8 @@ pub fn decide(request: &Request, it: &Situation<'_>) -> Decision {
         Request::Claim(claim) => it.claim(claim),
         Request::Renew { writer, lock_ttl, life } => it.renew(writer, it.now.store.after(*lock_ttl), *life),
         Request::Complete { writer, life, response } => it.complete(writer, *life, response),
-        Request::Fail { writer, life, reason } => {
-            it.fail(writer, *life, RecordState::Failed { reason: *reason })
+        Request::Fail { writer, life, reason, error } => {
+            it.fail(writer, *life, RecordState::Failed { reason: *reason }, error)
         }
         Request::Release { owner } => it.release(owner),
         Request::Probe { owner } => {
@@ -65,6 +65,7 @@ impl Situation<'_> {
             return only(Reply::Unreadable);
         }
         let fingerprint = head.record.fingerprint;
+        let request = || if claim.reads_request_id { head.provenance.request.clone() } else { String::new() };
         only(match decide_claim(Some(&head.record), &claim.terms, now) {
             // After an outage, an owner that is alive needs time to write.
             ClaimDecision::Take { .. } if claim.suspects_outage && !claim.grace.is_zero() => {
@@ -73,8 +74,8 @@ impl Situation<'_> {
             ClaimDecision::Take { attempt } => return self.take(claim, attempt),
             ClaimDecision::Own { attempt } => return confirmed(Reply::Claimed { attempt }),
             ClaimDecision::InFlight { remaining, .. } => head.in_flight(remaining, None, now),
-            ClaimDecision::Abandoned => Reply::Abandoned { fingerprint },
-            ClaimDecision::Failed { reason } => Reply::Failed { fingerprint, reason },
+            ClaimDecision::Abandoned => Reply::Abandoned { fingerprint, request: request() },
+            ClaimDecision::Failed { reason } => Reply::Failed { fingerprint, reason, request: request() },
             ClaimDecision::Completed => return self.replay(claim, head),
         })
     }
@@ -123,11 +124,17 @@ impl Situation<'_> {
         }
     }
 
-    fn fail(&self, writer: &Writer, life: Duration, state: RecordState<usize>) -> Decision {
+    fn fail(&self, writer: &Writer, life: Duration, state: RecordState<usize>, error: &str) -> Decision {
         match self.uploading(writer) {
             // The owner has given its response up. The outcome that it has stored says more than this failure.
             Some((head, _)) => put(Reply::Applied, Head { upload: None, ..head.clone() }, None),
-            None => self.write(writer, WriteKind::Fail, state, life, &[]),
+            None => {
+                let mut decision = self.write(writer, WriteKind::Fail, state, life, &[]);
+                if let Change::Put { head, .. } = &mut decision.change {
+                    error.clone_into(&mut head.error);
+                }
+                decision
+            }
         }
     }
 
@@ -254,7 +261,10 @@ impl Situation<'_> {
         self.new_head(record, writer.fingerprint_version, Provenance::default())
     }
 
-    fn with_state(&self, head: Head, state: RecordState<usize>, life: Duration) -> Head {
+    fn with_state(&self, mut head: Head, state: RecordState<usize>, life: Duration) -> Head {
+        if let RecordState::Completed { .. } = state {
+            (head.provenance.labels, head.error) = Default::default();
+        }
         Head {
             record: Record { state, expires: self.now.store.after(life), ..head.record },
             upload: None,
@@ -268,6 +278,7 @@ impl Situation<'_> {
             fingerprint_version,
             claimed_at: self.now.wall,
             provenance,
+            error: String::new(),
             upload: None,
             resolution: None,
         }

@@ -174,10 +174,17 @@ impl<C: Cas> Store for SharedDataStore<C> {
                     return Ok(ClaimReply::InFlight { fingerprint: record.fingerprint, elapsed, remaining });
                 }
                 (ClaimDecision::Abandoned, Some(Entry { record, .. })) => {
-                    return Ok(ClaimReply::Abandoned { fingerprint: record.fingerprint });
+                    return Ok(ClaimReply::Abandoned {
+                        fingerprint: record.fingerprint,
+                        request: String::new(),
+                    });
                 }
                 (ClaimDecision::Failed { reason }, Some(Entry { record, .. })) => {
-                    return Ok(ClaimReply::Failed { fingerprint: record.fingerprint, reason });
+                    return Ok(ClaimReply::Failed {
+                        fingerprint: record.fingerprint,
+                        reason,
+                        request: String::new(),
+                    });
                 }
                 (ClaimDecision::Completed, Some(entry)) => {
                     let response = match self.read_response(&place, &entry)? {

@@ -184,11 +184,15 @@ impl Outbox {
     pub fn push(
         &mut self,
         claim: ClaimRef,
-        write: Write,
+        mut write: Write,
         rule: &Rc<Rule>,
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) {
+        if let Write::Fail { error, .. } = &mut write {
+            // No budget counts it, and the outcome matters more.
+            *error = None;
+        }
         let (lock_ttl, mut record_ttl) = (rule.lock_ttl, in_flight_ttl(rule));
         if let Write::Complete { record_ttl: ttl, .. } | Write::Fail { failed_ttl: ttl, .. } = write {
             record_ttl = record_ttl.max(ttl);
@@ -412,7 +416,7 @@ fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
     Some(if let Some(kept) = kept {
         Write::Complete { response: Rc::from(kept), record_ttl: *record_ttl }
     } else {
-        Write::Fail { reason: Reason::Truncated, failed_ttl: *record_ttl }
+        Write::Fail { reason: Reason::Truncated, failed_ttl: *record_ttl, error: None }
     })
 }
 

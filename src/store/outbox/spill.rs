@@ -192,7 +192,7 @@ fn encode(
     let status;
     let (kind, reason, ttl, response) = match write {
         Write::Complete { response, record_ttl } => (COMPLETE, 0, *record_ttl, response.as_ref()),
-        Write::Fail { reason, failed_ttl } => {
+        Write::Fail { reason, failed_ttl, .. } => {
             status = reason.status().to_le_bytes();
             (FAIL, reason.code(), *failed_ttl, status.as_slice())
         }
@@ -228,7 +228,7 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
         FAIL => {
             // Version 0.1.0 wrote no status.
             let status = reader.array().map_or(0, |status| u16::from_le_bytes(*status));
-            Write::Fail { reason: Reason::from_code(reason, status)?, failed_ttl: ttl }
+            Write::Fail { reason: Reason::from_code(reason, status)?, failed_ttl: ttl, error: None }
         }
         RELEASE => Write::Release,
         _ => return None,
@@ -289,7 +289,7 @@ mod tests {
         let record_ttl = Duration::from_secs(60);
         let writes = [
             Write::Complete { response, record_ttl },
-            Write::Fail { reason: Reason::Status(502), failed_ttl: record_ttl },
+            Write::Fail { reason: Reason::Status(502), failed_ttl: record_ttl, error: None },
             Write::Release,
         ];
         let mut left = Outbox::new(1 << 20);
@@ -309,7 +309,7 @@ mod tests {
         let (lock_ttl, record_ttl) = (rule.lock_ttl, rule.record_ttl);
         let now = Timestamp::from_millis(5_000);
         let mut left = Outbox::new(1 << 20);
-        let fail = Write::Fail { reason: Reason::Timeout, failed_ttl: record_ttl };
+        let fail = Write::Fail { reason: Reason::Timeout, failed_ttl: record_ttl, error: None };
         left.push(claim_ref(1), fail.clone(), &rule, now, &mut |_| {});
         let late = now.after(record_ttl).as_millis() - 10_000;
         let bytes = left.spill(&[], 1 << 20, Timestamp::from_millis(late)).bytes;

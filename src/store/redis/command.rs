@@ -37,6 +37,8 @@ const TIMEOUTS_OF_PATIENCE: u32 = 8;
 const TIMEOUTS_OF_A_DOWNLOAD: u32 = 120;
 /// The usual size of a command without a response.
 const COMMAND_BYTES: usize = 400;
+/// Stands for an argument that a claim doesn't have. Webdis drops an empty one at the end.
+pub const ABSENT: &str = "-";
 
 /// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -204,7 +206,7 @@ impl PendingCommand {
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => (0, 0),
         };
         let script = self.script(&context.scripts).map_or(0, |script| script.called(self.call).1.len());
-        (COMMAND_BYTES + script + carried, offered)
+        (COMMAND_BYTES + script + carried + self.operation().map_or(0, Operation::label_bytes), offered)
     }
 
     /// Splits a completion whose response is longer than `bytes`, and returns whether it did.
@@ -285,12 +287,17 @@ impl PendingCommand {
             (Step::Download(download), _) => download.push_arguments(&mut argv, self.room),
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => {
                 operation.push_arguments(&mut argv);
-                if let Operation::Claim(_) = operation {
+                let identity = sends_identity.then(|| operation.identity()).flatten().map(Cow::Owned);
+                if let Operation::Claim(claim) = operation {
                     let outage = text(if self.suspects_outage { "1" } else { "0" });
                     argv.extend([decimal(self.room as u64), millis(*grace), outage]);
-                }
-                if *sends_identity {
-                    argv.extend(operation.identity().map(Cow::Owned));
+                    let labels = Some(claim.provenance.labels.as_str()).filter(|labels| !labels.is_empty());
+                    argv.extend([
+                        identity.unwrap_or(text(ABSENT)),
+                        labels.unwrap_or(ABSENT).as_bytes().into(),
+                    ]);
+                } else {
+                    argv.extend(identity);
                 }
             }
         }

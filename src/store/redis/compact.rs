@@ -20,7 +20,7 @@ pub const HEAD_BYTES: usize = 4096;
 /// The most bytes that an operator's name and note may have together.
 pub const MAX_NOTE_BYTES: usize = 2048;
 /// The fields that are stored as texts, in their order.
-pub const TEXTS: [&str; 9] = [
+pub const TEXTS: [&str; 11] = [
     "rule",
     "trace",
     "request",
@@ -30,6 +30,8 @@ pub const TEXTS: [&str; 9] = [
     "resolved_from",
     "resolved_by",
     "resolved_note",
+    "labels",
+    "error",
 ];
 
 /// Names and values, as in a hash.
@@ -89,9 +91,14 @@ impl<'a> Head<'a> {
         let response_bytes = usize::try_from(u32::from_be_bytes(take(rest)?)).ok()?;
         let text_bytes = usize::from(u16::from_be_bytes(take(rest)?));
         let texts = rest.split_off(..text_bytes)?.split_inclusive(|byte| *byte == 0);
+        let mut is_resolved = false;
         for (name, ended) in TEXTS.into_iter().zip(texts) {
             let content = ended.strip_suffix(&[0])?;
-            if !content.is_empty() || !matches!(name, "reason" | "status") {
+            is_resolved |= name == "resolved_at" && !content.is_empty();
+            // Any other empty text only keeps the place for a later one.
+            let may_be_empty =
+                matches!(name, "rule" | "trace" | "request") || is_resolved && name.starts_with("resolved_");
+            if !content.is_empty() || may_be_empty {
                 fields.push((name, content.to_vec()));
             }
         }

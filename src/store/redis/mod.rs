@@ -16,6 +16,7 @@
 //! | `created`, `lease_until` | milliseconds of Redis's clock; the lease only while in flight |
 //! | `fingerprint`, `fingerprint_version` | 64 hexadecimal digits, and how they were made |
 //! | `rule`, `trace`, `request` | for operators: the rule's name, and the ids of the trace and the request |
+//! | `labels`, `error` | until it is completed: the request's [labels](crate::request::labels), and the start of the service's error; JSON, or sealed |
 //! | `reason`, `status` | of a failed one, the word of [`crate::record::Reason`], and the service's status if it has answered |
 //! | `response` | of a completed one, as [`crate::record::codec`] encodes it |
 //! | `response_until` | of a completed one whose `response` is a tombstone so far: until when retries wait for the real one |

@@ -7,7 +7,7 @@ use super::fault::{Cause, Fault};
 use super::resp::Value;
 use super::script::{Call, Script, Scripts};
 use crate::config::OnAbandoned;
-use crate::record::{Owner, Provenance, Reason};
+use crate::record::{Owner, Provenance, Reason, identifier};
 use crate::request::fingerprint::{FINGERPRINT_VERSION, Fingerprint};
 use crate::request::key::{StoreKey, hex, parse_hex};
 use crate::store::{Claim, ClaimRef, ClaimReply, Write, WriteReply};
@@ -52,7 +52,7 @@ impl Operation {
         not_after: u64,
     ) -> Vec<Cow<'a, [u8]>> {
         let (command, script) = script.called(call);
-        let mut argv = Vec::with_capacity(19);
+        let mut argv = Vec::with_capacity(20);
         argv.extend([text(command), text(script), text("1"), owned(self.key(key_prefix))]);
         argv.extend([decimal(nonce), decimal(not_after)]);
         argv
@@ -102,6 +102,14 @@ impl Operation {
         Some([self.owner().bytes().as_slice(), fingerprint.bytes()].concat())
     }
 
+    pub(super) fn label_bytes(&self) -> usize {
+        match self {
+            Self::Claim(claim) => claim.provenance.labels.len(),
+            Self::Write(_, Write::Fail { error: Some(error), .. }) => error.len(),
+            Self::Write(..) | Self::Probe(..) => 0,
+        }
+    }
+
     pub(super) const fn script<'a>(&self, scripts: &'a Scripts) -> &'a Script {
         match self {
             Self::Claim(_) => &scripts.claim,
@@ -127,7 +135,7 @@ fn push_claim<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &'a Claim) {
         millis(terms.record_ttl.max(terms.lock_ttl)),
         text(on_abandoned),
     ]);
-    let Provenance { rule, trace, request } = &*claim.provenance;
+    let Provenance { rule, trace, request, .. } = &*claim.provenance;
     argv.extend([rule, trace, request].map(|text| Cow::Borrowed(text.as_bytes())));
 }
 
@@ -141,9 +149,10 @@ fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Wr
             push_claim_ref(argv, claim);
             argv.extend([millis(*record_ttl), Cow::Borrowed(&**response)]);
         }
-        Write::Fail { reason, failed_ttl } => {
+        Write::Fail { reason, failed_ttl, error } => {
             push_claim_ref(argv, claim);
             argv.extend([millis(*failed_ttl), text(reason.as_str()), decimal(reason.status())]);
+            argv.extend(error.as_deref().map(|error| Cow::Borrowed(error.as_bytes())));
         }
         Write::Release => argv.push(owned(hex(claim.owner.bytes()))),
     }
@@ -178,6 +187,10 @@ pub(super) fn decimal(number: impl Into<u64>) -> Cow<'static, [u8]> {
 pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
     let unexpected = || Fault::Unavailable(Cause::UnexpectedReply);
     let [Value::Bulk(word), rest @ ..] = words else { return Err(unexpected()) };
+    let request = |value: Option<&Value<'_>>| match value {
+        Some(Value::Bulk(id)) => identifier(Some(id)),
+        Some(_) | None => String::new(),
+    };
     let duration = |value: &Value<'_>| value.number().map(Duration::from_millis);
     Ok(match (*word, rest) {
         (b"claimed", [attempt]) => {
@@ -192,18 +205,21 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
             elapsed: duration(elapsed).ok_or_else(unexpected)?,
             remaining: duration(remaining).ok_or_else(unexpected)?,
         },
-        (b"abandoned", [Value::Bulk(hex)]) => ClaimReply::Abandoned { fingerprint: fingerprint(hex)? },
+        (b"abandoned", [Value::Bulk(hex), optional @ ..]) if optional.len() <= 1 => {
+            ClaimReply::Abandoned { fingerprint: fingerprint(hex)?, request: request(optional.first()) }
+        }
         (b"completed", [Value::Bulk(hex), Value::Bulk(response)]) => {
             ClaimReply::Completed { fingerprint: fingerprint(hex)?, response: response.to_vec() }
         }
-        (b"failed", [Value::Bulk(hex), Value::Bulk(word), status @ ..]) => {
-            let status = status.first().and_then(|status| u16::try_from(status.number()?).ok());
+        (b"failed", [Value::Bulk(hex), Value::Bulk(word), optional @ ..]) => {
+            let status = optional.first().and_then(|status| u16::try_from(status.number()?).ok());
             let mut reasons = status.map(Reason::Status).into_iter().chain(Reason::ALL);
             let reason = reasons.find(|reason| reason.as_str().as_bytes() == *word);
             ClaimReply::Failed {
                 fingerprint: fingerprint(hex)?,
                 // A newer version may have written this reason.
                 reason: reason.ok_or(Fault::Unreadable)?,
+                request: request(optional.get(1)),
             }
         }
         (b"unreadable", []) => return Err(Fault::Unreadable),
@@ -298,7 +314,7 @@ mod tests {
         for (write, script, last) in [
             (Write::Renew { lock_ttl: life, record_ttl: Duration::ZERO }, SCRIPTS.renew, "1500"),
             (Write::Complete { response: Rc::from(*b"kept"), record_ttl: life }, SCRIPTS.complete, "kept"),
-            (Write::Fail { reason: Reason::Status(502), failed_ttl: life }, SCRIPTS.fail, "502"),
+            (Write::Fail { reason: Reason::Status(502), failed_ttl: life, error: None }, SCRIPTS.fail, "502"),
             (Write::Release, SCRIPTS.release, &*"cd".repeat(16)),
         ] {
             let argv = argv(&Operation::Write(claim_ref(), write));

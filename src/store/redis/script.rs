@@ -83,15 +83,15 @@ macro_rules! hash_scripts {
                 $join,
                 false,
                 "claim.lua",
-                "f09982581f7d0e7d4a78519bb2a4e4a630f659aa",
+                "bf6470ca2cde9adb48c7dc1714263c22879b6303",
                 "hash_claim.lua"
             ),
-            renew: script!($join, false, "renew.lua", "7e18ae5baef5c943f84870cbf5528d7ab18f50a6"),
-            complete: script!($join, false, "complete.lua", "ee755a0e6425028d87086ee4809b49f80b6819e5"),
-            fail: script!($join, false, "fail.lua", "2dc9c73e33be28ff8b26c3b11870c1e84a42a2ad"),
-            release: script!($join, false, "release.lua", "2b8b50112896266db4f21564b4b90a52f505c8d3"),
-            upload: script!($join, false, "upload.lua", "8c5558c8b7c5e0a9f602f4b10a510562a1fdc786"),
-            download: script!($join, false, "download.lua", "1496d507a5c45c9ca3f674bc0a7f092037f2283e"),
+            renew: script!($join, false, "renew.lua", "cebe656e3023d9d18784082e0346108893c5fad8"),
+            complete: script!($join, false, "complete.lua", "c08bd2a5e1d3d6476d5895532fea93d2582f14a9"),
+            fail: script!($join, false, "fail.lua", "451f07097851b0c3fb7a3589ce4c5306bfea701e"),
+            release: script!($join, false, "release.lua", "fe315e916d231be18a185d06742fb9e5c0b112b8"),
+            upload: script!($join, false, "upload.lua", "c084570d327f42fae43f0dff579c10e193ff5172"),
+            download: script!($join, false, "download.lua", "3baee8326702f990fd3e594ba756d6df25bf7701"),
         }
     };
 }
@@ -104,20 +104,20 @@ macro_rules! compact_scripts {
                 $join,
                 true,
                 "claim.lua",
-                "a4df8788b0fe341c260cc2ef487e858071630835",
+                "24df302e4df682805de6e22570b1c0f2394ac695",
                 "compact_claim.lua"
             ),
-            renew: script!($join, true, "renew.lua", "81f61eb161a9cda3f8996db5f6d97843c26c75cd"),
+            renew: script!($join, true, "renew.lua", "d2e0b9b83eba8856ec7e72434954b09e27553973"),
             complete: script!(
                 $join,
                 true,
                 "complete.lua",
-                "40c038d3e3c8d719fc274817317a6ba131cb7b8a",
+                "12536583cee715d4afb96480b6f7385c5338adbf",
                 "compact_complete.lua"
             ),
-            fail: script!($join, true, "fail.lua", "4b390ea623d5c7896df160ba06d7980b5d39f987"),
-            release: script!($join, true, "release.lua", "4daab4e08de4b02deee4644eb9658773de75d487"),
-            upload: script!($join, true, "upload.lua", "5b4d8de2614912760a54f8178c7394dde6ec6737"),
+            fail: script!($join, true, "fail.lua", "252fb55456ad6e6efbe40cfd9c6998a54675a567"),
+            release: script!($join, true, "release.lua", "4fd4d3dda5eee0175ddd235f4618255f0267a8c1"),
+            upload: script!($join, true, "upload.lua", "f1a75dcb478468f4da6f3b5845a56fac3f0bbd47"),
             ..$hash
         }
     };

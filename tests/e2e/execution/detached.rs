@@ -461,3 +461,27 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     assert_eq!(retry.json()["reason"], "redirected");
     assert_eq!(origin.executions(|seen| seen.key() == Some(key.as_bytes())), 2, "once each");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry() {
+    let origin = Origin::start().await;
+    let rule = json!({"respond_timeout": "300ms"});
+    for (store, envoy, _redis) in on_each_store(&origin, rule, |builder| builder).await {
+        for (kind, proto) in Kind::with_each_protocol() {
+            let what = format!("{store} {kind:?} {proto:?}");
+            let (key, barrier) = (unique_key(), Barrier::new());
+            let path = format!("/slow/{key}");
+            origin.on(&path, Behaviour::first_waits(&barrier));
+            let request = kind.of(Request::post(&path).key(&key).body("amount=1"));
+            assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(504, "in-flight"), "{what}");
+            assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
+            barrier.open();
+            let replay = ask_until_decided(&envoy, proto, &request).await.0;
+            assert_eq!((replay.status, replay.is_replay()), (200, true), "{what}: {replay:?}");
+            assert_eq!(origin.executions_of(&key), 1, "{what}");
+        }
+        envoy.settled().await;
+        assert_eq!(envoy.metric("respond_timeouts").await, 4, "{store}");
+        assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
+    }
+}

@@ -13,6 +13,7 @@ mod build;
 mod database;
 mod fleet;
 mod format;
+mod labels;
 mod swap;
 mod trailers;
 

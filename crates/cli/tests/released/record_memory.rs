@@ -56,8 +56,8 @@ fn end(number: u8) -> Option<Write> {
         }
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
-        2 => Write::Fail { reason: status, failed_ttl: DAY },
-        3 => Write::Fail { reason: Reason::Timeout, failed_ttl: DAY },
+        2 => Write::Fail { reason: status, failed_ttl: DAY, error: None },
+        3 => Write::Fail { reason: Reason::Timeout, failed_ttl: DAY, error: None },
         4 => Write::Release,
         _ => return None,
     })

@@ -166,8 +166,10 @@ impl Store for TableStore {
                 ClaimDecision::InFlight { elapsed, remaining } => {
                     ClaimReply::InFlight { fingerprint, elapsed, remaining }
                 }
-                ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint },
-                ClaimDecision::Failed { reason } => ClaimReply::Failed { fingerprint, reason },
+                ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint, request: String::new() },
+                ClaimDecision::Failed { reason } => {
+                    ClaimReply::Failed { fingerprint, reason, request: String::new() }
+                }
                 ClaimDecision::Completed => {
                     let response = found.and_then(response_of).map(Arc::clone);
                     // Other workers need not wait for the copy.

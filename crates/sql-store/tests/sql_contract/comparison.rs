@@ -8,7 +8,7 @@ use fastrand::Rng;
 use idempotency::config::OnAbandoned;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::row::MAX_PIECE_BYTES;
-use idempotency::record::{ClaimTerms, Reason};
+use idempotency::record::{ClaimTerms, Provenance, Reason};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::store::redis::Operation;
 use idempotency::store::redis::resp::encode_command;
@@ -99,6 +99,10 @@ fn responses() -> Vec<Rc<[u8]>> {
     [0, 20, 300, 5_000, 40_000, 40_000, 70_000, 70_000, 300_000].map(response).into()
 }
 
+fn any_text(rng: &mut Rng, word: &str) -> String {
+    if rng.bool() { format!("{word}-{}", rng.u8(..)) } else { String::new() }
+}
+
 fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) -> Operation {
     let fingerprint = Fingerprint::from_bytes([if rng.u8(..8) == 0 { 2 } else { 1 }; 32]);
     let attempt = rng.choice([1, 1, 2, u32::MAX]).unwrap();
@@ -108,14 +112,16 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
         0..9 => {
             let on_abandoned = if rng.u8(..3) == 0 { OnAbandoned::Retain } else { OnAbandoned::Takeover };
             let terms = ClaimTerms { owner: holder.owner, fingerprint, lock_ttl, record_ttl, on_abandoned };
-            return Operation::Claim(Claim { key: holder.key, terms, provenance: Default::default() });
+            let (request, labels) = (any_text(rng, "r"), any_text(rng, "labels"));
+            let provenance = Provenance { request, labels, ..Provenance::default() }.into();
+            return Operation::Claim(Claim { key: holder.key, terms, provenance });
         }
         9 => return Operation::Probe(holder.key, holder.owner),
         10..12 => Write::Renew { lock_ttl, record_ttl },
         12..17 => Write::Complete { response: Rc::clone(rng.choice(responses).unwrap()), record_ttl },
         17 => {
             let reason = rng.choice([&Reason::ALL[..], &[Reason::Status(503)]].concat()).unwrap();
-            Write::Fail { reason, failed_ttl: record_ttl }
+            Write::Fail { reason, failed_ttl: record_ttl, error: rng.bool().then(|| "error".into()) }
         }
         _ => Write::Release,
     };

@@ -18,21 +18,35 @@ use crate::filter::{batch, command, say};
 
 const VERSIONS: [&str; 1] = ["0.4.0"];
 const NEWEST: &str = VERSIONS[VERSIONS.len() - 1];
+const LABELS: &str = r#"{"key":"k-1","caller":"alice"}"#;
+const ERROR: &str = r#""bad gateway""#;
 
 crate::on_both![the_dump_of_each_release_opens_and_today_stores_the_same,];
 
 /// Stores a record of each state under the keys 1 to 6.
 fn store_each_state(database: &Database) {
     let (mut connection, own) = (database.connect(), |key| claim_ref(key, 1));
-    let provenance =
-        Rc::new(Provenance { rule: "payments".into(), trace: "4bf92f35".into(), request: "r-1".into() });
+    let provenance = Rc::new(Provenance {
+        rule: "payments".into(),
+        trace: "4bf92f35".into(),
+        request: "r-1".into(),
+        labels: String::new(),
+    });
     let claims = [1, 2, 3, 4, 5, 6].map(|key| {
         let Operation::Claim(claim) = claim(&own(key)) else { panic!() };
         Operation::Claim(Claim { provenance: Rc::clone(&provenance), ..claim })
     });
-    say(&mut connection, &claims);
-    let fail =
-        |key| Operation::Write(own(key), Write::Fail { reason: Reason::Status(502), failed_ttl: LIFE });
+    for claim in &claims {
+        let mut words = command(claim);
+        words.extend(["1000", "0", "0", "-", LABELS].map(Vec::from));
+        batch(&mut Batches::default(), &mut connection, &[words]);
+    }
+    let fail = |key| {
+        Operation::Write(
+            own(key),
+            Write::Fail { reason: Reason::Status(502), failed_ttl: LIFE, error: Some(ERROR.into()) },
+        )
+    };
     let release = Operation::Write(own(6), Write::Release);
     say(&mut connection, &[complete(&own(2), b"kept"), fail(3), fail(5), release]);
     let mut outcome = command(&complete(&own(4), b"100000"));
@@ -53,9 +67,11 @@ fn assert_each_state(database: &Database) {
     let heads: Vec<_> =
         database.rows().iter().filter_map(|row| Head::decode(&row.head, row.expires)).collect();
     assert_eq!(heads.len(), 5);
-    for Head { provenance: Provenance { rule, trace, request }, claimed_at, .. } in &heads {
+    for Head { provenance: Provenance { rule, trace, request, .. }, claimed_at, .. } in &heads {
         assert_eq!((&**rule, &**trace, &**request, *claimed_at), ("payments", "4bf92f35", "r-1", START));
     }
+    let labels: Vec<_> = heads.iter().map(|head| (&*head.provenance.labels, &*head.error)).collect();
+    assert_eq!(labels, [(LABELS, ""), ("", ""), (LABELS, ERROR), ("", ""), ("", "")]);
     let Resolution { at, from, by, note } = heads[4].resolution.as_ref().unwrap();
     assert_eq!((*at, &**from, &**by, &**note), (START, "failed", "ada", "paid"));
 

@@ -32,7 +32,7 @@ fn operations() -> [Operation; 6] {
         claim(&holder),
         complete(&holder, b"6"),
         Operation::Write(holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }),
-        Operation::Write(holder, Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE }),
+        Operation::Write(holder, Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE, error: None }),
         Operation::Write(holder, Write::Release),
         Operation::Probe(holder.key, holder.owner),
     ]
@@ -47,6 +47,7 @@ fn commands() -> Vec<Words> {
     };
     let steps = [
         continued(&whole[0], SCRIPTS.claim.sha1, ["2", "3000", "1"]),
+        [&whole[0][..], &["2", "3000", "1", "-", "{}"].map(Vec::from)].concat(),
         continued(&whole[1], SCRIPTS.upload.sha1, ["outcome", "5000", "ran"]),
         continued(&whole[1], SCRIPTS.upload.sha1, ["part", "0", "abc"]),
         continued(&whole[1], SCRIPTS.upload.sha1, ["part", "3", "def"]),

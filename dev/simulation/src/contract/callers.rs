@@ -49,9 +49,11 @@ pub fn flood_with_keys(
         // Completed records may be evicted, failed ones never.
         let end = match when_full {
             WhenFull::EvictCompleted => complete(number, number, &response(ATTACKER, 100)),
-            WhenFull::Reject => {
-                write(number, number, Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE })
-            }
+            WhenFull::Reject => write(
+                number,
+                number,
+                Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE, error: None },
+            ),
         };
         if claimed == Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })) {
             attack(end).run(store, at(1));

@@ -159,7 +159,7 @@ fn complete(response: &Rc<[u8]>) -> Write {
 }
 
 fn fail(reason: Reason) -> Write {
-    Write::Fail { reason, failed_ttl: LIFE }
+    Write::Fail { reason, failed_ttl: LIFE, error: None }
 }
 
 const fn renew() -> Write {
@@ -176,7 +176,7 @@ fn completed(fingerprint: Fingerprint, response: &[u8]) -> ClaimReply {
 }
 
 fn failed(reason: Reason) -> ClaimReply {
-    ClaimReply::Failed { fingerprint: fingerprint(1), reason }
+    ClaimReply::Failed { fingerprint: fingerprint(1), reason, request: String::new() }
 }
 
 const fn in_flight(fingerprint: Fingerprint, elapsed: Duration, remaining: Duration) -> ClaimReply {
@@ -219,7 +219,10 @@ fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subje
     subject.advance(LEASE);
     // Another request never takes over, whatever its rule says.
     for caller in [Caller::of(key).retaining(), Caller::of(key).with_fingerprint(2)].repeat(2) {
-        assert_eq!(caller.claim(subject), ClaimReply::Abandoned { fingerprint: fingerprint(1) });
+        assert_eq!(
+            caller.claim(subject),
+            ClaimReply::Abandoned { fingerprint: fingerprint(1), request: String::new() }
+        );
     }
     // The current rule decides, not the one that made the claim.
     Caller::of(key).claimed(subject, 2);
@@ -236,7 +239,7 @@ fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
     let reply = Caller::of(key).retaining().claim(subject);
-    assert_eq!(reply, ClaimReply::Abandoned { fingerprint: fingerprint(1) });
+    assert_eq!(reply, ClaimReply::Abandoned { fingerprint: fingerprint(1), request: String::new() });
     subject.advance(MILLISECOND);
     Caller::of(key).with_fingerprint(2).retaining().claimed(subject, 1);
 }
@@ -318,7 +321,7 @@ fn a_failed_record_expires_from_its_failure(subject: &mut dyn Subject) {
     let (key, caller) = first_claim(subject);
     subject.advance(Duration::from_secs(30));
     let failed_ttl = Duration::from_secs(7_200);
-    caller.apply(subject, &Write::Fail { reason: Reason::Reset, failed_ttl });
+    caller.apply(subject, &Write::Fail { reason: Reason::Reset, failed_ttl, error: None });
     subject.advance(failed_ttl - MILLISECOND);
     assert_eq!(Caller::of(key).claim(subject), failed(Reason::Reset));
     subject.advance(MILLISECOND);
@@ -510,7 +513,7 @@ fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subjec
     // The first attempt may have run with its own payload.
     assert_eq!(
         Caller::of(key).with_fingerprint(2).claim(subject),
-        ClaimReply::Abandoned { fingerprint: fingerprint(1) }
+        ClaimReply::Abandoned { fingerprint: fingerprint(1), request: String::new() }
     );
     Caller::of(key).claimed(subject, 3);
 }

@@ -1,10 +1,13 @@
 -- claim: owner, fingerprint, fingerprint version, lock_ttl, the record's life, "takeover" or "retain"; and for operators the rule,
--- the trace and the request. Optional: the longest response to return, the grace, and 1 if Redis may just have had an outage.
+-- the trace and the request. Optional: the longest response to return, the grace, and 1 if Redis may just have had an outage;
+-- then the identity and the labels, each '-' for none. With these, a reply about a request that may have run has that request's id.
 --
 -- The life is no shorter than lock_ttl: a record that ended before its lease could not tell the attempt.
 local owner, fingerprint, fingerprint_version = ARGV[1], ARGV[2], ARGV[3]
 local lock_ttl, life, on_abandoned = tonumber(ARGV[4]), ARGV[5], ARGV[6]
 local room, grace, suspects_outage = tonumber(ARGV[10]) or math.huge, tonumber(ARGV[11]) or 0, ARGV[12] == '1'
+local labels = ARGV[14] ~= '-' and ARGV[14]
+local request = ARGV[14] and record and record.request ~= '' and record.request or nil
 
 -- How long retries still wait for an owner that had to write by `deadline`. After an outage, a live owner needs the grace.
 local function time_left(deadline)
@@ -60,7 +63,7 @@ if record then
         return { 'completed', record.fingerprint, response }
     end
     if record.state == 'failed' then
-        return { 'failed', record.fingerprint, record.reason, record.status or nil }
+        return { 'failed', record.fingerprint, record.reason, record.status or request and '0', request }
     end
     -- This claim itself: its reply was lost.
     if record.owner == owner then
@@ -73,13 +76,14 @@ if record then
         return in_flight(left)
     end
     if not may_take_over then
-        return { 'abandoned', record.fingerprint }
+        return { 'abandoned', record.fingerprint, request }
     end
     attempt = math.min(record.attempt + 1, 4294967295)
 end
 
 local claim = { state = 'in_flight', owner = owner, attempt = attempt, lease_until = now + lock_ttl, created = now,
-    fingerprint = fingerprint, fingerprint_version = fingerprint_version, rule = ARGV[7], trace = ARGV[8], request = ARGV[9] }
+    fingerprint = fingerprint, fingerprint_version = fingerprint_version, rule = ARGV[7], trace = ARGV[8], request = ARGV[9],
+    labels = labels or record and false }
 if not record then
     store(claim, life)
 elseif not pcall(store, claim, life) then

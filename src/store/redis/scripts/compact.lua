@@ -1,7 +1,8 @@
 local function compact_form()
     local form = { is_compact = true }
     local STATES = { i = 'in_flight', c = 'completed', u = 'completed', f = 'failed' }
-    local TEXTS = { 'rule', 'trace', 'request', 'reason', 'status', 'resolved_at', 'resolved_from', 'resolved_by', 'resolved_note' }
+    local TEXTS = { 'rule', 'trace', 'request', 'reason', 'status', 'resolved_at', 'resolved_from', 'resolved_by', 'resolved_note',
+        'labels', 'error' }
     -- Of the value: its first bytes, its size, and where its response begins and ends.
     local head, size, start, finish = '', 0, 0, 0
 
@@ -40,16 +41,17 @@ local function compact_form()
             created = created,
         }
         local next_text = string.gmatch(read(FIXED_BYTES, FIXED_BYTES + text_bytes), '(%Z*)%z')
-        for _, field in ipairs(TEXTS) do
-            record[field] = next_text()
+        for at, field in ipairs(TEXTS) do
+            local text = next_text()
+            -- An empty text only keeps the place for a later one, unless it is of the request or of an operator.
+            record[field] = (text ~= '' or at <= 3 or at > 5 and record.resolved_at) and text or nil
         end
-        record.status = record.status ~= '' and record.status
         if is_pending then
             record[letter == 'i' and 'lease_until' or 'response_until'], record.grace_lease, record.grace_until, record['part:total'] =
                 struct.unpack(PENDING, head, FIXED_BYTES + text_bytes + 1)
             record['part:bytes'] = size - finish
         end
-        if letter == 'f' and (record.reason or '') == '' then
+        if letter == 'f' and not record.reason then
             return nil, UNREADABLE
         end
         return record

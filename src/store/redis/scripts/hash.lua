@@ -29,8 +29,10 @@ local function hash_form()
         end
         -- The usual records, a live claim and a stored response, need none of these.
         if record.state == 'failed' or record.response_until or record.state == 'in_flight' and record.lease_until <= now then
-            local rare = redis.call('HMGET', key, 'status', 'grace_lease', 'grace_until', 'part:count', 'part:bytes', 'part:total')
+            local rare = redis.call('HMGET', key, 'status', 'grace_lease', 'grace_until', 'part:count', 'part:bytes', 'part:total',
+                'request')
             record.status, record.grace_lease, record.grace_until = rare[1], tonumber(rare[2]), tonumber(rare[3])
+            record.request = rare[7]
             record['part:count'], record['part:bytes'], record['part:total'] = tonumber(rare[4]), tonumber(rare[5]), tonumber(rare[6])
         end
         return record

@@ -20,6 +20,9 @@ end
 
 -- Changes the record or creates it. With a `life`, it ends after so many milliseconds.
 local function store(changes, life)
+    if record and changes.state == 'completed' then
+        changes.labels, changes.error = false, false
+    end
     form.store(record, changes)
     if life then
         redis.call('PEXPIRE', key, life)

@@ -102,7 +102,12 @@ fn original(redis: &RedisServer, number: u64, state: &str) -> Fallible<Vec<u8>> 
         record::claim_for(&claim_ref, if state == "abandoned" { Duration::from_millis(1) } else { LIFE });
     if let Operation::Claim(claim) = &mut claim {
         let trace = unique_key().replace('-', "");
-        claim.provenance = Rc::new(Provenance { rule: "payments".to_owned(), trace, request: unique_key() });
+        claim.provenance = Rc::new(Provenance {
+            rule: "payments".to_owned(),
+            trace,
+            request: unique_key(),
+            labels: String::new(),
+        });
     }
     redis.claim(&claim).map_err(|fault| format!("{state}: {fault:?}"))?;
     let end = match state {

@@ -1,0 +1,42 @@
+//! Each release answers a record with labels as it answers one without.
+
+use serde_json::json;
+use testkit::*;
+
+use crate::build::Build;
+
+const H1: Protocol = Protocol::Http1;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release() {
+    for (format, versions) in [("hash", &["0.1.0", "0.2.0", "0.3.0"][..]), ("compact", &["0.3.0"])] {
+        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        origin.respond("/fail", Reply::status(500).chunk(b"no ledger".to_vec()));
+        let labels = json!({"labels": ["method", "path", "key", "caller", "error"]});
+        let mut plugin = on_redis(plugin_with(labels), Pace::PATIENT);
+        plugin["store"]["redis"]["format"] = json!(format);
+        let builder = Envoy::builder().native(false).origin_addr(origin.addr()).plugin(plugin);
+        let today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+        for version in versions {
+            let release =
+                Build::Released(version).envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin).await;
+            let running = Running::start(&today, &origin, H1, "/pay").await;
+            assert_eq!(
+                ask(&release, H1, &running.request).await.kind(),
+                refusal(409, "in-flight"),
+                "{version}"
+            );
+            let (key, request, response) = running.finish().await;
+            assert!(ask_until_decided(&release, H1, &request).await.0.replays(&response), "{version}");
+
+            let (failed, request) = new_payment("/fail");
+            assert_eq!(ask(&today, H1, &request).await.status, 500);
+            assert_eq!(
+                ask_until_decided(&release, H1, &request).await.0.kind(),
+                refusal(424, "failed"),
+                "{version}"
+            );
+            assert_eq!((origin.executions_of(&key), origin.executions_of(&failed)), (1, 1), "{version}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! `labels`: what a claim and a failure bring to the store.
+
+use idempotency::record::Reason;
+use idempotency::request::labels::{MAX_LABELS_BYTES, MAX_VALUE_BYTES};
+use idempotency::store::redis::{Answer, Operation};
+use idempotency::store::{ClaimReply, Write};
+use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+
+use crate::configuration;
+
+fn proxy_with(mut top: Value, rule: Value) -> Proxy {
+    top["store"] = json!({"redis": {"cluster": "link"}});
+    let memory = Memory::default();
+    memory.know_store();
+    Proxy::with_remote_store(&memory, &configuration(&top, &rule))
+}
+
+/// Grants the claim that waits, and returns its labels as they are stored.
+fn grant(proxy: &mut Proxy) -> String {
+    let request = proxy.next_request().unwrap();
+    let Operation::Claim(claim) = request.operation else { panic!("{:?}", request.operation) };
+    proxy.answer(request.ticket, Answer::Claim(Ok(ClaimReply::Claimed { attempt: 1 })));
+    claim.provenance.labels.clone()
+}
+
+fn labels_of(rule: Value, request: &Request) -> Value {
+    let mut proxy = proxy_with(json!({}), rule);
+    proxy.send(request);
+    let stored = grant(&mut proxy);
+    assert!(stored.len() <= MAX_LABELS_BYTES);
+    assert_eq!(proxy.executions.len(), 1, "no label decides whether a request runs");
+    if stored.is_empty() { Value::Null } else { serde_json::from_str(&stored).unwrap() }
+}
+
+fn error_of(top: Value, labels: Value, status: u16, body: &[u8]) -> Option<String> {
+    let mut proxy = proxy_with(top, json!({"labels": labels}));
+    let id = proxy.post("k", "amount=1");
+    grant(&mut proxy);
+    proxy.respond(id, status, body);
+    let operation = proxy.next_request().unwrap().operation;
+    let Operation::Write(_, Write::Fail { reason, error, .. }) = operation else { panic!("{operation:?}") };
+    assert_eq!(reason, Reason::Status(status));
+    error.map(|error| error.to_string())
+}
+
+fn named(name: &str, from: Value) -> Value {
+    json!({"name": name, "from": from})
+}
+
+#[test]
+fn a_claim_has_the_labels_that_its_rule_names() {
+    let request = Request::post(r#""k\"1""#, r#"{"order": {"id": "Å-17"}, "n": 4}"#)
+        .with(":path", "/pay?token=s3cret&shop=a%20b")
+        .with("content-type", "application/json")
+        .with("x-till", " 7 ");
+    assert_eq!(labels_of(json!({}), &request), Value::Null);
+    assert_eq!(labels_of(json!({"labels": ["error"]}), &request), Value::Null);
+    assert_eq!(labels_of(json!({"labels": ["path"]}), &request), json!({"path": "/pay"}));
+    let labels = json!([
+        "method",
+        "path",
+        "key",
+        "caller",
+        named("order", json!({"body": "/order/id"})),
+        named("n", json!({"body": "/n"})),
+        named("shop", json!({"query": "shop"})),
+        named("till", json!({"header": "x-till"})),
+    ]);
+    assert_eq!(
+        labels_of(json!({"labels": labels}), &request),
+        json!({"method": "POST", "path": "/pay", "key": "k\"1", "caller": "alice", "order": "Å-17", "n": "4", "shop": "a b", "till": "7"})
+    );
+}
+
+#[test]
+fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
+    let form = Request::post("k", "order=A-17").with("content-type", "application/x-www-form-urlencoded");
+    let rule = json!({"labels": [named("order", json!({"form": "order"}))]});
+    assert_eq!(labels_of(rule, &form), json!({"order": "A-17"}));
+    let rule = json!({"grpc": "protect", "labels": [named("order", json!({"protobuf": 2}))]});
+    assert_eq!(labels_of(rule, &Request::grpc("k", b"\x12\x04A-17")), json!({"order": "A-17"}));
+
+    let mut proxy = proxy_with(json!({}), json!({"labels": [named("order", json!({"body": "/order"}))]}));
+    let id = proxy.begin(&Request::post("k", r#"{"order":"A-17"}"#));
+    proxy.request_body(id, r#"{"order":"A"#, false);
+    proxy.request_body(id, r#"-17"}"#, true);
+    assert_eq!(grant(&mut proxy), r#"{"order":"A-17"}"#);
+}
+
+#[test]
+fn a_caller_is_whole_and_never_a_credential() {
+    let request = Request::post("k", "")
+        .with("authorization", "Bearer s3cret")
+        .with("cookie", "session=s3cret")
+        .with("x-tenant", "acme")
+        .attribute("request/headers/authorization", "Bearer s3cret")
+        .attribute("user", 42.0_f64.to_le_bytes());
+    let account = json!({"header": "x-account-id"});
+    for (scope, caller) in [
+        (json!("shared"), Some(Value::Null)),
+        (json!([{"constant": "eu"}]), Some(Value::Null)),
+        (json!([{"constant": "eu"}, account]), Some(json!("alice"))),
+        (json!([{"header": "x-tenant"}, account]), Some(json!(["acme", "alice"]))),
+        (json!([{"property": ["user"]}]), Some(json!("42"))),
+        (json!([{"authorization": true}]), None),
+        (json!([account, {"cookie": "session"}]), None),
+        (json!([{"header": "cookie"}]), None),
+        (json!([{"property": ["request", "headers", "authorization"]}]), None),
+    ] {
+        let labels = labels_of(json!({"scope": scope, "labels": ["key", "caller"]}), &request);
+        assert_eq!(labels.get("caller"), caller.as_ref(), "{scope}");
+    }
+    assert_eq!(labels_of(json!({"labels": ["key"]}), &request), json!({"key": "k"}));
+    let shared = json!({"scope": "shared", "labels": ["key"]});
+    assert_eq!(labels_of(shared, &request), json!({"key": "k", "caller": null}));
+}
+
+#[test]
+fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
+    let rule = json!({"labels": [named("order", json!({"body": "/order"}))]});
+    let longest = "o".repeat(MAX_VALUE_BYTES);
+    for (value, expected) in [
+        (json!(longest), json!({"order": longest})),
+        (json!(longest.clone() + "o"), Value::Null),
+        (json!("a\u{0}b"), Value::Null),
+        (json!("\u{1b}[2J"), Value::Null),
+        (json!(["a"]), Value::Null),
+        (Value::Null, Value::Null),
+    ] {
+        let request = Request::post("k", json!({"order": value}).to_string());
+        assert_eq!(labels_of(rule.clone(), &request), expected, "{value}");
+    }
+
+    let names = ["a", "b", "c", "d"];
+    let mut labels: Vec<_> = names.iter().map(|name| named(name, json!({"header": name}))).collect();
+    labels.extend(["method", "key", "caller"].map(Value::from));
+    let key = "k".repeat(1024);
+    let request = names.iter().fold(Request::post(&key, ""), |request, name| request.with(name, &longest));
+    assert_eq!(
+        labels_of(json!({"labels": labels, "key": {"max_length": 1024}}), &request),
+        json!({"key": key, "caller": "alice", "a": longest, "method": "POST"})
+    );
+}
+
+#[test]
+fn a_failure_has_the_start_of_the_error_as_one_line() {
+    let error = |body: &[u8]| error_of(json!({}), json!(["error"]), 500, body);
+    assert_eq!(error(b"card\0declined\n").unwrap(), r#""card declined""#);
+    assert_eq!(
+        error(format!("a{}", "é".repeat(200)).as_bytes()).unwrap(),
+        format!("\"a{}\"", "é".repeat(127))
+    );
+    assert_eq!((error(b""), error(b"\xff\xfe")), (None, None));
+    // "oops" in a stored block of gzip.
+    assert_eq!(error(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x04\0\xfb\xffoops").unwrap(), r#""oops""#);
+    assert_eq!(error_of(json!({}), json!(["key"]), 500, b"oops"), None);
+}
+
+#[test]
+fn protect_seals_the_labels_and_the_error() {
+    let top = json!({"protect": {"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
+    let mut proxy = proxy_with(top.clone(), json!({"labels": ["key", "caller"]}));
+    proxy.post("k", "amount=1");
+    for stored in [grant(&mut proxy), error_of(top, json!(["error"]), 500, b"no card of alice").unwrap()] {
+        assert!(stored.starts_with("sealed:1:") && !stored.contains("alice"), "{stored}");
+    }
+}
+
+#[test]
+fn a_424_has_the_id_of_the_request_that_ran() {
+    for (is_failed, ran_as) in [(true, "r-1"), (false, "r-1"), (true, "")] {
+        let mut proxy = proxy_with(json!({}), json!({}));
+        let id = proxy.send(&Request::post("k", "amount=1").with("x-request-id", "r-2"));
+        let asked = proxy.next_request().unwrap();
+        let Operation::Claim(claim) = asked.operation else { panic!() };
+        let (fingerprint, request) = (claim.terms.fingerprint, ran_as.to_owned());
+        let reply = if is_failed {
+            ClaimReply::Failed { fingerprint, reason: Reason::Timeout, request }
+        } else {
+            ClaimReply::Abandoned { fingerprint, request }
+        };
+        proxy.answer(asked.ticket, Answer::Claim(Ok(reply)));
+        let problem: Value = serde_json::from_slice(&proxy.received[&id].body).unwrap();
+        assert_eq!(problem["status"], 424);
+        assert_eq!(problem.get("request_id"), Some(&json!(ran_as)).filter(|_| !ran_as.is_empty()));
+    }
+}

@@ -1,0 +1,94 @@
+//! `respond_timeout`: the client is told to retry, and its execution goes on.
+
+use idempotency::metrics::{Counter, Gauge};
+use idempotency::store::StoreError;
+use idempotency::store::redis::Answer;
+use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+
+use crate::SECOND;
+use crate::detached::{Executions, KINDS, Kind};
+
+/// The lease is 3 s, and the execution may take 10 s.
+fn configuration(kind: Kind, top: &Value) -> Value {
+    kind.configuration(top, &json!({"respond_timeout": "2s", "grpc": "protect"}))
+}
+
+fn proxy(kind: Kind) -> Proxy {
+    Proxy::new(&Memory::default(), &configuration(kind, &json!({})))
+}
+
+#[test]
+fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
+    for kind in KINDS {
+        let mut proxy = proxy(kind);
+        let id = proxy.post("k", "amount=1");
+        proxy.pass(SECOND * 19 / 10);
+        assert_eq!(proxy.outcome(id), "held");
+        proxy.pass(SECOND / 5);
+        assert_eq!(proxy.outcome(id), "504 in-flight");
+        let lines =
+            ["x-should-retry", "retry-after", "content-type"].map(|name| proxy.received[&id].line(name));
+        assert_eq!(lines, [Some("true"), Some("1"), Some("application/problem+json")]);
+
+        proxy.pass(SECOND * 7);
+        assert_eq!(proxy.retry("amount=1"), "409 in-flight");
+        proxy.finish_execution("201", "made");
+        assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
+        assert_eq!((proxy.runs(), proxy.count(Counter::RespondTimeouts)), (1, 1));
+        assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.gauge(Gauge::InFlight)), (0, 0));
+        assert_eq!((proxy.count(Counter::UnexpectedEvents), proxy.worker.exchanges()), (0, 0));
+    }
+}
+
+#[test]
+fn the_second_limit_fails_the_key() {
+    for kind in KINDS {
+        let mut proxy = proxy(kind);
+        let id = proxy.post("k", "amount=1");
+        proxy.pass(SECOND * 11);
+        assert_eq!(
+            (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
+            ("504 in-flight", "424 failed")
+        );
+        assert_eq!((proxy.runs(), proxy.count(Counter::RetainedTimeout)), (1, 1));
+    }
+}
+
+#[test]
+fn a_client_that_was_answered_or_has_left_gets_no_504() {
+    let mut proxy = proxy(Kind::Listener);
+    let answered = proxy.post("a", "amount=1");
+    proxy.finish_execution("201", "made");
+    let gone = proxy.post("b", "amount=1");
+    proxy.disconnect(gone);
+    proxy.pass(SECOND * 5);
+    assert_eq!((proxy.outcome(answered).as_str(), proxy.count(Counter::RespondTimeouts)), ("201 made", 0));
+}
+
+#[test]
+fn a_call_gets_a_status_that_clients_retry() {
+    for kind in KINDS {
+        let mut proxy = proxy(kind);
+        let id = proxy.send(&Request::grpc("k", "amount=1"));
+        proxy.pass(SECOND * 3);
+        let response = &proxy.received[&id];
+        assert_eq!(
+            (response.grpc_status(), response.line("grpc-retry-pushback-ms")),
+            (Some(14), Some("1000"))
+        );
+        assert_eq!(proxy.runs(), 1);
+    }
+}
+
+/// Its retry would run again.
+#[test]
+fn a_client_without_a_claim_waits_for_the_end() {
+    let whole = configuration(Kind::Listener, &json!({"on_store_error": "allow"}));
+    let mut proxy = Proxy::with_remote_store(&Memory::default(), &whole);
+    let id = proxy.post("k", "amount=1");
+    let claim = proxy.next_request().unwrap();
+    proxy.answer(claim.ticket, Answer::Claim(Err(StoreError::Unavailable)));
+    proxy.pass(SECOND * 5);
+    assert_eq!((proxy.outcome(id).as_str(), proxy.runs()), ("held", 1));
+}
