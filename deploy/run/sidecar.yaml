@@ -32,7 +32,9 @@ data:
       scope: [{ header: x-account-id }]
       record_ttl: 24h
       execution: detached
-      execute_timeout: 30s
+      execute_timeout: 2m
+      # After this time the client gets 504, which tells it to retry with the same key, and the request goes on.
+      respond_timeout: 30s
       in_flight: wait
       wait_timeout: 30s
       on_abandoned: retain
@@ -54,8 +56,8 @@ spec:
     metadata:
       labels: { app: payments }
     spec:
-      # The pause before the stop, up to 75 seconds for `run` with the timeouts above, and the application's own stop.
-      terminationGracePeriodSeconds: 100
+      # The pause before the stop, up to wait_timeout + execute_timeout + 15 s for `run`, and the application's own stop.
+      terminationGracePeriodSeconds: 190
       # Kubernetes starts such a container first and stops it last. Under `containers`, the application would get SIGTERM
       # while `run` still waits for its responses.
       initContainers:

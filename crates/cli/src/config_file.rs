@@ -2,15 +2,15 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use envoy_configuration::timeouts::Timeouts;
 use idempotency::config::ConfigError;
 use idempotency_manifest::{File, Loaded, Node, Plugin};
 use idempotency_runner::{Completed, Provided, ProvidedStore, Proxy, check_files};
 
 use crate::args::member::{Member, Mistake};
 use crate::args::proxy::ProxyArgs;
-use crate::args::rules::parse_timeout;
+use crate::args::rules::{check_timeouts, parse_timeout};
 use crate::args::store::StoreArgs;
 use crate::exit::Failure;
 use crate::output::Output;
@@ -33,7 +33,7 @@ pub struct ConfigFile {
 pub struct RunOptions {
     pub proxy: ProxyArgs,
     pub store: StoreArgs,
-    pub timeout: Option<Duration>,
+    pub timeouts: Timeouts,
     pub is_transparent: bool,
 }
 
@@ -89,7 +89,7 @@ impl ConfigFile {
         }
         let provided = Provided {
             store: self.store(store),
-            timeout: self.run.timeout,
+            timeouts: self.run.timeouts,
             verifies_tokens: self.run.proxy.jwks.is_some(),
             ..Provided::default()
         };
@@ -127,7 +127,10 @@ impl RunOptions {
         Self {
             proxy: ProxyArgs::read(member),
             store: StoreArgs::read(member),
-            timeout: member.value("timeout", parse_timeout),
+            timeouts: Timeouts {
+                client: member.value("timeout", parse_timeout),
+                execution: member.value("execute_timeout", parse_timeout),
+            },
             is_transparent: member.flag("transparent"),
         }
     }
@@ -137,14 +140,15 @@ impl RunOptions {
         Self {
             proxy: self.proxy.or(file.proxy),
             store: self.store.or(file.store),
-            timeout: self.timeout.or(file.timeout),
+            timeouts: self.timeouts.or(file.timeouts),
             is_transparent: self.is_transparent || file.is_transparent,
         }
     }
 
     /// Checks that the options fit together.
     pub fn proxy(&self) -> Result<Proxy, Mistake> {
-        let proxy = self.proxy.proxy(self.timeout, self.is_transparent)?;
+        check_timeouts(self.timeouts)?;
+        let proxy = self.proxy.proxy(self.timeouts, self.is_transparent)?;
         if proxy.console.is_some() && !self.store.is_named() {
             return Err(Mistake::new(
                 "console",

@@ -10,6 +10,8 @@ pub const RATE: u32 = 10;
 pub const RECORD_TTL: Duration = Duration::from_hours(24);
 /// How long the service may take, unless `--timeout` says otherwise.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+/// The least time that the file of `init --upstream` gives an execution, unless `--execute-timeout` says otherwise.
+pub const LATE_EXECUTION: Duration = Duration::from_mins(2);
 /// Room for a response of 1 KiB on average, with what the table adds to it.
 const BYTES_PER_RECORD: u64 = LEAST_BYTES_PER_RECORD + 1200;
 const MEBIBYTE: u64 = 1 << 20;

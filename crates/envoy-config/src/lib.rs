@@ -12,8 +12,8 @@
 //! `http2_window`, `templates/blocks/listener.yaml` has a line under `if let Some(http2_window)`, and `snippet.rs` sets the field.
 //! A new option takes these three steps. A template that names an unknown field or file doesn't compile.
 //!
-//! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules of `init --recipe`, and
-//! [`defaults`] what `init` and `run` assume.
+//! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules of `init --recipe`,
+//! [`defaults`] what `init` and `run` assume, and [`timeouts`] what their time limits mean.
 
 pub mod address;
 pub mod blocks;
@@ -24,7 +24,8 @@ pub mod run;
 mod shipped;
 pub mod snippet;
 pub mod starter;
+pub mod timeouts;
 
 pub use blocks::{capabilities, framing, lua_filter, lua_source};
-pub use limits::{ROUTE_SECONDS, buffer_limit};
+pub use limits::{ROUTE_SECONDS, buffer_limit, client_limit};
 pub use shipped::shipped;

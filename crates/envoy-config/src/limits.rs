@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency::config::Config;
+use idempotency::config::{Config, OnStoreError};
 
 /// Envoy's default for the timeout of a route.
 pub const ROUTE_SECONDS: f64 = 15.0;
@@ -29,4 +29,15 @@ pub fn http2_window(config: &Config) -> Option<u64> {
 /// The route times out just before the filter would, and so tells it how the execution ended.
 pub fn route_timeout(execute_timeout: Duration) -> Duration {
     execute_timeout - (execute_timeout / 10).min(Duration::from_millis(100))
+}
+
+/// The longest time for which a client waits for a detached execution, and the setting that says so.
+pub fn client_limit(config: &Config) -> Option<(Duration, &'static str)> {
+    // A request that runs without a claim gets no early 504, because its retry would run again.
+    let is_claimed = config.on_store_error != OnStoreError::Allow;
+    let limits = config.active_rules().filter_map(|rule| match rule.respond_timeout.filter(|_| is_claimed) {
+        Some(limit) => Some((limit, "respond_timeout")),
+        None => rule.execute_timeout().map(|limit| (limit, "execute_timeout")),
+    });
+    limits.max()
 }

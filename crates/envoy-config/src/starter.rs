@@ -5,11 +5,12 @@ use std::fmt::{self, Display};
 use std::time::Duration;
 
 use askama::Template;
-use idempotency::config::shown;
+use idempotency::config::{LabelWord, shown};
 use serde_json::Value;
 
 use crate::blocks::Scalar;
 use crate::defaults::Size;
+use crate::timeouts::Timeouts;
 
 /// The range of `wait_timeout`.
 const WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(5));
@@ -22,7 +23,8 @@ pub struct Starter<'a> {
     pub head: Head,
     pub scope: &'a Caller,
     pub record_ttl: Duration,
-    pub timeout: Duration,
+    pub timeouts: Timeouts,
+    pub labels: LabelList,
     pub on_abandoned: &'static str,
     pub is_inline: bool,
     pub has_grpc: bool,
@@ -41,6 +43,14 @@ pub struct Recipes {
     pub rules: Vec<String>,
     pub has_apis: bool,
     pub has_detached: bool,
+    pub labels: LabelList,
+}
+
+/// The setting `labels` of the defaults.
+#[derive(Template)]
+#[template(path = "starter/labels.yaml", escape = "none")]
+pub struct LabelList {
+    pub words: Vec<LabelWord>,
 }
 
 /// What stands above the rules.
@@ -76,6 +86,23 @@ pub enum Caller {
     /// A claim of a token that `run` verifies.
     Jwt(String),
     Shared,
+}
+
+/// The word as a configuration has it.
+pub const fn label_name(word: LabelWord) -> &'static str {
+    match word {
+        LabelWord::Method => "method",
+        LabelWord::Path => "path",
+        LabelWord::Key => "key",
+        LabelWord::Caller => "caller",
+        LabelWord::Error => "error",
+    }
+}
+
+impl LabelList {
+    fn names(&self) -> Vec<&'static str> {
+        self.words.iter().copied().map(label_name).collect()
+    }
 }
 
 impl Memory {
@@ -120,8 +147,17 @@ impl Starter<'_> {
         self.has_grpc || !self.head.run.is_empty()
     }
 
+    fn execute_timeout(&self) -> Duration {
+        self.timeouts.execute_timeout()
+    }
+
+    fn respond_timeout(&self) -> Option<Duration> {
+        self.timeouts.respond_timeout(self.execute_timeout())
+    }
+
+    /// A retry waits as long as the first attempt's client.
     fn wait_timeout(&self) -> Duration {
-        self.timeout.clamp(WAIT.0, WAIT.1)
+        self.respond_timeout().unwrap_or(self.execute_timeout()).clamp(WAIT.0, WAIT.1)
     }
 
     /// The name and the prefix of each rule. The name is the path's words.

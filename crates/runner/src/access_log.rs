@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The longest request id that a record stores.
+const LONGEST_ID: usize = 128;
+
 /// An entry of either listener. That of the execution listener only tells how the service was reached.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -12,6 +15,7 @@ pub struct Entry {
     status: Option<u16>,
     grpc_status: Option<String>,
     duration_ms: Option<u64>,
+    request_id: Option<String>,
     /// The filter's own field, such as `replayed rule=payments attempt=0 key=eb19da02`.
     idempotency: Option<String>,
     flags: String,
@@ -43,6 +47,8 @@ pub struct Request<'a> {
     pub attempt: Option<u32>,
     /// The digits by which `inspect` finds the record.
     pub record: Option<&'a str>,
+    /// Its `x-request-id`, unless a trusted peer has sent one that no record would store.
+    pub request_id: Option<&'a str>,
     /// Why its token was not accepted, such as `Jwt is expired`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_failure: Option<&'a str>,
@@ -73,6 +79,9 @@ impl Entry {
             rule: field("rule="),
             attempt: field("attempt=").and_then(|attempt| attempt.parse().ok()),
             record: field("key="),
+            request_id: self.request_id.as_deref().filter(|id| {
+                (1..=LONGEST_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
+            }),
             token_failure: self.token_failure.as_deref().filter(|_| status == Some(401)),
         })
     }

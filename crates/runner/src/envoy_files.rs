@@ -88,7 +88,7 @@ impl EnvoyFiles {
 
     /// Gives Envoy the routes of both listeners, with the time limits of this configuration.
     pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Error> {
-        self.write(ROUTES, self.run.routes(plugin.timeout, plugin.hang_timeout()))?;
+        self.write(ROUTES, self.run.routes(plugin.timeout, plugin.idle_timeout()))?;
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
         self.write(EXECUTION_ROUTES, self.run.execution_routes(longest, plugin.hang_timeout()))
     }

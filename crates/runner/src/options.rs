@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use envoy_configuration::run::{Certificate, Keys, Trust};
+use envoy_configuration::timeouts::Timeouts;
 use idempotency_manifest::File;
 use idempotency_records::session::Store;
 use idempotency_sql_store::Location;
@@ -31,8 +31,7 @@ pub struct Proxy {
     pub tls: Option<Certificate>,
     pub trust: Trust,
     pub tokens: Option<Tokens>,
-    /// How long the service may take for a request.
-    pub timeout: Option<Duration>,
+    pub timeouts: Timeouts,
     /// Whether paths stay as they are sent, and requests that no rule covers have no time limit.
     pub is_transparent: bool,
     /// The address of Envoy's admin interface; without one, it is on a Unix socket.

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use envoy_configuration::client_limit;
 use envoy_configuration::defaults::TIMEOUT;
-use idempotency::config::{Config, InFlight};
+use idempotency::config::{Config, ConfigWarning, InFlight};
 use idempotency_lint::allowed_warnings;
 use idempotency_manifest::{File, Node};
 
@@ -51,17 +52,38 @@ impl Plugin {
             )));
         }
         let allowed = allowed_warnings(file, &source, &config, warnings.clone());
-        let warnings = warnings.iter().map(ToString::to_string).filter(|it| !allowed.contains(it)).collect();
+        let shown = |warning: &ConfigWarning| match (&setup.options.config_path, warning.path.as_str()) {
+            (None, "defaults.labels") if config.redis().is_none() => {
+                "--labels has no effect while the records are in memory: add --store records.db".to_owned()
+            }
+            (None, "defaults.labels") => format!("--labels: {}", warning.message),
+            _ => warning.to_string(),
+        };
+        let mut warnings: Vec<String> =
+            warnings.iter().map(shown).filter(|it| !allowed.contains(it)).collect();
+        warnings.dedup();
         let execute_timeout = config.longest_execute_timeout();
+        let of_rules =
+            config.active_rules().filter_map(|rule| rule.respond_timeout.or(rule.execute_timeout()));
         let timeout =
-            setup.options.proxy.timeout.unwrap_or_else(|| TIMEOUT.max(execute_timeout.unwrap_or_default()));
+            setup.options.proxy.timeouts.client.unwrap_or_else(|| of_rules.fold(TIMEOUT, Duration::max));
         Ok(Self { json, config, run: source.run().map(Node::to_json), warnings, timeout, execute_timeout })
     }
 
-    /// The time after which a request without any progress hangs: it may wait for another one, and then run itself.
+    /// The time after which a request without any progress hangs, also one whose client has left or has had its 504.
     pub fn hang_timeout(&self) -> Duration {
+        self.beyond(self.execute_timeout)
+    }
+
+    /// The same for a request whose client still waits.
+    pub fn idle_timeout(&self) -> Duration {
+        self.beyond(client_limit(&self.config).map(|(limit, _)| limit))
+    }
+
+    /// A request may wait for another one, and then run itself: inline, or detached for this long.
+    fn beyond(&self, detached: Option<Duration>) -> Duration {
         let waiting = self.config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
         let wait = waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default();
-        wait + self.timeout.max(self.execute_timeout.unwrap_or_default()) + Duration::from_secs(10)
+        wait + self.timeout.max(detached.unwrap_or_default()) + Duration::from_secs(10)
     }
 }

@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use envoy_configuration::run::{Certificate, Keys, Trust};
 use envoy_configuration::starter::RunSetting;
+use envoy_configuration::timeouts::Timeouts;
 use idempotency_runner::{Proxy, Tokens};
 use ipnet::IpNet;
 use serde_json::json;
@@ -142,7 +142,7 @@ impl ProxyArgs {
     }
 
     /// Checks that the options fit together. It reads no file.
-    pub fn proxy(&self, timeout: Option<Duration>, is_transparent: bool) -> Result<Proxy, Mistake> {
+    pub fn proxy(&self, timeouts: Timeouts, is_transparent: bool) -> Result<Proxy, Mistake> {
         let upstream =
             self.upstream.as_deref().ok_or("missing: give the service's URL, such as http://127.0.0.1:8080");
         let tls = match (&self.tls_cert, &self.tls_key) {
@@ -159,7 +159,7 @@ impl ProxyArgs {
             tls,
             trust: self.trust()?,
             tokens: self.tokens()?,
-            timeout,
+            timeouts,
             is_transparent,
             admin: self.admin,
             probes: self.admin_listen,

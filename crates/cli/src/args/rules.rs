@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use envoy_configuration::defaults::TIMEOUT;
-use envoy_configuration::starter::{Caller, Head, Starter};
-use idempotency::config::parse_size;
+use envoy_configuration::starter::{Caller, Head, LabelList, Starter, label_name};
+use envoy_configuration::timeouts::{LONGEST, Timeouts};
+use idempotency::config::{LabelWord, parse_size, shown};
 
 use crate::args::duration::parse_duration;
+use crate::args::member::Mistake;
 use crate::exit::Failure;
 
 /// The range of `execute_timeout`.
-const TIMEOUTS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_hours(1);
+const TIMEOUTS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=LONGEST;
 /// The limit of `max_request_body_bytes`.
 const LONGEST_BODY: u64 = 16 << 20;
 const REQUESTS: &str = "Covered requests";
@@ -28,9 +29,17 @@ pub struct RuleArgs {
     /// Let a request without a key pass unprotected, in place of 400.
     #[arg(long, display_order = 3)]
     pub optional_key: bool,
-    /// How long the service may take for a request [default: 30s].
+    /// How long a client waits for the service, before it gets 504 [default: 30s].
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
     pub timeout: Option<Duration>,
+    /// How long a request may run in all. One that ends after its client's 504 is stored, and the retry gets its response
+    /// [default: --timeout; with init --upstream twice that, and at least 2m].
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
+    pub execute_timeout: Option<Duration>,
+    /// What a record says about its request until that has completed, separated by commas: method, path, key, caller, error
+    /// [default: none; method,path,key with init --upstream].
+    #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
+    pub labels: Vec<LabelWord>,
     /// The longest body of a request, up to 16MiB [default: 1MiB].
     #[arg(long, value_name = "SIZE", value_parser = parse_max_body, help_heading = REQUESTS)]
     pub max_body: Option<String>,
@@ -59,11 +68,13 @@ impl RuleArgs {
     /// The configuration with these options. A file with the member `run` has the safer defaults.
     pub fn starter(&self, scope: &Caller, head: Head, record_ttl: Duration) -> String {
         let usual = if head.run.is_empty() { OnAbandoned::Takeover } else { OnAbandoned::Retain };
+        let is_late = !head.run.is_empty() && !self.inline;
         let starter = Starter {
+            labels: self.labels_or(&head, &[LabelWord::Method, LabelWord::Path, LabelWord::Key]),
             head,
             scope,
             record_ttl,
-            timeout: self.timeout.unwrap_or(TIMEOUT),
+            timeouts: if is_late { self.timeouts().with_late_answers() } else { self.timeouts() },
             on_abandoned: self.on_abandoned.unwrap_or(usual).setting(),
             is_inline: self.inline,
             has_grpc: self.grpc,
@@ -74,10 +85,23 @@ impl RuleArgs {
         starter.to_string()
     }
 
+    pub const fn timeouts(&self) -> Timeouts {
+        Timeouts { client: self.timeout, execution: self.execute_timeout }
+    }
+
+    /// The labels that are given, each once. Without any, a file with the member `run` has the `usual` ones.
+    pub fn labels_or(&self, head: &Head, usual: &[LabelWord]) -> LabelList {
+        let mut words =
+            if self.labels.is_empty() && !head.run.is_empty() { usual } else { &self.labels }.to_vec();
+        words.sort();
+        words.dedup();
+        LabelList { words }
+    }
+
     /// Whether an option besides the scope says what a rule would.
     pub const fn makes_rules(&self) -> bool {
         let is_given = !self.path.is_empty() || self.max_body.is_some() || self.on_abandoned.is_some();
-        is_given || self.optional_key || self.inline || self.grpc
+        is_given || !self.labels.is_empty() || self.optional_key || self.inline || self.grpc
     }
 
     /// Fails if the scope is a claim of a token that nothing verifies.
@@ -103,6 +127,28 @@ impl OnAbandoned {
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout = parse_duration(text)?;
     if TIMEOUTS.contains(&timeout) { Ok(timeout) } else { Err("expected 100ms to 1h".to_owned()) }
+}
+
+/// Refuses an execution that would end while its client still has time.
+pub fn check_timeouts(timeouts: Timeouts) -> Result<(), Mistake> {
+    match timeouts.client.zip(timeouts.execution) {
+        Some((client, execution)) if execution < client => Err(Mistake::new(
+            "execute_timeout",
+            format!(
+                "got {}, expected at least the timeout of {}, for which a client waits",
+                shown(execution),
+                shown(client)
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn parse_label(text: &str) -> Result<LabelWord, &'static str> {
+    let words = [LabelWord::Method, LabelWord::Path, LabelWord::Key, LabelWord::Caller, LabelWord::Error];
+    words.into_iter().find(|word| label_name(*word) == text.trim()).ok_or(
+        "expected method, path, key, caller or error; a value such as an order id needs `labels` in a file: docs/labels.md",
+    )
 }
 
 fn parse_prefix(text: &str) -> Result<String, &'static str> {

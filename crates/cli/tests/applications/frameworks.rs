@@ -43,9 +43,11 @@ async fn django_works_with_its_admin_login_and_sessions() {
 async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() {
     let (django, redis, issuer) = (Application::django().await, Redis::start().await, Issuer::new());
     let (jwks, url) = (issuer.key_set(), redis.blocking().url());
-    let site =
-        Site::start(&django, &[&Issuer::options(&jwks)[..], &["--redis", &url, "--timeout", "4s"]].concat())
-            .await;
+    let site = Site::start(
+        &django,
+        &[&Issuer::options(&jwks)[..], &["--redis", &url, "--timeout=4s", "--execute-timeout=4s"]].concat(),
+    )
+    .await;
     a_payment_runs_once_across_a_refresh(&site, &issuer).await;
 
     let (key, before) = (unique_key(), django.runs("payments").await);
@@ -59,6 +61,8 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         poll_until(PATIENCE, "the claim ends", async || Some(pay().await).filter(|it| it.status != 409))
             .await;
     let problem = refusal.expect(424).json();
+    // nginx's ids have 32 digits, and Envoy's have hyphens.
+    assert_eq!(problem["request_id"].as_str().unwrap().len(), 32, "{problem}");
     site.operate(&["resolve", problem["instance"].as_str().unwrap(), "--status", "201", "--yes"]);
     pay().await.expect(201);
     assert_eq!(django.runs("payments").await, before + 1);

@@ -199,6 +199,12 @@ fn validate_and_run_find_the_same_mistakes() {
         ("trusted_proxy: [none, 10.0.0.1]", RULES, "stands alone"),
         ("trusted_proxy: 10.0.0.0/33", RULES, "run.trusted_proxy: expected an IP address"),
         ("timeout: 30", RULES, "run.timeout: expected a number and a unit"),
+        ("timeout: 1m, execute_timeout: 5s", RULES, "run.execute_timeout: got 5s, expected at least"),
+        (
+            "timeout: 5s, execute_timeout: 1m",
+            "rules: [{ name: a, scope: [{ header: x-user }], execution: detached }]",
+            "",
+        ),
         ("transparent: ", RULES, "run.transparent: expected a value"),
         ("redis: 'redis://:sesame@127.0.0.1'", RULES, "run.redis: a password doesn't belong"),
         ("redis_user: a", RULES, "need its address"),
@@ -230,7 +236,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     run("init --upstream 127.0.0.1:8080 --path /api/ --path /api --path /")
         .expect(0, "next: idempotency run\n");
     let yaml = read(scratch.path().join("idempotency.yaml"));
-    assert!(yaml.lines().count() < 45 && yaml.contains("on_abandoned: retain"), "{yaml}");
+    assert!(yaml.lines().count() < 50 && yaml.contains("on_abandoned: retain"), "{yaml}");
     assert!(yaml.contains(r#"store: "records.db""#) && !yaml.contains("shared_data"), "{yaml}");
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
     run("envoy-snippet idempotency.yaml").expect(2, "`serve-store --store`").expect(2, "add --store-service");

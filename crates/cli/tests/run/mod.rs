@@ -6,6 +6,7 @@ mod file;
 mod forwarding;
 mod grpc;
 mod init;
+mod late;
 mod mistakes;
 mod operation;
 mod postgres;

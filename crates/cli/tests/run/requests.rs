@@ -94,13 +94,25 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_timeout() {
     let port = Port::new();
-    let arguments =
-        ["--scope", "shared", "--inline", "--timeout", "2s", "--on-abandoned", "retain", "--admin", "0"];
+    let arguments = [
+        "--scope",
+        "shared",
+        "--inline",
+        "--timeout",
+        "2s",
+        "--on-abandoned",
+        "retain",
+        "--admin",
+        "0",
+        "--labels",
+        "key",
+    ];
     let running = Running::start(&port.addr().to_string(), &arguments).await;
     running.wait_output("start the service, or correct --upstream").await;
     for note in ["on_abandoned is retain", "execution is inline", "admin interface is at http://127.0.0.1:"] {
         assert!(running.output().contains(note), "{note}");
     }
+    running.wait_output("--labels has no effect while the records are in memory: add --store").await;
     let (key, stream) = new_payment("/stream");
     assert_eq!(running.ask(&stream).await.status, 503);
 

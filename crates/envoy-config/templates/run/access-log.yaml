@@ -10,6 +10,7 @@ access_log:
         status: "%RESPONSE_CODE%"
         grpc_status: "%GRPC_STATUS(SNAKE_STRING)%"
         duration_ms: "%DURATION%"
+        request_id: "%REQ(x-request-id)%"
         idempotency: "%FILTER_STATE(wasm.idempotency:PLAIN)%"
         {%- if run.jwt.is_some() %}
         token_failure: "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:idempotency-failure:message)%"

@@ -20,7 +20,11 @@ defaults:
   # A request runs to its end even if its client gives up, so that the retry gets the response.
   # The response is buffered: a service that streams needs `inline`.
   execution: detached
-  execute_timeout: {{ self::shown(*timeout) }}
+  execute_timeout: {{ self::shown(self.execute_timeout()) }}
+  {%- if let Some(limit) = self.respond_timeout() %}
+  # After this time the client gets 504, which tells it to retry with the same key, and the request goes on.
+  respond_timeout: {{ self::shown(limit.clone()) }}
+  {%- endif %}
   {%- endif %}
   # A retry waits while the first attempt is running.
   in_flight: wait
@@ -33,6 +37,9 @@ defaults:
   {%- else %}
   # A retry may arrive on another port.
   fingerprint: { authority: host }
+  {%- endif %}
+  {%- if !labels.words.is_empty() %}
+  {{ labels|indent(2) }}
   {%- endif %}
 
 # The first rule that matches applies.{% if !is_key_optional %} Its requests need an Idempotency-Key header.{% endif %}

@@ -1,10 +1,15 @@
 {{ head }}
-{#- A webhook's scope has the port, so its fingerprint makes no difference. #}
-{%- if has_apis %}
+{%- if has_apis || !labels.words.is_empty() %}
 
 defaults:
+  {#- A webhook's scope has the port, so its fingerprint makes no difference. #}
+  {%- if has_apis %}
   # A retry of an API call may arrive on another port.
   fingerprint: { authority: host }
+  {%- endif %}
+  {%- if !labels.words.is_empty() %}
+  {{ labels|indent(2) }}
+  {%- endif %}
 {%- endif %}
 
 # The first rule that matches applies. Change the paths to those of your service.

@@ -2,11 +2,10 @@
 
 mod scopes;
 mod store;
+mod timeouts;
 
-use std::time::Duration;
-
-use envoy_configuration::defaults::TIMEOUT;
-use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, ConfigWarning, Rule, camel_case};
+use envoy_configuration::timeouts::Timeouts;
+use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, ConfigWarning, camel_case};
 use idempotency_manifest::{self as manifest, Plugin};
 use serde_json::{Map, Value, json};
 
@@ -26,7 +25,7 @@ type Object = Map<String, Value>;
 #[derive(Clone, Copy, Default)]
 pub struct Provided {
     pub store: ProvidedStore,
-    pub timeout: Option<Duration>,
+    pub timeouts: Timeouts,
     pub is_upstream_tls: bool,
     pub verifies_tokens: bool,
 }
@@ -42,7 +41,7 @@ pub struct Completed {
 impl Provided {
     pub fn new(proxy: &Proxy, store: ProvidedStore) -> Self {
         let (is_upstream_tls, verifies_tokens) = (proxy.upstream.is_tls, proxy.tokens.is_some());
-        Self { store, timeout: proxy.timeout, is_upstream_tls, verifies_tokens }
+        Self { store, timeouts: proxy.timeouts, is_upstream_tls, verifies_tokens }
     }
 
     /// Completes the configuration of a file, and loads it as the filter would.
@@ -56,8 +55,7 @@ impl Provided {
             return Err(errors);
         }
         complete_store(&mut top, self.store).map_err(|error| vec![error])?;
-        complete_execution(&mut top, self.timeout.unwrap_or(TIMEOUT), self.is_upstream_tls)
-            .map_err(|error| vec![error])?;
+        complete_execution(&mut top, self.timeouts, self.is_upstream_tls).map_err(|error| vec![error])?;
         if self.verifies_tokens {
             require_callers(&mut top);
         }
@@ -84,11 +82,7 @@ impl Provided {
             return Err(unworkable.into_iter().map(|it| invalid(&it.path, it.message)).collect());
         }
         warnings.extend(unworkable);
-        let limits = || config.active_rules().filter_map(Rule::execute_timeout);
-        if self.timeout.is_some_and(|given| limits().any(|own| own != given)) {
-            let message = "--timeout doesn't apply to rules that have an execute_timeout".to_owned();
-            warnings.push(ConfigWarning { path: "defaults.execute_timeout".to_owned(), message });
-        }
+        warnings.extend(timeouts::unheeded(self.timeouts, &config));
         Ok(Completed { json, config, warnings })
     }
 }
@@ -104,7 +98,7 @@ fn is_provided(error: &ConfigError) -> bool {
     is_missing && (is_ours || error.path.ends_with(".execute_timeout"))
 }
 
-fn complete_execution(top: &mut Object, timeout: Duration, is_tls: bool) -> Result<(), ConfigError> {
+fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Result<(), ConfigError> {
     let defaults = top.get("defaults").and_then(Value::as_object).cloned().unwrap_or_default();
     let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
     let mut needs_listener = false;
@@ -120,9 +114,8 @@ fn complete_execution(top: &mut Object, timeout: Duration, is_tls: bool) -> Resu
             Some("detached_direct") => {}
             _ => continue,
         }
-        if setting("execute_timeout").is_none() {
-            rule.insert("execute_timeout".to_owned(), json!(format!("{}ms", timeout.as_millis())));
-        }
+        let missing = timeouts::missing(limits, setting);
+        rule.extend(missing);
     }
     if needs_listener {
         top.remove(&camel_case("execute_cluster"));

@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use envoy_configuration::starter::label_name;
 use idempotency::config::{
-    AuthorityPart, BodyPart, Execution, KeySyntax, Mode, Rule, Scope, ScopePart, shown,
+    AuthorityPart, BodyPart, Config, Execution, KeySyntax, LabelWord, Mode, Rule, Scope, ScopePart, shown,
 };
 use idempotency::request::fingerprint::FingerprintHasher;
 use idempotency::request::grpc::{is_call, unary_message};
@@ -54,10 +55,13 @@ pub struct Terms {
     /// The response headers that win over the status.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub service_headers: Vec<String>,
+    /// The names of what an open record stores.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<String>,
 }
 
 impl Covered {
-    pub fn new(rule: &Rc<Rule>, request: &Request) -> Self {
+    pub fn new(config: &Config, rule: &Rc<Rule>, request: &Request) -> Self {
         let lines: Vec<&[u8]> = request.headers.lines(&rule.header).collect();
         let key = if rule.key_from.is_empty() {
             parse_key(lines.iter().copied(), &rule.key)
@@ -95,18 +99,36 @@ impl Covered {
             terms: Terms {
                 execution: match rule.execution {
                     Execution::Inline => "inline".to_owned(),
-                    Execution::Detached { timeout } if rule.is_direct => {
-                        format!("detached_direct, to the route's cluster, for at most {}", shown(timeout))
+                    Execution::Detached { timeout } => {
+                        let kind = if rule.is_direct {
+                            "detached_direct, to the route's cluster"
+                        } else {
+                            "detached"
+                        };
+                        format!("{kind}, for at most {}{}", shown(timeout), late_answer(rule))
                     }
-                    Execution::Detached { timeout } => format!("detached, for at most {}", shown(timeout)),
                 },
                 lock_ttl: shown(rule.lock_ttl),
                 record_ttl: shown(rule.record_ttl),
                 failed_ttl: shown(rule.failed_ttl),
                 service_headers: service_headers(rule),
+                labels: if config.redis().is_some() { labels(rule) } else { Vec::new() },
             },
         }
     }
+}
+
+/// What follows the limit of an execution that outlasts its client's.
+pub fn late_answer(rule: &Rule) -> String {
+    let note = |limit| format!(" (after {} the client is told to retry, and it goes on)", shown(limit));
+    rule.respond_timeout.map(note).unwrap_or_default()
+}
+
+fn labels(rule: &Rule) -> Vec<String> {
+    let is_secret = matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(ScopePart::is_credential));
+    let words = rule.labels.words.iter().filter(|word| **word != LabelWord::Caller || !is_secret);
+    let values = rule.labels.values.iter().map(|value| value.name.clone());
+    words.map(|word| label_name(*word).to_owned()).chain(values).collect()
 }
 
 fn service_headers(rule: &Rule) -> Vec<String> {

@@ -94,7 +94,7 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     Ok(Report {
         rules: judge_rules(config, request),
         verdict,
-        covered: covered.map(|rule| Covered::new(rule, request)),
+        covered: covered.map(|rule| Covered::new(config, rule, request)),
         claim: claim.as_ref().map(|claim| shown_claim(config, claim)),
         answers: enforced
             .map(|(rule, claim)| answers(config, rule, request, claim))
@@ -163,14 +163,17 @@ fn answers(config: &Config, rule: &Rule, request: &Request, claim: &Claim) -> Re
         |fingerprint| ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: rule.lock_ttl };
     let abandoned = match rule.on_abandoned {
         OnAbandoned::Takeover => ClaimReply::Claimed { attempt: 2 },
-        OnAbandoned::Retain => ClaimReply::Abandoned { fingerprint },
+        OnAbandoned::Retain => ClaimReply::Abandoned { fingerprint, request: String::new() },
     };
     let mut cases = vec![
         ("no record", Ok(ClaimReply::Claimed { attempt: 1 })),
         ("in flight, with a valid lease", Ok(in_flight(fingerprint))),
         ("abandoned: its lease has expired", Ok(abandoned)),
         (completed, Ok(ClaimReply::Completed { fingerprint, response: response.clone() })),
-        ("failed", Ok(ClaimReply::Failed { fingerprint, reason: Reason::Status(500) })),
+        (
+            "failed",
+            Ok(ClaimReply::Failed { fingerprint, reason: Reason::Status(500), request: String::new() }),
+        ),
         ("that of a different request", Ok(ClaimReply::Completed { fingerprint: other, response })),
         ("the store gives no answer", Err(StoreError::Unavailable)),
     ];
@@ -210,10 +213,11 @@ fn what_happens(rule: &Rule, done: &Done) -> String {
     match (&done.reply, done.execution, attempt) {
         (Some(reply), ..) => Refusal::from_reply(reply).to_string(),
         (None, Some(timeout), attempt) => format!(
-            "executed detached as attempt {}{}, for at most {}",
+            "executed detached as attempt {}{}, for at most {}{}",
             attempt.unwrap_or("1"),
             if is_protected { "" } else { ", unprotected" },
-            shown(timeout)
+            shown(timeout),
+            if is_protected { covered::late_answer(rule) } else { String::new() }
         ),
         (None, None, _) if !done.is_resumed => {
             format!("waits for the first to end, at most {}, and gets its answer", shown(rule.wait_timeout))

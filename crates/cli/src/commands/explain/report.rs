@@ -78,10 +78,14 @@ impl Report {
             if let Some(error) = &covered.scope_error {
                 line("scope", &format!("{ERROR}{error}{ERROR:#}"));
             }
-            let Terms { execution, lock_ttl, record_ttl, failed_ttl, service_headers } = &covered.terms;
+            let Terms { execution, lock_ttl, record_ttl, failed_ttl, service_headers, labels } =
+                &covered.terms;
             let leases = format!("lock_ttl {lock_ttl}, record_ttl {record_ttl}, failed_ttl {failed_ttl}");
             line("terms", &format!("execution {execution}, {leases}"));
             service_headers.iter().for_each(|header| line("", header));
+            if !labels.is_empty() {
+                line("labels", &format!("{}, until the request has completed", labels.join(", ")));
+            }
         }
         if let Some(claim) = &self.claim {
             line("fingerprint", &claim.fingerprint);

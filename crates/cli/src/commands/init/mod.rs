@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::starter::{Caller, Head, Memory, RunSetting};
+use envoy_configuration::timeouts::Timeouts;
 use idempotency::config::{Config, ConfigErrors, shown};
 use idempotency_manifest as manifest;
 use idempotency_runner::ProvidedStore;
@@ -18,7 +19,7 @@ use self::recipe::Rules;
 use crate::args::duration::parse_duration;
 use crate::args::proxy::ProxyArgs;
 use crate::args::redis::for_envoy;
-use crate::args::rules::RuleArgs;
+use crate::args::rules::{RuleArgs, check_timeouts};
 use crate::args::store::StoreArgs;
 use crate::config_file::{ConfigFile, NAME, TRANSPARENT};
 use crate::exit::{Exit, Failure};
@@ -67,6 +68,7 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     args.rules.check_scope(args.proxy.jwks.is_some())?;
+    check_timeouts(args.rules.timeouts()).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
     let mut rules = Rules::named(&args.recipe);
     let yaml = if args.recipe.is_empty() { plain(args)? } else { from_recipes(args, &mut rules)? };
     let name = args.file.display().to_string();
@@ -100,7 +102,7 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
         rules.set_record_ttl(record_ttl)?;
     }
     rules.apply(&args.rules, args.proxy.upstream.is_some())?;
-    Ok(rules.yaml(args.head(rules.memory(args.rate), !rules.has_detached())?))
+    Ok(rules.yaml(&args.rules, args.head(rules.memory(args.rate), !rules.has_detached())?))
 }
 
 /// Loads the text as `run` would. The files that it names may come later.
@@ -141,7 +143,7 @@ impl Args {
         if !self.has_run() {
             return Ok(Vec::new());
         }
-        self.proxy.proxy(None, true).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
+        self.proxy.proxy(Timeouts::default(), true).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
         let is_here = self.file.parent().is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
         let place =
             |path: &Path| std::path::absolute(path).ok().filter(|_| !is_here).unwrap_or(path.to_owned());

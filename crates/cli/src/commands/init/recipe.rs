@@ -6,7 +6,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::recipe::{self, Recipe};
 use envoy_configuration::starter::{Caller, Head, Memory, Recipes};
-use idempotency::config::shown;
+use envoy_configuration::timeouts::Timeouts;
+use idempotency::config::{LabelWord, shown};
 use serde_json::json;
 
 use crate::args::duration::parse_duration;
@@ -54,6 +55,11 @@ impl Rules {
     pub fn apply(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if let Some(scope) = &args.scope {
             self.set_scope(scope)?;
+        }
+        if args.labels.iter().any(|word| [LabelWord::Key, LabelWord::Caller].contains(word)) {
+            return Err(Failure::usage(
+                "--labels: the key and the caller of a recipe can hold a token: choose among method, path and error",
+            ));
         }
         self.set_path(&args.path)?;
         for rule in &mut self.0 {
@@ -123,6 +129,11 @@ impl Rules {
         if execution.inline {
             self.0.iter_mut().filter(|rule| rule.is_webhook()).for_each(Rule::make_inline);
         }
+        if execution.execute_timeout.is_some() && !self.has_detached() {
+            return Err(Failure::usage(
+                "--execute-timeout: the rules of these recipes are inline, so a request ends with its client: leave the option out",
+            ));
+        }
         if execution.timeout.is_some() && !self.has_detached() && !has_run {
             return Err(Failure::usage(
                 "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
@@ -135,8 +146,8 @@ impl Rules {
                     "is detached, so that a retry after a time-out gets the response",
                 ));
             }
-            if let Some(timeout) = execution.timeout.filter(|_| rule.is_detached()) {
-                rule.set("execute_timeout", &shown(timeout));
+            if rule.is_detached() {
+                rule.set_timeouts(execution.timeouts(), has_run);
             }
             match execution.on_abandoned {
                 Some(OnAbandoned::Retain) if rule.is_webhook() => {
@@ -167,10 +178,11 @@ impl Rules {
         Memory { size, notes: [capacity, restart.to_owned()] }
     }
 
-    pub fn yaml(&self, head: Head) -> String {
+    pub fn yaml(&self, args: &RuleArgs, head: Head) -> String {
         let rules = self.0.iter().map(|rule| rule.lines.join("\n")).collect();
         let has_apis = !self.0.iter().all(Rule::is_webhook);
-        Recipes { head, rules, has_apis, has_detached: self.has_detached() }.to_string()
+        let labels = args.labels_or(&head, &[LabelWord::Method, LabelWord::Path]);
+        Recipes { head, rules, has_apis, labels, has_detached: self.has_detached() }.to_string()
     }
 
     fn record_ttl(&self) -> Duration {
@@ -195,6 +207,24 @@ impl Rule {
             }
         }
         self.lines = self.lines.iter().flat_map(|line| line.split('\n')).map(str::to_owned).collect();
+    }
+
+    /// Without `--timeout`, a client waits for the recipe's own time.
+    fn set_timeouts(&mut self, given: Timeouts, is_late: bool) {
+        if given == Timeouts::default() && !is_late {
+            return;
+        }
+        let own = self.get("execute_timeout").and_then(|text| parse_duration(text).ok());
+        let timeouts = given.or(Timeouts { client: own, execution: None });
+        let timeouts = if is_late { timeouts.with_late_answers() } else { timeouts };
+        let execute_timeout = timeouts.execute_timeout();
+        let late = timeouts.respond_timeout(execute_timeout).map(|limit| {
+            format!(
+                "\n  # After this time the client gets 504, and the request goes on.\n  respond_timeout: {}",
+                shown(limit)
+            )
+        });
+        self.set("execute_timeout", &(shown(execute_timeout) + &late.unwrap_or_default()));
     }
 
     /// Removes the settings of a detached rule, and the comments above them. An inline rule has `takeover` by default.

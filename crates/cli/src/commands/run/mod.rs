@@ -23,7 +23,8 @@ use crate::output::Output;
 use crate::wasm;
 
 /// The options that make the rules, in place of a file.
-const RULE_OPTIONS: [&str; 6] = ["path", "optional_key", "max_body", "on_abandoned", "inline", "grpc"];
+const RULE_OPTIONS: [&str; 7] =
+    ["path", "labels", "optional_key", "max_body", "on_abandoned", "inline", "grpc"];
 
 /// Protect a service: start Envoy with the filter in front of it.
 ///
@@ -38,6 +39,7 @@ const RULE_OPTIONS: [&str; 6] = ["path", "optional_key", "max_body", "on_abandon
     mut_args = |arg| if RULE_OPTIONS.contains(&arg.get_id().as_str()) { arg.conflicts_with("config") } else { arg },
     after_help = "Examples:\n  \
     idempotency run --upstream http://127.0.0.1:8080 --scope header:x-account-id --store records.db\n  \
+    idempotency run --upstream http://127.0.0.1:8080 --scope shared --timeout 10s --execute-timeout 5m\n  \
     idempotency run --upstream http://127.0.0.1:8000 --scope cookie:sessionid --path /api/\n  \
     idempotency run --upstream http://127.0.0.1:50051 --scope header:x-account-id --grpc\n  \
     idempotency run --config /etc/idempotency/idempotency.yaml"
@@ -66,13 +68,17 @@ fn options(args: &Args, output: &Output) -> Result<Options, Failure> {
     let given = RunOptions {
         proxy: args.proxy.clone(),
         store: args.store.clone(),
-        timeout: args.rules.timeout,
+        timeouts: args.rules.timeouts(),
         is_transparent: false,
     };
     let (config_path, file) = configuration(args, output)?;
     let run = given.or(file.run.clone());
     let proxy = run.check().map_err(|mistake| {
-        let is_in_file = file.has_run() && args.proxy == ProxyArgs::default();
+        let is_given = match mistake.setting {
+            "execute_timeout" => args.rules.execute_timeout.is_some(),
+            _ => args.proxy != ProxyArgs::default(),
+        };
+        let is_in_file = file.has_run() && !is_given;
         if is_in_file { file.mistakes(&[mistake.of_file()]) } else { Failure::usage(mistake.of_flag()) }
     })?;
     Ok(Options { proxy, config: file.file, config_path, store: run.store.for_run()?, module: wasm::MODULE })

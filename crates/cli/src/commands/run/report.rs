@@ -183,16 +183,22 @@ impl Report {
             path.escape_debug()
         );
         if *outcome == "executing" {
-            text.push_str(" (the client left, and the request goes on)");
+            text.push_str(match request.status {
+                None => " (the client left, and the request goes on)",
+                Some(_) => " (the request goes on, and a retry with its key gets the result)",
+            });
         }
         if let Some(why) = request.token_failure {
             let _ = write!(text, " ({})", why.escape_debug());
         }
         let _ = write!(text, " {dim}{duration_ms}ms");
         let attempt = request.attempt.filter(|attempt| *attempt > 1).map(|attempt| attempt.to_string());
-        for (name, value) in
-            [("rule", request.rule), ("attempt", attempt.as_deref()), ("record", request.record)]
-        {
+        for (name, value) in [
+            ("rule", request.rule),
+            ("attempt", attempt.as_deref()),
+            ("record", request.record),
+            ("request_id", request.request_id),
+        ] {
             if let Some(value) = value {
                 let _ = write!(text, " {name}={value}");
             }
