@@ -543,7 +543,8 @@ codes! {
     }
     StreamIdleTimeout = "stream-idle-timeout" {
         meaning: "A connection manager closes a detached or waiting request before `execute_timeout` or \
-            `wait_timeout`.",
+            `wait_timeout`. In the listener for clients, a rule's `respond_timeout` counts in place of its \
+            `execute_timeout`, unless `on_store_error` is `allow`.",
         remedy: "Raise `stream_idle_timeout` above every such timeout.",
     }
     TrustRouteRetries = "trust-route-retries" {

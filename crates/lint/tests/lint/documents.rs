@@ -45,6 +45,16 @@ fn blocks(page: &str) -> Vec<String> {
     blocks
 }
 
+/// A file of `run` with what the command adds to its rules.
+fn completed(text: &str) -> String {
+    let has = |member: &str| text.lines().any(|line| line.starts_with(member));
+    let is_of_run = has("run:") && has("rules:");
+    let store = (is_of_run && !has("store:")).then_some("store: { redis: { cluster: store } }\n");
+    let cluster =
+        (is_of_run && text.contains("execution: detached\n")).then_some("execute_cluster: execute\n");
+    [text].into_iter().chain(store).chain(cluster).collect()
+}
+
 #[test]
 fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
     let scratch = Scratch::new();
@@ -55,7 +65,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
     }
     for path in ["docs", "README.md"].map(|path| files(path, "md")).concat() {
         for (number, text) in blocks(&read(&path)).into_iter().enumerate() {
-            let file = scratch.put(&format!("{}-{number}", name(&path).replace('/', "-")), &text);
+            let file = scratch.put(&format!("{}-{number}", name(&path).replace('/', "-")), &completed(&text));
             sources.push((name(&path), text, file));
         }
     }

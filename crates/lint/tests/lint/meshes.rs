@@ -126,6 +126,11 @@ fn a_mesh_needs_retain_or_a_drain_time() {
     cases.add(takeover(&istio("")) + &pods("1m30s"), &[]);
     cases.add(takeover(&istio("")) + &pods("5s"), &["warning/rollout too short"]);
     cases.add(takeover(&istio("")) + &pods("1m30s") + &slow, &["warning/rollout too short"]);
+    let late = "name: p, execution: detached_direct, execute_timeout: 2m, respond_timeout: 5s,";
+    cases.add(
+        edit(&takeover(&crate::unprotected::istio("")), "name: p,", late) + &pods("1m30s"),
+        &["warning/direct-unchecked not fully checked", "warning/rollout too short"],
+    );
     cases.add(takeover(&envoy_gateway()), &["warning/rollout drainTimeout"]);
     cases.add(
         takeover(&envoy_gateway()) + &resource("EnvoyProxy", "e", "shutdown: { drainTimeout: 90s }"),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::Check;
+use crate::harness::{Cases, Check};
 use crate::{Scratch, project, read};
 
 /// A file, an edit, and the expected finding.
@@ -413,4 +413,23 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         MISTAKES.len(),
         kinds.len()
     );
+}
+
+#[test]
+fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout() {
+    let with = |respond: &str| {
+        let limits = format!(r#""execute_timeout": "30s", "respond_timeout": "{respond}""#);
+        read("envoy/detached.yaml").replace(r#""execute_timeout": "30s""#, &limits)
+    };
+    let shorten = |text: &str, listeners| {
+        text.replacen("stream_idle_timeout: 40s", "stream_idle_timeout: 20s", listeners)
+    };
+    let allowing =
+        with("5s").replace(r#""execute_cluster""#, r#""on_store_error": "allow", "execute_cluster""#);
+    let mut cases = Cases::default();
+    cases.add(shorten(&with("5s"), 1), &[]);
+    cases.add(shorten(&with("25s"), 1), &["error/stream-idle-timeout respond_timeout of 25 s"]);
+    cases.add(shorten(&with("5s"), 2), &["error/stream-idle-timeout cancels the execution"]);
+    cases.add(shorten(&allowing, 1), &["error/stream-idle-timeout execute_timeout of 30 s"]);
+    cases.check();
 }

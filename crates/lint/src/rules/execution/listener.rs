@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use envoy_configuration::client_limit;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
@@ -30,10 +31,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some((manager, longest)) = main.zip(waits.max()) {
         check_idle(manager, ("wait_timeout", longest), "the client gets 408 while it waits", report);
     }
-    if let Some((manager, longest)) = main.zip(config.longest_execute_timeout()) {
+    if let Some((manager, (longest, setting))) = main.zip(client_limit(config)) {
         check_idle(
             manager,
-            ("execute_timeout", longest),
+            (setting, longest),
             "the client then gets 408 while its execution goes on",
             report,
         );

@@ -32,6 +32,9 @@ pub fn check(
     else {
         return;
     };
+    // Such an execution outlasts its client, and so every route.
+    let late = config.active_rules().filter_map(|rule| rule.respond_timeout.and(rule.execute_timeout()));
+    let longest = late.fold(longest, Duration::max);
     let cause = match drain {
         Some(drain) if drain > ISTIOS_DRAIN && drain >= longest => return,
         Some(drain) => format!("a drain time of {} s is too short for a slow request", drain.as_secs_f64()),

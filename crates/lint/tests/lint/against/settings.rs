@@ -36,6 +36,12 @@ fn formats() -> Value {
     each_member("refusals", &json!({ "body": "${title}", "content_type": "text/json" }))
 }
 
+/// The setting `labels`, with the key and a value from each of these places.
+fn labels(places: Value) -> Value {
+    let value = |(number, from)| json!({ "name": format!("value{number}"), "from": from });
+    places.as_array().unwrap().iter().enumerate().map(value).chain([json!("key")]).collect()
+}
+
 /// The changes that show in the store key or the fingerprint of a request, or in its refusal.
 fn request_cases() -> Vec<Case> {
     let (a, b, key) =
@@ -102,6 +108,7 @@ fn request_cases() -> Vec<Case> {
         "release_statuses": [500], "on_failure": "release", "on_unknown": "release", "on_abandoned": "retain",
         "in_flight": "wait", "wait_timeout": "1s", "trust_route_retries": true, "commit": "after_response",
         "execution": "detached_direct", "execute_timeout": "5s", "replay_header": "X-Again",
+        "respond_timeout": "1s", "labels": labels(json!([{ "body": "/id" }, { "header": "x-b" }, { "query": "q" }, { "form": "f" }])),
         "drop_response_headers": ["x-c"], "keep_response_headers": ["set-cookie"],
     }, ""], [{}, {
         "control": { "header": "x-control", "release_success": true, "max_ttl": "7d" },
@@ -206,6 +213,7 @@ fn call_and_stream_cases() -> Vec<Case> {
         [calls, protect(json!({ "grpc_replay_statuses": ["OK"], "grpc_release_statuses": ["ABORTED"] })), ""],
         [from(field.clone()), from(json!({ "protobuf": 2 })), "error changed-key"],
         [calls, from(json!({ "all": [field, { "header": "x-b" }] })), "error changed-key"],
+        [calls, protect(json!({ "labels": labels(json!([field, { "property": ["filter_state", "order"] }])) })), ""],
         [{}, streams, ""],
         [streams, {}, ""],
         [{}, { "mcp": true }, ""],
