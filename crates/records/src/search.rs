@@ -134,6 +134,10 @@ impl Search {
         let is_any = self.clues.iter().any(|clue| clue.name().is_none());
         let mut names: BTreeSet<&str> = found.labels.values.keys().map(String::as_str).collect();
         names.extend((!found.request.is_empty()).then_some(REQUEST_ID));
+        // Its store key has told both.
+        if self.computed.contains_key(&found.redis_key) {
+            names.extend([KEY, CALLER]);
+        }
         for name in names {
             *self.labelled.entry(name.to_owned()).or_default() += 1;
             // Many requests share these, so nobody looks for one by them alone.

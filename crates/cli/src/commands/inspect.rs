@@ -1,16 +1,22 @@
 //! `idempotency inspect`: one record, in full.
 
+use idempotency_records::record::Found;
+use idempotency_records::scan::Selection;
 use idempotency_records::seal;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::records::find::{self, Searched};
 use crate::records::source;
 use crate::records::{show, target};
 
 /// Show the record of a key.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("key", |key| key.required_unless_present("find")))]
+#[command(mut_arg("find", |find| find.conflicts_with_all(["record", "redis_key", "key", "scope", "scope_file"])))]
 #[command(after_help = "Examples:\n  \
+    idempotency inspect --find ORD-42           (a label, a key, a caller or a request id)\n  \
     idempotency inspect --redis redis://127.0.0.1 --config filter.json --rule payments \\\n      \
         --scope x-account-id=alice --key order-1\n  \
     idempotency inspect --store records.db urn:envoy-idempotency:records/eb19260d --show-body")]
@@ -21,6 +27,8 @@ pub struct Args {
     /// Decrypt a response. It needs the configuration, and the keys of `protect` in the environment variables that it names.
     #[arg(long)]
     reveal: bool,
+    #[command(flatten)]
+    find: find::Args,
     #[command(flatten)]
     target: target::Args,
     #[command(flatten)]
@@ -34,25 +42,67 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         None
     };
-    let redis_key = args.target.key(&source)?;
+    let (redis_key, searched) = if args.find.is_given() {
+        let (found, searched) = search(args, &source)?;
+        match found.as_slice() {
+            [] => return searched.nothing(output),
+            [one] => (one.redis_key.clone(), Some(searched)),
+            all => return several(all, &searched, output),
+        }
+    } else {
+        (args.target.key(&source)?, None)
+    };
+    let print_json = |json| match &searched {
+        Some(searched) => show::print_json(output, &searched.annotate(json)),
+        None => show::print_json(output, &json),
+    };
     let found = source.open()?.read(&redis_key)?;
     let Some(mut found) = found else {
         if output.json {
-            output.print_json(&json!({ "redis_key": redis_key, "state": "absent" }));
+            print_json(json!({ "redis_key": redis_key, "state": "absent" }));
         } else {
             output.print(&format!("{redis_key}\n  no record\n"));
+            if !redis_key.starts_with(source.key_prefix()) {
+                eprintln!("{}", find::HINT);
+            }
         }
         return Ok(Exit::Findings);
     };
+    seal::reveal_labels(&mut found, &source.label_keys());
     if let Some(keys) = &keys {
         seal::reveal(&mut found, keys)
             .map_err(Failure::from)
             .map_err(|failure| Failure { message: format!("--reveal: {failure}"), ..failure })?;
     }
     if output.json {
-        output.print_json(&show::to_json(&found, args.show_body));
+        print_json(show::to_json(&found, args.show_body));
     } else {
         output.print(&show::to_text(&found, args.show_body));
     }
     Ok(Exit::Ok)
+}
+
+/// The records that fit, oldest first.
+fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched), Failure> {
+    // It refuses an unknown rule.
+    args.target.settings(source)?;
+    let selection = Selection { only_open: true, ..Selection::all(source.key_prefix()) };
+    let is_wanted = |found: &Found| args.target.rule().is_none_or(|rule| rule == found.rule);
+    let mut found = Vec::new();
+    let searched = args.find.search(source, selection, is_wanted, |record| found.push(record))?;
+    found.sort_by_key(|found| found.created_ms);
+    searched.tell_blind_spots();
+    Ok((found, searched))
+}
+
+/// Shows the records to choose from.
+fn several(found: &[Found], searched: &Searched, output: &Output) -> Result<Exit, Failure> {
+    let message = format!("{} records fit: name one of them, or add another --find", found.len());
+    if !output.json {
+        output.print(&show::table(found));
+        return Err(Failure::usage(message));
+    }
+    let records: Vec<_> = found.iter().map(|found| show::to_json(found, false)).collect();
+    show::print_json(output, &searched.annotate(json!({ "error": message, "records": records })));
+    Ok(Exit::Usage)
 }

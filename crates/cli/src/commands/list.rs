@@ -9,24 +9,30 @@ use clap::ValueEnum;
 use idempotency::record::Reason;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{Selection, pasted};
-use serde_json::json;
+use idempotency_records::seal::reveal_labels;
+use serde_json::{Value, json};
 
 use crate::args::duration::parse_duration;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
-use crate::records::source;
-use crate::records::{scan, show};
+use crate::records::find::{self, HINT, Searched};
+use crate::records::scan::{self, Scanned};
+use crate::records::show;
+use crate::records::source::{self, Source};
 
 /// List records, oldest first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency list --state failed,abandoned --newest\n  \
     idempotency list eb19260d                   (digits from the access log, or from a refusal)\n  \
+    idempotency list --find ORD-42              (a label, a key, a caller or a request id)\n  \
     idempotency list --summary")]
 pub struct Args {
     /// The first digits of a store key, as shown in the access log, or the `instance` of a refusal.
-    #[arg(value_name = "DIGITS")]
+    #[arg(value_name = "DIGITS", conflicts_with = "find")]
     digits: Option<String>,
+    #[command(flatten)]
+    find: find::Args,
     /// Only records in these states, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',')]
     state: Vec<Wanted>,
@@ -60,7 +66,7 @@ pub struct Args {
     /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// Read the store and its key_prefix from this configuration [default: idempotency.yaml, without --store or --redis].
+    /// Read the store, its key_prefix and the keys of sealed labels from this configuration [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -101,32 +107,20 @@ fn parse_reason(word: &str) -> Result<&'static str, String> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let is_complete = args.key_prefix.is_some() && args.source.store.is_named();
-    let path = args.config.as_deref().filter(|_| !is_complete);
-    let source = args.source.source(source::Wanted { path, filter: None, is_needed: false }, output)?;
+    let source = args.source(output)?;
     let prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix());
     let digits = args.beginning(prefix)?;
     let selection = Selection { prefix, beginnings: &[&digits], only_open: args.wants_only_open() };
-    let (mut found, mut groups, mut listed, mut unreadable) = (Vec::new(), Groups::new(), 0_usize, 0_usize);
-    let mut denied = 0_usize;
-    let scanned = scan::scan(source.open()?, selection, |record| {
+    if args.find.is_given() {
+        return search(args, &source, selection, output);
+    }
+    let (mut listing, keys, mut denied) = (Listing::default(), source.label_keys(), 0_usize);
+    let scanned = scan::scan(source.open()?, selection, |mut record| {
         denied += usize::from(record.is_denied());
-        unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
-        if !args.wants(&record) {
-            return;
-        }
-        listed += 1;
-        if args.summary {
-            let group = groups.entry((record.state.words(), record.rule.clone())).or_default();
-            *group = (group.0 + 1, group.1.max(record.age));
-            return;
-        }
-        found.push(record);
-        // Truncating during the scan bounds memory use.
-        if let Some(limit) = args.limit
-            && found.len() > limit.saturating_mul(2).saturating_add(1_000)
-        {
-            args.order(&mut found);
+        listing.unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
+        if args.wants(&record) {
+            reveal_labels(&mut record, &keys);
+            listing.add(args, record);
         }
     })?;
     if denied > 0 {
@@ -134,71 +128,132 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "warning: {denied} may be compact records, which the user needs the right +getrange to read"
         );
     }
-    args.order(&mut found);
-    let left_out = listed.saturating_sub(found.len());
+    listing.print(args, &scanned, None, output);
     if args.object {
-        output.print_json(&json!({
-            "records": found.iter().map(|found| show::to_json(found, false)).collect::<Vec<_>>(),
-            "scanned": scanned.records,
-            "unreadable": unreadable,
-            "moved": scanned.moved,
-            "limit_reached": left_out > 0,
-        }));
         return Ok(Exit::Ok);
     }
-    if output.json {
-        found.iter().for_each(|found| output.print_json_line(&show::to_json(found, false)));
-        for ((state, rule), (count, oldest)) in &groups {
-            let oldest = oldest.as_millis() as u64;
-            output.print_json_line(
-                &json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest }),
-            );
-        }
-    } else if args.summary {
-        output.print(&summary(&groups));
-    } else if !found.is_empty() {
-        output.print(&show::table(&found));
-    }
-    let limited = if left_out > 0 && !args.summary {
-        format!(", {left_out} more left out by --limit")
-    } else {
-        String::new()
-    };
-    let open = if scanned.is_only_open { " that are not completed" } else { "" };
-    eprintln!("{listed} of {} records{open}{limited}", scanned.records);
-    if unreadable > 0 {
-        eprintln!("warning: {unreadable} unreadable: --state unreadable lists them");
+    if listing.unreadable > 0 {
+        eprintln!("warning: {} unreadable: --state unreadable lists them", listing.unreadable);
     }
     if scanned.moved > 0 {
         eprintln!("warning: {} moved to another server meanwhile: run it again", scanned.moved);
     }
-    if let (0, Some(digits)) = (listed, &args.digits) {
+    if let (0, Some(digits)) = (listing.listed, &args.digits) {
         return Err(Failure::findings(format!(
-            "no record's key begins with {digits}: it expired, was released, or is in another {}",
+            "no record's key begins with {digits}: it expired, was released, or is in another {}. {HINT}",
             source.store.kind().noun()
         )));
     }
     Ok(Exit::Ok)
 }
 
+fn search(args: &Args, source: &Source, selection: Selection<'_>, output: &Output) -> Result<Exit, Failure> {
+    let mut listing = Listing::default();
+    let searched =
+        args.find.search(source, selection, |found| args.wants(found), |found| listing.add(args, found))?;
+    listing.unreadable = searched.unreadable;
+    listing.print(args, &searched.scanned, Some(&searched), output);
+    if args.object {
+        return Ok(Exit::Ok);
+    }
+    searched.tell_blind_spots();
+    if listing.listed == 0 { searched.nothing(output) } else { Ok(Exit::Ok) }
+}
+
+/// The wanted records, or their summary.
+#[derive(Default)]
+struct Listing {
+    found: Vec<Found>,
+    groups: Groups,
+    listed: usize,
+    unreadable: usize,
+}
+
+impl Listing {
+    fn add(&mut self, args: &Args, record: Found) {
+        self.listed += 1;
+        if args.summary {
+            let group = self.groups.entry((record.state.words(), record.rule)).or_default();
+            *group = (group.0 + 1, group.1.max(record.age));
+            return;
+        }
+        self.found.push(record);
+        // Truncating during the scan bounds memory use.
+        if let Some(limit) = args.limit
+            && self.found.len() > limit.saturating_mul(2).saturating_add(1_000)
+        {
+            args.order(&mut self.found);
+        }
+    }
+
+    fn print(&mut self, args: &Args, scanned: &Scanned, searched: Option<&Searched>, output: &Output) {
+        args.order(&mut self.found);
+        let Self { found, groups, listed, unreadable } = &*self;
+        let left_out = listed.saturating_sub(found.len());
+        let annotated = |json: Value| searched.into_iter().fold(json, |json, it| it.annotate(json));
+        let records = found.iter().map(|found| show::to_json(found, false));
+        if args.object {
+            let object = json!({
+                "records": records.collect::<Vec<_>>(),
+                "scanned": scanned.records,
+                "unreadable": unreadable,
+                "moved": scanned.moved,
+                "limit_reached": left_out > 0,
+            });
+            return show::print_json(output, &annotated(object));
+        }
+        if output.json {
+            let groups = groups.iter().map(|((state, rule), (count, oldest))| {
+                json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest.as_millis() as u64 })
+            });
+            records.chain(groups).for_each(|line| show::print_json_line(output, &annotated(line)));
+        } else if args.summary {
+            output.print(&summary(groups));
+        } else if !found.is_empty() {
+            output.print(&show::table(found));
+        }
+        let limited = if left_out > 0 && !args.summary {
+            format!(", {left_out} more left out by --limit")
+        } else {
+            String::new()
+        };
+        let open = if scanned.is_only_open { " that are not completed" } else { "" };
+        eprintln!("{listed} of {} records{open}{limited}", scanned.records);
+    }
+}
+
 /// The record count and the greatest age, by state and rule.
 type Groups = BTreeMap<(String, String), (usize, Duration)>;
 
 impl Args {
+    fn source(&self, output: &Output) -> Result<Source, Failure> {
+        let source =
+            |path| self.source.source(source::Wanted { path, filter: None, is_needed: false }, output);
+        if self.key_prefix.is_none() || !self.source.store.is_named() || self.find.is_given() {
+            return source(self.config.as_deref());
+        }
+        // This command line is complete, so a configuration can only add the keys of sealed labels.
+        let rules = self.config.as_deref().and_then(|path| source(Some(path)).ok()?.rules);
+        Ok(Source { rules, ..source(None)? })
+    }
+
     /// What the store keys of the wanted records begin with.
     fn beginning(&self, prefix: &str) -> Result<String, Failure> {
         let Some(digits) = &self.digits else { return Ok(String::new()) };
         let digits = pasted(digits);
         let whole = digits.strip_prefix(prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(Failure::usage(format!("{digits:?}: expected hexadecimal digits, such as eb19260d")));
+            return Err(Failure::usage(format!(
+                "{digits:?}: expected hexadecimal digits, such as eb19260d. {HINT}"
+            )));
         }
         Ok(whole.to_ascii_lowercase())
     }
 
     fn wants_only_open(&self) -> bool {
         let is_open = |state: &Wanted| matches!(state, Wanted::Failed | Wanted::InFlight | Wanted::Abandoned);
-        !self.reason.is_empty() || (!self.state.is_empty() && self.state.iter().all(is_open))
+        !self.reason.is_empty()
+            || ((self.find.is_given() || !self.state.is_empty()) && self.state.iter().all(is_open))
     }
 
     fn wants(&self, found: &Found) -> bool {

@@ -94,6 +94,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             refuses: &refuses,
             questions: [&question; 2],
             more,
+            label_keys: source.label_keys(),
         }
     } else {
         Job {
@@ -104,6 +105,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 "release them, so that retries run the requests again?",
             ],
             more: serde_json::Value::Null,
+            label_keys: source.label_keys(),
         }
     };
     change::run(&args.change, &job, &keys, &mut *records, output)

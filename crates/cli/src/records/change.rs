@@ -1,7 +1,9 @@
 //! Shows records, asks for a confirmation, and changes them.
 
+use idempotency::record::encryption::Protection;
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
+use idempotency_records::seal::reveal_labels;
 use idempotency_records::store::Records;
 use serde_json::json;
 
@@ -49,6 +51,7 @@ pub struct Job<'a> {
     pub questions: [&'a str; 2],
     /// Further fields of the JSON output.
     pub more: serde_json::Value,
+    pub label_keys: Protection,
 }
 
 /// Changes each record in `keys` after one confirmation.
@@ -113,13 +116,14 @@ pub fn run(
 
 /// Reads a record and checks that it can be changed.
 fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Result<Found, Failure> {
-    let Some(found) = records.read(key)? else {
+    let Some(mut found) = records.read(key)? else {
         return Err(Failure::findings(format!("{key}: no record")));
     };
     if !found.is_denied() && args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {
         return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
     }
     job.change.check(&found)?;
+    reveal_labels(&mut found, &job.label_keys);
     match (job.refuses)(&found) {
         Some(why) => Err(Failure::refused(why)),
         None => Ok(found),
@@ -134,7 +138,7 @@ fn report(args: &Args, job: &Job<'_>, found: &Found, several: bool, output: &Out
         if let (Some(line), Some(more)) = (line.as_object_mut(), job.more.as_object()) {
             line.extend(more.clone());
         }
-        output.print_json_line(&line);
+        show::print_json_line(output, &line);
     } else if !several {
         output.print(&format!("{sentence}\n"));
     }

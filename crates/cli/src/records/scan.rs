@@ -50,7 +50,8 @@ pub fn completions<'a>(
     Ok(found)
 }
 
-fn scan_where(
+/// Like [`scan`], but reads only the wanted keys.
+pub fn scan_where(
     records: Box<dyn Records>,
     selection: Selection<'_>,
     is_wanted: impl Fn(&str) -> bool,

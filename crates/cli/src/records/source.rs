@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use idempotency::config::{Config, DEFAULT_KEY_PREFIX, RedisConfig};
+use idempotency::record::encryption::Protection;
+use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 use idempotency_runner::ProvidedStore;
 
@@ -92,6 +94,11 @@ impl Args {
 impl Source {
     pub fn open(&self) -> Result<Box<dyn Records>, Failure> {
         Ok(self.store.open()?)
+    }
+
+    /// The keys at hand that open sealed labels.
+    pub fn label_keys(&self) -> Protection {
+        seal::label_keys(self.rules.as_ref().and_then(|rules| rules.config.protect.as_ref()))
     }
 
     pub fn key_prefix(&self) -> &str {

@@ -2,20 +2,18 @@
 //!
 //! The filter's own code reads the key header, takes the scope and derives the store key.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use idempotency::config::{CertificateField, ProtectConfig, RedisConfig, Rule, Scope, ScopePart};
-use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
+use idempotency::config::{ProtectConfig, RedisConfig, Rule, Scope};
 use idempotency::request::key::{StoreKey, parse_key};
-use idempotency::request::scope::{attribute_path, label, resolve_scope};
+use idempotency::request::scope::label;
 use idempotency_manifest::limits;
+use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
 use idempotency_records::scan::{Selection, pasted, shortened};
-use prost::Message as _;
-use prost_types::{Struct, value as protobuf};
 
 use super::batch::{self, Keys};
+use super::find::HINT;
 use super::scan;
 use super::source::{Rules, Source, Wanted};
 use crate::exit::Failure;
@@ -80,6 +78,10 @@ impl Args {
         Wanted { path: self.config.as_deref(), filter: self.filter.as_deref(), is_needed }
     }
 
+    pub fn rule(&self) -> Option<&str> {
+        self.rule.as_deref()
+    }
+
     pub fn reads_stdin(&self) -> bool {
         self.redis_key() == Some("-")
     }
@@ -111,7 +113,7 @@ impl Args {
                 && !redis_key.starts_with(&settings.redis.key_prefix)
             {
                 return Err(Failure::usage(format!(
-                    "--redis-key: it does not begin with the configuration's key_prefix {:?}",
+                    "--redis-key: it does not begin with the configuration's key_prefix {:?}. {HINT}",
                     settings.redis.key_prefix
                 )));
             }
@@ -124,11 +126,8 @@ impl Args {
         let key = parse_key([key.as_bytes()], &rule.key)
             .map_err(|error| Failure::usage(format!("--key: {error}")))?
             .ok_or_else(|| Failure::usage("--key: the key is empty"))?;
-        let caller = self.caller_values(rule)?;
-        let headers = HeaderBlock::from_pairs(caller.headers.iter().map(|(name, value)| (name, value)));
-        let head = RequestHead { headers: &headers, attributes: &caller };
-        let scope = resolve_scope(rule, &head).map_err(|error| {
-            Failure::usage(format!("--scope: {error}; needed: {}", needed(rule).join(", ")))
+        let scope = self.caller_values(rule)?.scope(rule).map_err(|error| {
+            Failure::usage(format!("--scope: {error}; needed: {}. {HINT}", needed(rule).join(", ")))
         })?;
         Ok([&*settings.redis.key_prefix, &StoreKey::under(rule, &scope, &key).hex()].concat())
     }
@@ -150,7 +149,7 @@ impl Args {
             }
             (None, [only]) => Some(Rc::clone(only)),
             (None, _) if self.key.is_some() => {
-                return Err(Failure::usage(format!("--rule is needed: one of {}", names())));
+                return Err(Failure::usage(format!("--rule is needed: one of {}. {HINT}", names())));
             }
             (None, _) => None,
         };
@@ -164,12 +163,7 @@ impl Args {
 
     /// The values that the original request had.
     fn caller_values(&self, rule: &Rule) -> Result<CallerValues, Failure> {
-        let parts = match &rule.scope {
-            Scope::Shared => &[],
-            Scope::Parts(parts) => parts.as_slice(),
-        };
-        let mut open: Vec<&ScopePart> =
-            parts.iter().filter(|part| !matches!(part, ScopePart::Constant(_))).collect();
+        let mut open = caller_parts(rule);
         let mut caller = CallerValues::default();
         let values = self.scope.iter().map(|argument| ("--scope", argument));
         let files = self.scope_file.iter().map(|argument| ("--scope-file", argument));
@@ -213,7 +207,7 @@ fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
         [] => {
             let hint = if source.rules.is_none() { "; for another key_prefix, add --config" } else { "" };
             Err(Failure::findings(format!(
-                "no record's key begins with {beginning}: it expired, was released, or is in another {}{hint}",
+                "no record's key begins with {beginning}: it expired, was released, or is in another {}{hint}. {HINT}",
                 source.store.kind().noun()
             )))
         }
@@ -223,126 +217,29 @@ fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
     }
 }
 
-fn part_name(part: &ScopePart) -> String {
-    match part {
-        ScopePart::Header(name) | ScopePart::Cookie(name) => name.clone(),
-        ScopePart::Authorization => "authorization".to_owned(),
-        ScopePart::JwtClaim { claim, .. } => claim.clone(),
-        ScopePart::PeerCertificate(CertificateField::UriSan) => "uri_san".to_owned(),
-        ScopePart::PeerCertificate(CertificateField::Subject) => "subject".to_owned(),
-        ScopePart::PeerCertificate(CertificateField::Sha256) => "sha256".to_owned(),
-        ScopePart::Property(path) => path.join("."),
-        ScopePart::Constant(_) => String::new(),
-    }
-}
-
 /// The parts of a rule's scope that the user must give.
 fn needed(rule: &Rule) -> Vec<String> {
-    let Scope::Parts(parts) = &rule.scope else { return vec!["nothing: the scope is shared".to_owned()] };
-    let named = parts.iter().filter(|part| !matches!(part, ScopePart::Constant(_)));
-    let needed: Vec<String> =
-        named.map(|part| format!("{}=VALUE ({})", part_name(part), label(part))).collect();
+    if rule.scope == Scope::Shared {
+        return vec!["nothing: the scope is shared".to_owned()];
+    }
+    let needed: Vec<String> = caller_parts(rule)
+        .into_iter()
+        .map(|part| format!("{}=VALUE ({})", part_name(part), label(part)))
+        .collect();
     if needed.is_empty() { vec!["nothing: the scope is constant".to_owned()] } else { needed }
 }
 
-/// How the host serializes a value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Text,
-    Number,
-    Integer,
-    Boolean,
-}
-
-fn parse_scope_argument<'a>(name: &str, argument: &'a str) -> Option<(Kind, &'a str)> {
+fn parse_scope_argument<'a>(name: &str, argument: &'a str) -> Option<(ValueKind, &'a str)> {
     let (begin, rest) = argument.split_at_checked(name.len())?;
     if !begin.eq_ignore_ascii_case(name) {
         return None;
     }
     [
-        ("=", Kind::Text),
-        (":number=", Kind::Number),
-        (":integer=", Kind::Integer),
-        (":boolean=", Kind::Boolean),
+        ("=", ValueKind::Text),
+        (":number=", ValueKind::Number),
+        (":integer=", ValueKind::Integer),
+        (":boolean=", ValueKind::Boolean),
     ]
     .into_iter()
     .find_map(|(mark, kind)| Some((kind, rest.strip_prefix(mark)?)))
-}
-
-#[derive(Default)]
-struct CallerValues {
-    headers: Vec<(String, Vec<u8>)>,
-    attributes: Vec<(Vec<String>, Vec<u8>)>,
-    metadata: Metadata,
-}
-
-/// `envoy.config.core.v3.Metadata`, from which the filter reads a claim's type.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Metadata {
-    #[prost(btree_map = "string, message", tag = "1")]
-    filter_metadata: BTreeMap<String, Struct>,
-}
-
-impl Metadata {
-    fn put(&mut self, path: &[&str], value: protobuf::Kind) {
-        let [filter, parents @ .., name] = path else { return };
-        let mut members = &mut self.filter_metadata.entry((*filter).to_owned()).or_default().fields;
-        for parent in parents {
-            let parent = members.entry((*parent).to_owned()).or_default();
-            if !matches!(parent.kind, Some(protobuf::Kind::StructValue(_))) {
-                parent.kind = Some(protobuf::Kind::StructValue(Struct::default()));
-            }
-            let Some(protobuf::Kind::StructValue(below)) = &mut parent.kind else { return };
-            members = &mut below.fields;
-        }
-        members.insert((*name).to_owned(), prost_types::Value { kind: Some(value) });
-    }
-}
-
-impl CallerValues {
-    fn put(&mut self, part: &ScopePart, kind: Kind, value: Vec<u8>) -> Result<(), Failure> {
-        let path = attribute_path(part);
-        if path.is_empty() {
-            if kind != Kind::Text {
-                return Err(Failure::usage(format!("--scope: {} is text", label(part))));
-            }
-            self.headers.push(if let ScopePart::Cookie(name) = part {
-                ("cookie".to_owned(), [name.as_bytes(), b"=", &value].concat())
-            } else {
-                (part_name(part), value)
-            });
-            return Ok(());
-        }
-        let text = || std::str::from_utf8(&value).ok();
-        let bytes = match kind {
-            Kind::Text => Some(value.clone()),
-            Kind::Number => text().and_then(|text| Some(text.parse::<f64>().ok()?.to_le_bytes().to_vec())),
-            Kind::Integer => text().and_then(|text| Some(text.parse::<i64>().ok()?.to_le_bytes().to_vec())),
-            Kind::Boolean => text().and_then(|text| Some(vec![u8::from(text.parse::<bool>().ok()?)])),
-        };
-        let bytes = bytes.ok_or_else(|| {
-            Failure::usage(format!("--scope: the value of {} is not of that kind", label(part)))
-        })?;
-        if let ["metadata", "filter_metadata", below @ ..] = path.as_slice() {
-            let value = match kind {
-                Kind::Text => protobuf::Kind::StringValue(String::from_utf8_lossy(&value).into_owned()),
-                Kind::Boolean => protobuf::Kind::BoolValue(bytes == [1]),
-                Kind::Number | Kind::Integer => {
-                    protobuf::Kind::NumberValue(text().and_then(|text| text.parse().ok()).unwrap_or_default())
-                }
-            };
-            self.metadata.put(below, value);
-        }
-        self.attributes.push((path.into_iter().map(str::to_owned).collect(), bytes));
-        Ok(())
-    }
-}
-
-impl Attributes for CallerValues {
-    fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
-        if path == ["metadata"] {
-            return Some(self.metadata.encode_to_vec());
-        }
-        self.attributes.iter().find(|(known, _)| known == path).map(|(_, value)| value.clone())
-    }
 }

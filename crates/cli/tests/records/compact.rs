@@ -101,7 +101,7 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
     resolve(&hash).expect(0, "Resolved");
 
     grant("+getrange");
-    operate(&["inspect", &compact]).expect(0, "failed (status)");
+    operate(&["inspect", &compact]).expect(0, "failed (status 500)");
     resolve(&compact).expect(3, "+strlen");
     grant("+strlen");
     resolve(&compact).expect(3, "+set");

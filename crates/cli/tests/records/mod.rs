@@ -4,11 +4,12 @@
 mod changes;
 pub mod command;
 mod compact;
-mod databases;
+pub mod databases;
 mod envoy;
 mod grpc;
 mod inspect;
 mod list;
 mod races;
 pub mod seal;
+mod search;
 pub mod ways;

@@ -76,7 +76,7 @@ fn tls_trusts_the_given_authority_alone() {
     let (url, certificate, key) = (format!("rediss://{}", ours.addr()), ours.certificate(), ours.key());
     let own = ["--redis-client-cert", &certificate, "--redis-client-key", &key];
     let inspect = ["inspect", "--redis", &url, "--redis-key", &record, "--redis-ca"];
-    run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status)");
+    run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status 500)");
     run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat()).expect(3, "--redis-ca");
     run(&[&inspect[..], &[&certificate]].concat()).expect(3, "--redis-client-cert");
     let plain = format!("rediss://{}", redis.addr());

@@ -13,7 +13,7 @@ use super::database::{Database, claim, complete, fail, writer};
 use crate::configuration::Scratch;
 use crate::console::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
 use crate::records::command::{Config, Ended, ask, command, run, run_in, run_with};
-use crate::records::seal;
+use crate::records::{seal, search};
 use crate::run::running::{Running, url};
 
 fn keys(ended: &Ended) -> Vec<String> {
@@ -70,12 +70,13 @@ pub fn records_look_as_in_redis(address: &str) {
     );
     assert_eq!(keys(&database.run(&["list", "--json", "--key-prefix", "idem:eu:"])), [other]);
     database.run(&["list", "--key-prefix", ""]).expect(0, "0 of 0 records");
-    database.run(&["list", "300"]).expect(0, "failed (status)");
+    database.run(&["list", "300"]).expect(0, "failed (status 500)");
     database.run(&["list", "5000"]).expect(1, "no record's key begins with 5000");
     database.run(&["inspect", &expired]).expect(1, "no record");
     database.run(&["inspect", "probe"]).expect(1, "no record");
 
     let newer = Request::Fail {
+        error: String::new(),
         writer: Writer { fingerprint_version: 99, ..writer() },
         life: LIFE,
         reason: Reason::Reset,
@@ -85,6 +86,22 @@ pub fn records_look_as_in_redis(address: &str) {
     let shown =
         database.run(&["inspect", "--json", "--show-body", &database.completed(7, large.as_bytes())]).json();
     assert!(shown["response"]["body"] == large);
+}
+
+pub fn records_are_found_by_what_people_know(address: &str) {
+    let database = Database::create(address);
+    let store = search::Store::Database(&database);
+    search::check_all(&store);
+
+    // More than a page of records, so that only the index of the open ones is read.
+    database.complete_all(1_000..3_000);
+    let found = database.run(&["list", "--find", "ORD-1", "--object"]).json();
+    assert_eq!(found["records"].as_array().unwrap().len(), 1);
+    assert!(found["scanned"].as_u64().unwrap() < 20, "{found}");
+    database
+        .run(&["list", "--find", "req-paid"])
+        .expect(1, "not searched: completed records, which have no labels");
+    database.run(&["list", "--find", "req-paid", "--state", "completed"]).expect(0, "request_id=req-paid");
 }
 
 pub fn changes_are_fenced(address: &str) {
@@ -195,7 +212,8 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
     origin.respond("/pay", testkit::Reply::status(500));
     let config = json!({
         "run": { "store": address },
-        "rules": [{ "name": "pay", "scope": [{ "header": "x-account-id" }], "execution": "detached" }],
+        "rules": [{ "name": "pay", "scope": [{ "header": "x-account-id" }], "execution": "detached",
+            "labels": ["key", "caller", { "name": "order", "from": { "header": "x-order" } }] }],
     });
     let file = scratch.put("idempotency.yaml", &config.to_string());
     let folder = std::path::Path::new(&file).parent().unwrap();
@@ -204,11 +222,19 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
 
     for in_console in [false, true] {
         let (key, payment) = new_payment("/pay");
+        let order = format!("ORD-{in_console}");
+        let payment = payment.header("x-order", &order);
         assert_eq!(running.ask(&payment).await.status, 500);
         let refused = running.ask(&payment).await;
         assert_eq!(refused.kind(), refusal(424, "failed"));
         let record = operator.find(&refused.text()).await;
         assert_eq!(keys(&run_in(folder, &["list", "--state", "failed", "--json"])), [&*record]);
+        let shown = run_in(folder, &["inspect", "--find", &order, "--json"]).json();
+        assert_eq!((&shown["redis_key"], &shown["status"]), (&json!(record), &json!(500)));
+        assert_eq!(shown["labels"], json!({ "key": key, "caller": "alice", "order": order }));
+        let problem: Value = serde_json::from_str(&refused.text()).unwrap();
+        let request_id = problem["request_id"].as_str().unwrap();
+        assert_eq!(keys(&run_in(folder, &["list", "--find", request_id, "--json"])), [&*record]);
         if in_console {
             operator.change(&record, &RESOLVE).await.expect(200, "Done");
             assert_eq!(running.events("audit")[0]["redis_key"], record);
@@ -219,5 +245,7 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
         let retry = running.ask(&payment).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, RESOLVE[3].1));
         assert_eq!(origin.executions_of(&key), 1);
+        let completed = run_in(folder, &["inspect", "--find", &key, "--find", "alice", "--json"]).json();
+        assert_eq!((&completed["redis_key"], &completed["labels"]), (&json!(record), &json!({})));
     }
 }

@@ -94,10 +94,16 @@ pub fn claim(owner: u8, lock_ttl: Duration) -> Request {
             on_abandoned: OnAbandoned::Takeover,
         },
         fingerprint_version: FINGERPRINT_VERSION,
-        provenance: Provenance { rule: "payments".into(), trace: String::new(), request: "req-7".into() },
+        provenance: Provenance {
+            rule: "payments".into(),
+            trace: String::new(),
+            request: "req-7".into(),
+            labels: String::new(),
+        },
         room: 4096,
         grace: Duration::ZERO,
         suspects_outage: false,
+        reads_request_id: true,
     })
 }
 
@@ -111,5 +117,5 @@ pub fn complete(body: &[u8]) -> Request {
 }
 
 pub fn fail(life: Duration) -> Request {
-    Request::Fail { writer: writer(), life, reason: Reason::Status(500) }
+    Request::Fail { writer: writer(), life, reason: Reason::Status(500), error: String::new() }
 }

@@ -1,7 +1,7 @@
 //! The record commands and the console on an SQLite file, and on PostgreSQL.
 
 mod cases;
-mod database;
+pub mod database;
 
 mod sqlite {
     use tempfile::TempDir;
@@ -22,6 +22,11 @@ mod sqlite {
     #[test]
     fn changes_are_fenced() {
         cases::changes_are_fenced(&file().1);
+    }
+
+    #[test]
+    fn records_are_found_by_what_people_know() {
+        cases::records_are_found_by_what_people_know(&file().1);
     }
 
     #[tokio::test]
@@ -45,6 +50,11 @@ mod postgres {
         let server = Postgres::start();
         cases::records_look_as_in_redis(&server.url());
         cases::changes_are_fenced(&server.create_database("changes"));
+    }
+
+    #[test]
+    fn records_are_found_by_what_people_know() {
+        cases::records_are_found_by_what_people_know(&Postgres::start().url());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

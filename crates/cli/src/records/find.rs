@@ -1,0 +1,122 @@
+//! `--find`: searches for records by what people know, and says where it could not look.
+
+use idempotency_records::blind_spot::BlindSpot;
+use idempotency_records::record::{Found, State};
+use idempotency_records::scan::Selection;
+use idempotency_records::seal::reveal_labels;
+use idempotency_records::search::{Clue, Search};
+use serde_json::{Value, json};
+
+use super::scan::{self, Scanned};
+use super::show;
+use super::source::Source;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// For whoever has given a key or a label where a record's name belongs.
+pub const HINT: &str = "`idempotency list --find VALUE` searches by key, caller, label or request id";
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Args {
+    /// Search for a whole key, caller, label or request id, such as ORD-42, order=ORD-42 or request_id=…; repeat it to narrow the
+    /// search. With the configuration, key=KEY and caller=CALLER find a record in any state, even without labels.
+    #[arg(long, value_name = "[NAME=]VALUE", value_parser = parse_clue, allow_hyphen_values = true)]
+    find: Vec<Clue>,
+}
+
+pub struct Searched {
+    pub scanned: Scanned,
+    pub unreadable: usize,
+    blind_spots: Vec<BlindSpot>,
+    /// What to try if nothing was found.
+    advice: &'static str,
+}
+
+impl Args {
+    pub const fn is_given(&self) -> bool {
+        !self.find.is_empty()
+    }
+
+    /// Calls `take` once for each wanted record that fits, with its labels revealed and without its response.
+    pub fn search(
+        &self,
+        source: &Source,
+        selection: Selection<'_>,
+        is_wanted: impl Fn(&Found) -> bool,
+        mut take: impl FnMut(Found),
+    ) -> Result<Searched, Failure> {
+        let rules = source.rules.as_ref().map_or(&[][..], |rules| &rules.config.rules);
+        let mut search = Search::new(self.find.clone(), rules, selection.prefix);
+        let (computed, needs_scan, keys) = (search.store_keys(), search.needs_scan(), source.label_keys());
+        let mut unreadable = 0;
+        let mut offer = |mut found: Found| {
+            reveal_labels(&mut found, &keys);
+            let is_unreadable = matches!(found.state, State::Unreadable { .. });
+            unreadable += usize::from(is_unreadable);
+            // An unreadable record may be in any state and of any rule, so it is a blind spot of every search.
+            let fits = (is_unreadable || is_wanted(&found)) && search.take(&found);
+            if fits && is_wanted(&found) {
+                take(found);
+            }
+        };
+        let (mut records, mut read) = (source.open()?, 0);
+        for key in &computed {
+            if let Some(found) = records.read(key)? {
+                read += 1;
+                offer(Found { response: None, ..found });
+            }
+        }
+        let mut scanned = if needs_scan {
+            scan::scan_where(records, selection, |key| !computed.iter().any(|known| known == key), offer)?
+        } else {
+            Scanned::default()
+        };
+        scanned.records += read;
+        let advice = match (needs_scan, &source.rules) {
+            (false, _) => "Check the spelling of key and caller; or the record has expired or was released",
+            (true, Some(_)) => {
+                "--find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
+            }
+            (true, None) => {
+                "With --config, --find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
+            }
+        };
+        Ok(Searched {
+            blind_spots: search.blind_spots(scanned.moved, scanned.is_only_open),
+            scanned,
+            unreadable,
+            advice,
+        })
+    }
+}
+
+impl Searched {
+    /// Adds the member `not_searched` to an object.
+    pub fn annotate(&self, mut json: Value) -> Value {
+        if let Some(object) = json.as_object_mut() {
+            object
+                .insert("not_searched".to_owned(), self.blind_spots.iter().map(BlindSpot::to_json).collect());
+        }
+        json
+    }
+
+    pub fn tell_blind_spots(&self) {
+        self.blind_spots.iter().for_each(|spot| eprintln!("not searched: {spot}"));
+    }
+
+    /// Reports that no record fits, which doesn't mean that there is none.
+    pub fn nothing(&self, output: &Output) -> Result<Exit, Failure> {
+        let message =
+            format!("none of the searched records fits, but it may be among the others. {}", self.advice);
+        if !output.json {
+            return Err(Failure::findings(message));
+        }
+        show::print_json(output, &self.annotate(json!({ "error": message })));
+        Ok(Exit::Findings)
+    }
+}
+
+fn parse_clue(text: &str) -> Result<Clue, &'static str> {
+    Clue::parse(text).ok_or("expected a value, or NAME=VALUE")
+}
