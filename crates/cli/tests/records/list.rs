@@ -39,7 +39,8 @@ fn each_state_is_found_and_nothing_else() {
         assert_eq!(keys(&all).len(), 5);
         assert!(!all.out.contains("paid"));
 
-        let text = run(&["list", "--redis", &redis.url(), "--state", "failed"]).expect(0, "failed (status 500)");
+        let text =
+            run(&["list", "--redis", &redis.url(), "--state", "failed"]).expect(0, "failed (status 500)");
         assert!(text.err.contains("1 of 5 records") && text.err.contains("1 unreadable"), "{text:?}");
         assert!(!text.out.contains('\x1b'), "no colour in a pipe: {text:?}");
     }
