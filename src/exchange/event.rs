@@ -26,7 +26,7 @@ pub enum Event<'a> {
     /// The host could not return the head or a part of the body of a covered request.
     RequestUnreadable,
     /// The next pass of an internal redirect began and inherited the claim.
-    Adopted(Handover),
+    Adopted(Box<Handover>),
     /// New request body bytes arrived.
     RequestBody {
         /// The bytes, if [`super::Needs`] requests them.

@@ -30,7 +30,7 @@ impl<H: Host> Worker<H> {
     /// Handles request headers. If no exchange is returned, the host can skip the stream's other callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
         if let Some(handover) = self.shared.adopt(stream) {
-            return self.begin_with(stream, Exchange::default(), Event::Adopted(handover));
+            return self.begin_with(stream, Exchange::default(), Event::Adopted(Box::new(handover)));
         }
         let host = &self.shared.host;
         let single = |name| host.header(stream, HeaderMap::Request, name).unwrap_or_default();
