@@ -1,4 +1,4 @@
-// Fills a page in while its survey runs, keeps the chart current, and sends a change only once.
+// Fills a page in while its survey runs, keeps the chart current, selects records, and sends a change only once.
 'use strict';
 
 const WHILE_BUSY_MS = 300;
@@ -27,6 +27,7 @@ async function refresh() {
   for (const part of parts) {
     const shown = document.getElementById(part.id);
     if (!shown.isEqualNode(part)) {
+      keepSelection(shown, part);
       shown.replaceWith(part);
     }
   }
@@ -35,6 +36,22 @@ async function refresh() {
   }
   planRefresh();
 }
+
+// A record that has changed has another value, and is no longer the one that was selected.
+function keepSelection(shown, part) {
+  const selected = new Map([...shown.querySelectorAll('input:checked')].map((box) => [box.name, box.value]));
+  for (const box of part.querySelectorAll('[type=checkbox]')) {
+    box.checked = selected.get(box.name) === box.value;
+  }
+}
+
+document.addEventListener('click', ({ target }) => {
+  if (target.id === 'choose-all') {
+    const boxes = [...target.form.querySelectorAll('[type=checkbox]')];
+    const checked = !boxes.every((box) => box.checked);
+    boxes.forEach((box) => Object.assign(box, { checked }));
+  }
+});
 
 // The second click of a double click would be told that the record has changed meanwhile.
 document.getElementById('confirm')?.addEventListener('click', (event) => {

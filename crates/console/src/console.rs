@@ -7,6 +7,7 @@ use idempotency::config::Config;
 use idempotency_records::store::Store;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::decisions::Decisions;
 use crate::survey::Surveys;
 use crate::traffic::{ReadStats, Traffic};
 
@@ -36,6 +37,7 @@ pub struct Console {
     pub surveys: Surveys,
     pub traffic: Option<Arc<Traffic>>,
     pub audit: WriteAudit,
+    pub decisions: Decisions,
     pub csrf_token: String,
     config: Option<LoadConfig>,
     trace_url: Option<String>,
@@ -51,6 +53,7 @@ impl Console {
             surveys,
             traffic: stats.map(Traffic::watch),
             audit,
+            decisions: Decisions::default(),
             csrf_token,
             config,
             trace_url,

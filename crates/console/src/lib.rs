@@ -1,6 +1,6 @@
 //! The pages behind `idempotency console`, on which an operator finds and resolves records.
 //!
-//! Each page connects to the store as a command would, and uses the command's code. So the console holds no record, and can do nothing
+//! Each page connects to the store as a command would, and uses the command's code. So the console can do nothing
 //! that the command can't.
 
 #![forbid(unsafe_code)]
@@ -9,6 +9,8 @@ mod access;
 mod audit;
 mod clock;
 mod console;
+mod decisions;
+mod fence;
 mod listener;
 mod pages;
 mod survey;
@@ -21,9 +23,11 @@ use std::sync::Arc;
 use axum::middleware::from_fn_with_state;
 
 pub use self::access::{Access, Token};
+pub use self::audit::line as audit_line;
 use self::console::Console;
 pub use self::console::{LoadConfig, Options, TRACE_ID, WriteAudit};
 pub use self::listener::{Listener, reachable};
+pub use self::survey::{Pace, Priority};
 pub use self::traffic::ReadStats;
 
 /// The most pages that wait for the store at the same time.

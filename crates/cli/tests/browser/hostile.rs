@@ -11,7 +11,7 @@ use crate::shop::{Shop, charge, page, record_page, redis_key};
 const MARKUP: &str = r#""'></textarea><script>ran=1</script><img/src=x/onerror=ran=1><i/id=planted>&lt;"#;
 
 /// With one long word.
-fn hostile(label: &str, length: usize) -> String {
+pub fn hostile(label: &str, length: usize) -> String {
     format!("{:W<length$}", [label, MARKUP].concat())
 }
 
@@ -117,7 +117,7 @@ async fn a_planted_script_is_blocked_and_logged(browser: &Browser) {
 }
 
 /// The page shows each text as it is, and none of them has become an element or has run.
-async fn assert_inert(browser: &Browser, name: &str, texts: &[&str]) {
+pub async fn assert_inert(browser: &Browser, name: &str, texts: &[&str]) {
     looks::check(browser, name).await;
     for text in texts {
         browser.assert_shows("main", text).await;

@@ -12,6 +12,7 @@
 mod browser;
 mod chromium;
 mod hostile;
+mod labels;
 mod looks;
 mod overview;
 mod resolving;

@@ -41,7 +41,10 @@ impl Shop {
                 .push(json!({"match": {"prefix": slow}, "route": {"cluster": "origin", "timeout": "0.2s"}}));
         }
         routes.push(json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}}));
-        let plugin = on_redis(json!({"rules": names.map(|name| rule_for(name, json!({})))}), Pace::PATIENT);
+        let order = json!({"name": "order", "from": {"header": "x-order"}});
+        let labels = json!({"labels": ["method", "path", "key", "caller", "error", order]});
+        let plugin =
+            on_redis(json!({"rules": names.map(|name| rule_for(name, labels.clone()))}), Pace::PATIENT);
         let config = NamedTempFile::with_suffix(".json").unwrap();
         std::fs::write(&config, plugin.to_string()).unwrap();
         let builder = Envoy::builder().workers(1).plugin(plugin).routes(routes).origin_addr(service.addr());

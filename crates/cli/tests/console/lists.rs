@@ -24,7 +24,9 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
         assert!(operator.overview().await.expect(200, "0 records").records("unknown").is_empty());
 
         let reset = redis.in_flight(4);
-        redis.write(&claim_ref(4, 1), Write::Fail { reason: Reason::Reset, failed_ttl: LIFE }).unwrap();
+        redis
+            .write(&claim_ref(4, 1), Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None })
+            .unwrap();
         let unknown = [redis.failed(2), redis.abandoned(3), reset, redis.failed(1)];
         let running = [redis.in_flight(6), redis.in_flight(5)];
         let completed = [7, 8, 9, 10].map(|number| redis.completed(number, b"paid"));
@@ -84,7 +86,7 @@ async fn each_kind_of_search_lists_all_its_matches() {
             (&json!({"status": 424, "instance": instance}).to_string(), &[0, 1]),
             ("424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay", &[0, 1]),
             (" EB19 ", &[0, 1, 2]),
-            ("eb19260d", &[0, 1, 3]),
+            ("eb19260d", &[3, 0, 1]),
             (&keys[1][5..], &[1]),
             ("req-7", &[0, 2]),
             (TRACE, &[0, 3]),
@@ -96,9 +98,10 @@ async fn each_kind_of_search_lists_all_its_matches() {
         let whole = operator.search(&keys[1]).await.expect(303, "");
         assert_eq!(whole.response.header("location"), Some(&*path_of(&keys[1])));
         for text in ["req", "*", "eb1?", "ffff", "a<script>b"] {
-            let page = operator.search(text).await.expect(200, "No record matches").expect(200, text);
+            let page = operator.search(text).await.expect(200, "Nothing was found").expect(200, text);
             assert!(!page.html.contains("<script>"));
         }
+        operator.search("key=ffff").await.expect(200, "No record matches");
         for text in ["", "refused.missing-key rule=payments attempt=0 key=-"] {
             operator.search(text).await.expect(422, "Nothing to search for");
         }

@@ -2,8 +2,11 @@
 
 mod access;
 mod arguments;
+mod batch;
 mod changes;
+mod databases;
 mod envoy;
+mod labels;
 mod lists;
 pub mod on_call;
 mod record;

@@ -5,17 +5,19 @@ use axum::http::StatusCode;
 use idempotency::config::Mode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
-use idempotency_records::change::{Change, Signature, UNCONFIRMED};
+use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
-use idempotency_records::store::{Records, Store};
-use idempotency_records::{Error, ErrorKind, seal};
+use idempotency_records::store::Store;
+use idempotency_records::{Error, seal};
 
-use super::form::{self, Fields};
+use super::apply::{self, Outcome};
+use super::form::Fields;
 use super::record::Subject;
 use super::response::Stored;
 use super::{Notice, Page, render, words};
-use crate::audit;
 use crate::console::Console;
+use crate::fence;
+use crate::survey::Row;
 
 /// A change that the record allows.
 struct Plan<'a> {
@@ -35,6 +37,7 @@ enum Action {
 struct Preview<'a> {
     digits: &'a str,
     plan: &'a Plan<'a>,
+    row: Row,
     verb: &'static str,
     store: &'a Store,
     /// For a resolution.
@@ -59,6 +62,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         &Preview {
             digits,
             plan: &plan,
+            row: Row::of(&plan.found),
             verb,
             store: &console.store,
             answer,
@@ -96,7 +100,7 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
 
 /// The record, if it is the one that the operator has seen.
 fn unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found, Error> {
-    let found = subject.found.as_ref().filter(|found| form::seen(found) == fields.seen);
+    let found = subject.found.as_ref().filter(|found| fence::seen(found) == fields.seen);
     found.ok_or_else(|| Error::changed("the record is no longer the one that was shown"))
 }
 
@@ -135,46 +139,17 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn is_intact(&self, records: &mut dyn Records) -> bool {
-        let now = records.read(&self.found.redis_key).ok().flatten();
-        now.is_some_and(|now| form::seen(&now) == form::seen(&self.found))
-    }
-
     fn apply(&self, subject: &mut Subject<'_>) -> Result<Notice, Notice> {
-        let (console, change) = (subject.console, self.change());
-        let applied = subject.records.apply(&self.found, &change, self.signature);
-        if let Err(error) = &applied {
-            match error.kind {
-                ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed => {
-                    return Err(Notice::of(error.clone(), console));
-                }
-                // A script can be stopped after its first write.
-                ErrorKind::Denied if self.is_intact(&mut *subject.records) => {
-                    let text = error.message.replace(UNCONFIRMED, ". Nothing was changed");
-                    let title = format!("{} doesn't allow this change", console.store.kind().name());
-                    return Err(Notice::new(StatusCode::FORBIDDEN, title, text));
-                }
-                // It may have been made, so it gets its line.
-                ErrorKind::Denied | ErrorKind::Store => {}
-            }
+        match apply::change(
+            subject.console,
+            &mut *subject.records,
+            &self.found,
+            &self.change(),
+            self.signature,
+        ) {
+            Outcome::Done(notice) | Outcome::Unaudited(notice) => Ok(notice),
+            Outcome::Refused(error) => Err(Notice::of(error, subject.console)),
+            Outcome::Denied(notice) | Outcome::Unconfirmed(notice) => Err(notice),
         }
-        let line = audit::line(&console.store, &change, &self.found, self.signature, applied.is_ok());
-        let written = (console.audit)(&line);
-        let unwritten = written.err().map(|error| {
-            format!("The audit line could not be written ({error}), so keep it yourself: {line}")
-        });
-        if let Err(error) = applied {
-            let message =
-                [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
-            return Err(Notice::of(Error { message, ..error }, console));
-        }
-        Ok(match unwritten {
-            None => Notice::new(StatusCode::OK, "Done", change.result()),
-            Some(unwritten) => Notice::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "Done, but without an audit line",
-                format!("{} {unwritten}", change.result()),
-            ),
-        })
     }
 }

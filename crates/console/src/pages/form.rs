@@ -10,7 +10,6 @@ use idempotency::http::grpc::Code;
 use idempotency::store::redis::compact::MAX_NOTE_BYTES;
 use idempotency_records::answer::{Answer, Draft};
 use idempotency_records::change::Signature;
-use idempotency_records::record::Found;
 use idempotency_records::response::Labels;
 use idempotency_records::{Error, grpc_answer};
 use serde::Deserialize;
@@ -34,8 +33,8 @@ const LABELS: Labels = Labels {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Fields {
-    csrf: String,
-    /// The record that the operator has seen: see [`seen`].
+    pub csrf: String,
+    /// The record that the operator has seen: see [`crate::fence::seen`].
     pub seen: String,
     pub action: String,
     pub by: String,
@@ -50,11 +49,6 @@ pub struct Fields {
     pub body: String,
     /// Not empty if `body` is in base64.
     pub base64: String,
-}
-
-/// What a change is fenced by.
-pub fn seen(found: &Found) -> String {
-    format!("{} {} {}", found.state.stored(), found.attempt, hex::encode(&found.owner))
 }
 
 impl Fields {

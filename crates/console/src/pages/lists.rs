@@ -1,40 +1,46 @@
-//! The overview and the search, which fill in while their survey runs.
+//! The overview, and what it shares with the search: both fill in while their survey runs.
+
+use std::collections::BTreeSet;
 
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
+use idempotency::record::Reason;
 use idempotency_records::Error;
-use idempotency_records::scan::DIGITS;
-use idempotency_records::store::Kind;
 use serde::Deserialize;
 
 use super::{Notice, Page, render, words};
 use crate::clock;
 use crate::console::Console;
-use crate::survey::{Findings, Progress, Query, Visit};
+use crate::survey::filter::{Filter, STATES, UNKNOWN};
+use crate::survey::{Findings, Progress, Visit};
 use crate::traffic::Chart;
 
-/// The states, with those first that need an operator.
-const STATES: [&str; 5] = ["failed", "abandoned", "in_flight", "completed", "unreadable"];
-
 /// The query of the address.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub struct Asked {
-    #[serde(default)]
-    q: String,
+    pub q: String,
+    pub state: String,
+    pub reason: String,
+    pub rule: String,
+    /// See [`crate::survey::Query::is_thorough`].
+    pub all: Option<String>,
     poll: Option<String>,
     again: Option<String>,
 }
 
 #[derive(Template)]
 #[template(path = "overview.html")]
-struct Overview {
+struct Overview<'a> {
     survey: Status,
     findings: Findings,
     /// The number of records in each state.
     totals: [(&'static str, u64); STATES.len()],
     groups: Vec<Group>,
     chart: Option<Chart>,
+    choices: Choices<'a>,
+    csrf_token: &'a str,
 }
 
 struct Group {
@@ -44,24 +50,24 @@ struct Group {
     count: u64,
 }
 
-#[derive(Template)]
-#[template(path = "search.html")]
-struct Search<'a> {
-    text: &'a str,
-    kind: Kind,
-    survey: Status,
-    findings: Findings,
+/// The form of the filter.
+pub struct Choices<'a> {
+    /// The text of the search that it narrows.
+    pub text: &'a str,
+    pub filter: Filter,
+    /// The rules to suggest.
+    pub rules: BTreeSet<String>,
 }
 
 /// How far a survey is.
-struct Status {
+pub struct Status {
     /// `None` once it has ended.
-    percent: Option<u64>,
-    failure: Option<Notice>,
+    pub percent: Option<u64>,
+    pub failure: Option<Notice>,
 }
 
 impl Asked {
-    const fn visit(&self) -> Visit {
+    pub const fn visit(&self) -> Visit {
         match (&self.poll, &self.again) {
             (Some(_), _) => Visit::Poll,
             (None, Some(_)) => Visit::Again,
@@ -70,8 +76,21 @@ impl Asked {
     }
 }
 
+impl Choices<'_> {
+    /// Each state's value and name, and whether it is chosen.
+    pub fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
+        let states = [("", "any"), (UNKNOWN, "failed or abandoned")].into_iter();
+        let states = states.chain(STATES.map(|state| (state, words::state(state))));
+        states.map(|(value, name)| (value, name, value == self.filter.state)).collect()
+    }
+
+    pub fn reasons(&self) -> [(&'static str, bool); Reason::ALL.len()] {
+        Reason::ALL.map(|reason| (reason.as_str(), reason.as_str() == self.filter.reason))
+    }
+}
+
 impl Status {
-    fn of(findings: &Findings, console: &Console) -> Self {
+    pub fn of(findings: &Findings, console: &Console) -> Self {
         match &findings.progress {
             Progress::Running { percent } => Self { percent: Some(*percent), failure: None },
             // The next poll starts it again.
@@ -83,17 +102,17 @@ impl Status {
         }
     }
 
-    fn code(&self) -> StatusCode {
+    pub fn code(&self) -> StatusCode {
         self.failure.as_ref().map_or(StatusCode::OK, |notice| notice.status)
     }
 
-    const fn is_complete(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.percent.is_none() && self.failure.is_none()
     }
 }
 
 pub fn overview(console: &Console, asked: &Asked) -> Page {
-    let findings = console.surveys.findings(None, asked.visit());
+    let findings = console.surveys.findings(None, asked.visit(), || console.config().ok());
     // Otherwise a reload would start over again.
     if asked.visit() == Visit::Again {
         return Ok(Redirect::to("/").into_response());
@@ -111,19 +130,8 @@ pub fn overview(console: &Console, asked: &Asked) -> Page {
     let groups = STATES.into_iter().flat_map(of_state).collect();
     let chart = console.traffic.as_ref().map(|traffic| traffic.chart(clock::now()));
     let survey = Status::of(&findings, console);
-    Ok(render(survey.code(), &Overview { survey, findings, totals, groups, chart }))
-}
-
-pub fn search(console: &Console, asked: &Asked) -> Page {
-    let query = Query::parse(&asked.q, &console.key_prefix)
-        .map_err(|advice| Notice::new(StatusCode::UNPROCESSABLE_ENTITY, "Nothing to search for", advice))?;
-    if let Query { digits: Some(digits), id: None } = &query
-        && digits.len() == DIGITS
-    {
-        return Ok(Redirect::to(&format!("/records/{digits}")).into_response());
-    }
-    let sought = query.id.clone().or_else(|| query.digits.clone()).unwrap_or_default();
-    let findings = console.surveys.findings(Some(query), asked.visit());
-    let survey = Status::of(&findings, console);
-    Ok(render(survey.code(), &Search { text: &sought, kind: console.store.kind(), survey, findings }))
+    let rules = findings.tally.groups.keys().map(|(.., rule)| rule.clone()).collect();
+    let choices = Choices { text: "", filter: Filter { state: UNKNOWN, ..Filter::default() }, rules };
+    let csrf_token = &console.csrf_token;
+    Ok(render(survey.code(), &Overview { survey, findings, totals, groups, chart, choices, csrf_token }))
 }

@@ -1,11 +1,15 @@
 //! The pages, and their addresses. Each page is a plain function that may wait for the store.
 
+mod apply;
+mod batch;
 mod change;
+mod decisions;
 mod form;
 mod lists;
 mod outlook;
 mod record;
 mod response;
+mod search;
 mod words;
 
 use std::sync::Arc;
@@ -32,6 +36,11 @@ pub fn routes(console: Arc<Console>) -> Router {
             blocking(move || fields.check_token(&console).and_then(|()| page(&console, &digits, &fields)))
         })
     };
+    let of_batch = |page: fn(&Console, &batch::Batch) -> Page| {
+        post(move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
+            blocking(move || page(&console, &batch::Batch::of(&console, fields)?))
+        })
+    };
     Router::new()
         .route(
             "/",
@@ -39,7 +48,7 @@ pub fn routes(console: Arc<Console>) -> Router {
         )
         .route(
             "/search",
-            get(|State(console): Shared, Query(asked)| blocking(move || lists::search(&console, &asked))),
+            get(|State(console): Shared, Query(asked)| blocking(move || search::show(&console, &asked))),
         )
         .route(
             "/records/{digits}",
@@ -50,6 +59,9 @@ pub fn routes(console: Arc<Console>) -> Router {
         .route("/records/{digits}/preview", of_form(change::preview))
         .route("/records/{digits}/edit", of_form(change::edit))
         .route("/records/{digits}/change", of_form(change::apply))
+        .route("/release/preview", of_batch(batch::preview))
+        .route("/release/change", of_batch(batch::apply))
+        .route("/decisions", get(|State(console): Shared| blocking(move || decisions::show(&console))))
         .route("/console.css", asset("text/css; charset=utf-8", include_str!("../../assets/console.css")))
         .route(
             "/console.js",

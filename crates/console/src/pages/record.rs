@@ -8,7 +8,7 @@ use axum::response::Response;
 use idempotency::config::{Config, Rule};
 use idempotency::http::grpc::Code;
 use idempotency_records::change::Change;
-use idempotency_records::record::Found;
+use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{DIGITS, is_hexadecimal};
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
@@ -18,6 +18,7 @@ use super::outlook::{self, Event};
 use super::response::Stored;
 use super::{Notice, Page, render, words};
 use crate::console::Console;
+use crate::fence;
 
 /// A record as the store has it now.
 pub struct Subject<'a> {
@@ -43,6 +44,8 @@ struct RecordPage<'a> {
 struct Record<'a> {
     found: &'a Found,
     seen: String,
+    /// The status of a failed record, or why it has none.
+    status: Option<String>,
     time_line: Vec<Event>,
     next_retry: String,
     response: Option<Stored>,
@@ -69,8 +72,11 @@ impl<'a> Subject<'a> {
         }
         let failed = |error| Notice::of(error, console);
         let mut records = console.store.open().map_err(failed)?;
-        let found = records.read(&[&console.key_prefix, digits].concat()).map_err(failed)?;
-        Ok(Self { console, digits, records, found, config: console.config() })
+        let mut found = records.read(&[&console.key_prefix, digits].concat()).map_err(failed)?;
+        let config = console.config();
+        let keys = seal::label_keys(config.as_ref().ok().and_then(|config| config.protect.as_ref()));
+        found.iter_mut().for_each(|found| seal::reveal_labels(found, &keys));
+        Ok(Self { console, digits, records, found, config })
     }
 
     pub fn rules(&self) -> &[Rc<Rule>] {
@@ -107,7 +113,8 @@ impl<'a> Subject<'a> {
         let can_release = Change::Release.check(found).is_ok();
         Record {
             found,
-            seen: form::seen(found),
+            seen: fence::seen(found),
+            status: status(&found.state),
             time_line: outlook::time_line(found),
             next_retry: outlook::next_retry(found, response.as_ref(), rule.map(Rc::as_ref)),
             response,
@@ -133,4 +140,13 @@ impl<'a> Subject<'a> {
         }
         opened.response.as_deref().map(Stored::of)
     }
+}
+
+fn status(state: &State) -> Option<String> {
+    let State::Failed { reason } = state else { return None };
+    Some(
+        state
+            .status()
+            .map_or_else(|| format!("Not known. {}", words::cause(*reason)), |status| status.to_string()),
+    )
 }

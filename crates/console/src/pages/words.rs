@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use idempotency::record::Reason;
+pub use idempotency_records::plain::text as visible;
 use idempotency_records::record::State;
 use idempotency_records::time::{moment, span};
 
@@ -15,8 +16,15 @@ pub fn state(word: &str) -> &str {
     if word == "in_flight" { "running" } else { word }
 }
 
-pub const fn reason(state: &State) -> &'static str {
-    if let State::Failed { reason } = state { reason.as_str() } else { "" }
+/// The reason of a failure, with the service's status.
+pub fn reason(state: &State) -> String {
+    let State::Failed { reason } = state else { return String::new() };
+    state.status().map_or_else(|| reason.as_str().to_owned(), |status| format!("status {status}"))
+}
+
+/// Such as `1 record` or `1,000 records`.
+pub fn records(count: &u64) -> String {
+    format!("{} record{}", number(count), if *count == 1 { "" } else { "s" })
 }
 
 pub const fn cause(reason: Reason) -> &'static str {

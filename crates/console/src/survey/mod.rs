@@ -1,18 +1,24 @@
 //! Passes over all records in the background, slowly enough for a Redis that serves payments.
 
+pub mod filter;
 mod pace;
 mod query;
+mod row;
 mod tally;
 mod walk;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use idempotency::config::Config;
 use idempotency_records::record::Found;
-use idempotency_records::store::Store;
+use idempotency_records::store::{Kind, Store};
 
+pub use self::pace::{Pace, Priority};
 pub use self::query::Query;
-pub use self::walk::{Findings, Progress};
+pub use self::row::Row;
+pub use self::tally::MAX_MATCHES;
+pub use self::walk::{Findings, Progress, Reach};
 use self::walk::{Ground, Survey};
 
 /// The most surveys that are kept. A further one replaces the search that was asked for longest ago.
@@ -46,9 +52,14 @@ impl Surveys {
         }
     }
 
-    /// The findings of a search so far, or without a `query` those of the overview.
-    pub fn findings(&self, query: Option<Query>, visit: Visit) -> Findings {
-        self.survey(query, visit).ask(PATIENCE)
+    /// The findings of a search so far, or without a `query` those of the overview. Only a new survey asks for the `config`.
+    pub fn findings(
+        &self,
+        query: Option<Query>,
+        visit: Visit,
+        config: impl FnOnce() -> Option<Config>,
+    ) -> Findings {
+        self.survey(query, visit, config).ask(PATIENCE)
     }
 
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
@@ -72,7 +83,12 @@ impl Surveys {
         self.kept().iter().filter(lists_it).cloned().collect()
     }
 
-    fn survey(&self, query: Option<Query>, visit: Visit) -> Arc<Survey> {
+    fn survey(
+        &self,
+        query: Option<Query>,
+        visit: Visit,
+        config: impl FnOnce() -> Option<Config>,
+    ) -> Arc<Survey> {
         let mut kept = self.kept();
         let mut outdated = None;
         if let Some(at) = kept.iter().position(|survey| survey.query == query) {
@@ -89,8 +105,14 @@ impl Surveys {
         {
             kept.remove(at).end(Progress::Dropped);
         }
-        let hints = query.as_ref().map(|query| hints(&kept, query)).unwrap_or_default();
-        let survey = Survey::start(Arc::clone(&self.ground), query, hints);
+        // A database has an index of what the overview lists.
+        let is_slow = self.ground.store.kind() == Kind::Redis;
+        let hints = query
+            .as_ref()
+            .filter(|_| is_slow)
+            .map(|query| hints(&kept, query, &self.ground.key_prefix))
+            .unwrap_or_default();
+        let survey = Survey::start(Arc::clone(&self.ground), query, config().as_ref(), hints);
         // The lists of an open page don't empty for a count that nobody has asked for.
         survey.findings().previous = outdated
             .filter(|old| visit == Visit::Poll && matches!(old.progress, Progress::Done { .. }))
@@ -104,12 +126,12 @@ impl Surveys {
     }
 }
 
-/// The digits of the matches that the overview lists.
-fn hints(surveys: &[Arc<Survey>], query: &Query) -> Vec<String> {
+/// The keys of the likely matches that the overview lists.
+fn hints(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<String> {
     let Some(overview) = surveys.iter().find(|survey| survey.query.is_none()) else { return Vec::new() };
     let findings = overview.findings();
-    let matches = findings.tally.rows().filter(|row| query.matches(&row.digits, [&row.request, &row.trace]));
-    matches.map(|row| row.digits.clone()).collect()
+    let matches = findings.tally.rows().filter(|row| query.resembles(row));
+    matches.map(|row| [key_prefix, &row.digits].concat()).collect()
 }
 
 fn serves(survey: &Survey, visit: Visit) -> bool {

@@ -1,20 +1,37 @@
 //! Reads what an operator has pasted into the search field.
 
+use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, INSTANCE, is_hexadecimal};
+use idempotency_records::search::{Clue, Fit, fit};
+
+use super::filter::Filter;
+use super::row::Row;
 
 /// With fewer digits, a key says too little.
 const MIN_DIGITS: usize = 4;
+/// More digits after a lone `key=` may also be an idempotency key.
+const MAX_LOGGED_DIGITS: usize = 16;
 const TRACE_ID_DIGITS: usize = 32;
-/// No id in a record is longer.
-const MAX_ID_BYTES: usize = 256;
+/// All labels of a record together are shorter.
+const MAX_TEXT_BYTES: usize = 2048;
 
-/// The records that a search is for: those that have the digits, and those that have the id.
+const ADVICE: &str = "Enter a key, a caller, the value of a label, a request id or a trace id, \
+    or paste a refusal or a line of the access log.";
+
+/// The records that a search is for. A text can mean several things, and each of them counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query {
     /// The beginning of a store key.
     pub digits: Option<String>,
-    /// A request id or a trace id.
+    /// A request id or a trace id, whose case doesn't count.
     pub id: Option<String>,
+    /// The whole text as the value of a label.
+    pub value: Option<String>,
+    /// The text as one or several values, each perhaps with its name. A record has to fit all of them.
+    pub clues: Vec<Clue>,
+    pub filter: Filter,
+    /// Whether to read all records, even if an index or a computed store key gives a quick result.
+    pub is_thorough: bool,
 }
 
 impl Query {
@@ -22,24 +39,16 @@ impl Query {
     pub fn parse(text: &str, key_prefix: &str) -> Result<Self, &'static str> {
         let word =
             text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '<' | '>'));
-        // Some encoders of JSON escape the slash.
-        let marks = [INSTANCE, &INSTANCE.replace('/', "\\/"), " key=", "\"record\":\""];
-        let marked = marks.iter().find_map(|mark| Some(word.rsplit_once(mark)?.1));
-        if let Some(rest) = marked.or_else(|| word.strip_prefix("key=")) {
-            let digits = digits_of(rest.split(|c: char| !c.is_ascii_hexdigit()).next().unwrap_or_default());
-            let none =
-                "This names no record: the request was refused before it got one, or no rule covers it.";
-            return digits.map(|digits| Self { digits: Some(digits), id: None }).ok_or(none);
+        // The last quote of `key="…"` has its partner inside.
+        let word = if word.contains("=\"") { text.trim() } else { word };
+        let prefixed = word.strip_prefix(key_prefix).filter(|_| !key_prefix.is_empty());
+        if let Some(digits) = named_record(word)?.or_else(|| prefixed.and_then(as_digits)) {
+            return Ok(Self { digits: Some(digits), ..Self::default() });
         }
-        if let Some(digits) =
-            word.strip_prefix(key_prefix).filter(|_| !key_prefix.is_empty()).and_then(digits_of)
-        {
-            return Ok(Self { digits: Some(digits), id: None });
-        }
-        if word.is_empty() || word.len() > MAX_ID_BYTES || word.starts_with('{') {
-            return Err(
-                "Paste a refusal or its instance, a line of the access log or its digits, a request id or a trace id.",
-            );
+        let is_json = word.starts_with('{') && word.contains("\":");
+        if word.is_empty() || word.len() > MAX_TEXT_BYTES || is_json {
+            let id = request_id_in(word).ok_or(ADVICE)?;
+            return Ok(Self { clues: vec![Clue::RequestId(id.clone())], id: Some(id), ..Self::default() });
         }
         let id = match word.split('-').collect::<Vec<_>>().as_slice() {
             // A `traceparent`.
@@ -50,7 +59,23 @@ impl Query {
             }
             _ => word,
         };
-        Ok(Self { digits: digits_of(word), id: Some(id.to_owned()) })
+        Ok(Self {
+            digits: as_digits(word.strip_prefix("key=").unwrap_or(word)),
+            id: Some(id.to_owned()),
+            value: Some(text.trim().to_owned()),
+            clues: clues(id),
+            ..Self::default()
+        })
+    }
+
+    /// What a page calls it. A pasted refusal is not repeated.
+    pub fn text(&self) -> &str {
+        [&self.value, &self.id, &self.digits].into_iter().flatten().next().map_or("", String::as_str)
+    }
+
+    /// Whether the keys of the records tell all matches.
+    pub const fn is_only_digits(&self) -> bool {
+        self.digits.is_some() && self.id.is_none()
     }
 
     /// The digits, unless they are more likely a trace id.
@@ -58,13 +83,74 @@ impl Query {
         self.digits.as_deref().filter(|digits| self.id.is_none() || digits.len() != TRACE_ID_DIGITS)
     }
 
-    pub fn matches(&self, digits: &str, ids: [&str; 2]) -> bool {
+    pub fn has_digits_of(&self, digits: &str) -> bool {
         self.digits.as_ref().is_some_and(|beginning| digits.starts_with(beginning))
-            || self.id.as_ref().is_some_and(|wanted| ids.iter().any(|id| id.eq_ignore_ascii_case(wanted)))
+    }
+
+    /// Whether a record has the whole text, whatever the clues say.
+    pub fn is_text_of(&self, found: &Found) -> bool {
+        let is_label = |value: &String| fit(found, &[Clue::Any(value.clone())]) == Fit::Yes;
+        self.text().is_empty()
+            || self.is_id([&found.request, &found.trace])
+            || self.value.as_ref().is_some_and(is_label)
+    }
+
+    /// Whether a row's record is worth reading first.
+    pub fn resembles(&self, row: &Row) -> bool {
+        let has_label = |(_, text): &(String, String)| self.text().contains(text.as_str());
+        self.filter.admits(&row.state, &row.rule)
+            && (self.text().is_empty()
+                || self.has_digits_of(&row.digits)
+                || self.is_id([&row.request, &row.trace])
+                || row.labels.iter().any(has_label))
+    }
+
+    fn is_id(&self, ids: [&str; 2]) -> bool {
+        self.id.as_ref().is_some_and(|wanted| ids.iter().any(|id| id.eq_ignore_ascii_case(wanted)))
     }
 }
 
-fn digits_of(text: &str) -> Option<String> {
+/// The digits in a refusal or in a line of a log. There, `key=` is the store key, and not the idempotency key.
+fn named_record(text: &str) -> Result<Option<String>, &'static str> {
+    let none = "This names no record: the request was refused before it got one, or no rule covers it.";
+    let leading = |rest: &str| as_digits(rest.split(|c: char| !c.is_ascii_hexdigit()).next()?);
+    // Some encoders of JSON escape the slash.
+    let marks = [INSTANCE, &INSTANCE.replace('/', "\\/"), "\"record\":\""];
+    if let Some(rest) = marks.iter().find_map(|mark| Some(text.rsplit_once(mark)?.1)) {
+        return leading(rest).map(Some).ok_or(none);
+    }
+    let (before, rest) = match (text.rsplit_once(" key="), text.strip_prefix("key=")) {
+        (Some(parts), _) => parts,
+        (None, Some(rest)) => ("", rest),
+        (None, None) => return Ok(None),
+    };
+    let is_line = ["rule=", "attempt="].iter().any(|field| before.contains(field))
+        || (!before.is_empty() && Clue::parse(before).is_none_or(|clue| matches!(clue, Clue::Any(_))));
+    if is_line || rest == "-" {
+        return leading(rest).map(Some).ok_or(none);
+    }
+    let is_logged = |digits: &String| digits.len() <= MAX_LOGGED_DIGITS || digits.len() == DIGITS;
+    Ok(as_digits(rest).filter(|digits| before.is_empty() && is_logged(digits)))
+}
+
+fn request_id_in(problem: &str) -> Option<String> {
+    let problem: serde_json::Value = serde_json::from_str(problem).ok()?;
+    Some(problem.get("request_id")?.as_str()?.to_owned()).filter(|id| (1..MAX_TEXT_BYTES).contains(&id.len()))
+}
+
+/// One for each word, but the value of a named label goes on until the next name.
+fn clues(text: &str) -> Vec<Clue> {
+    let mut clues = Vec::new();
+    for clue in text.split_whitespace().filter_map(Clue::parse) {
+        match (clue, clues.last_mut()) {
+            (Clue::Any(word), Some(Clue::Label { value, .. })) => value.extend([" ", &word]),
+            (clue, _) => clues.push(clue),
+        }
+    }
+    clues
+}
+
+fn as_digits(text: &str) -> Option<String> {
     Some(text.to_ascii_lowercase())
         .filter(|text| (MIN_DIGITS..=DIGITS).contains(&text.len()) && is_hexadecimal(text))
 }
@@ -74,7 +160,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Option<(Option<String>, Option<String>)> {
-        Query::parse(text, "idem:").ok().map(|Query { digits, id }| (digits, id))
+        Query::parse(text, "idem:").ok().map(|Query { digits, id, .. }| (digits, id))
     }
 
     #[test]
@@ -99,7 +185,7 @@ mod tests {
         assert_eq!(parse(&format!("00-{trace}-00f067aa0ba902b7-01")), Some((None, Some(trace.into()))));
         assert_eq!(parse(" 'req-7' "), Some((None, Some("req-7".into()))));
         for nothing in
-            ["", " ", "refused.missing-key rule=pay attempt=0 key=-", r#"{"status":400}"#, &"x".repeat(300)]
+            ["", " ", "refused.missing-key rule=pay attempt=0 key=-", r#"{"status":400}"#, &"x".repeat(3000)]
         {
             assert_eq!(parse(nothing), None, "{nothing}");
         }

@@ -1,35 +1,18 @@
 //! What a survey keeps of the records that it passes. Its size doesn't depend on their number.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::time::Duration;
 
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::DIGITS;
+use idempotency_records::search::Search;
 
 use super::query::Query;
+use super::row::{Row, digits_of, shortened};
 
 /// The most rows of a list in the overview, and of a search.
 const MAX_LISTED: usize = 100;
-const MAX_MATCHES: usize = 1_000;
+pub const MAX_MATCHES: usize = 1_000;
 /// The most combinations of state and rule that are counted apart.
 const MAX_GROUPS: usize = 200;
-/// Another program may have written a field of any length.
-const MAX_TEXT_CHARACTERS: usize = 256;
-
-/// A record in a list.
-#[derive(Debug, Clone)]
-pub struct Row {
-    /// The store key.
-    pub digits: String,
-    pub state: State,
-    pub rule: String,
-    pub attempt: u64,
-    pub created_ms: u64,
-    /// Its age when it was read.
-    pub age: Duration,
-    pub request: String,
-    pub trace: String,
-}
 
 /// The first rows in some order, and the number of the others.
 #[derive(Debug, Clone, Default)]
@@ -49,21 +32,10 @@ pub struct Tally {
     pub listed: Shortlist,
     /// Oldest first.
     pub running: Shortlist,
-}
-
-impl Row {
-    pub fn of(found: &Found) -> Self {
-        Self {
-            digits: digits_of(found).to_owned(),
-            state: found.state.clone(),
-            rule: shortened(&found.rule),
-            attempt: found.attempt,
-            created_ms: found.created_ms,
-            age: found.age,
-            request: shortened(&found.request),
-            trace: shortened(&found.trace),
-        }
-    }
+    /// Newest first: the records whose digits merely begin like a value, as some do for any order number.
+    pub alike: Shortlist,
+    /// It notes the records of which it can't tell whether they match.
+    pub search: Search,
 }
 
 impl Shortlist {
@@ -73,6 +45,10 @@ impl Shortlist {
 
     pub fn count(&self) -> u64 {
         self.rows.len() as u64 + self.left_out
+    }
+
+    pub fn can_release_any(&self) -> bool {
+        self.rows().any(|row| row.can_release)
     }
 
     fn add(&mut self, rank: u64, found: &Found, limit: usize) {
@@ -106,20 +82,32 @@ impl Tally {
     pub fn add(&mut self, found: &Found, query: Option<&Query>) {
         match query {
             None => self.count(found),
-            Some(query) if query.matches(digits_of(found), [&found.request, &found.trace]) => {
-                self.listed.add_by_newest(found, MAX_MATCHES);
-            }
-            Some(_) => {}
+            Some(query) => self.list(found, query, |search| search.take(found)),
         }
     }
 
-    /// The rows of both lists.
+    /// Lists a match ahead of the pass over all records, which counts the others.
+    pub fn offer(&mut self, found: &Found, query: &Query) {
+        self.list(found, query, |search| search.clone().take(found));
+    }
+
+    /// The rows of all lists.
     pub fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.listed.rows().chain(self.running.rows())
+        self.listed.rows().chain(self.running.rows()).chain(self.alike.rows())
     }
 
     /// Puts a listed record's present state in place of its row. For any other record, it is unknown how it was counted.
     pub fn replace(&mut self, digits: &str, present: Option<&Found>, query: Option<&Query>) {
+        if let Some(query) = query {
+            // It stays a match, although a resolution drops its labels.
+            let present = present.filter(|found| query.filter.admits(&found.state, &found.rule));
+            for (list, limit) in [(&mut self.listed, MAX_MATCHES), (&mut self.alike, MAX_LISTED)] {
+                if let Some((_, found)) = list.remove(digits).zip(present) {
+                    list.add_by_newest(found, limit);
+                }
+            }
+            return;
+        }
         let Some(row) = self.listed.remove(digits).or_else(|| self.running.remove(digits)) else { return };
         if let Entry::Occupied(mut group) = self.groups.entry(self.group_of(&row.state, &row.rule)) {
             self.records -= 1;
@@ -129,7 +117,24 @@ impl Tally {
             }
         }
         if let Some(found) = present {
-            self.add(found, query);
+            self.count(found);
+        }
+    }
+
+    fn list(&mut self, found: &Found, query: &Query, fits: impl FnOnce(&mut Search) -> bool) {
+        if !query.filter.admits(&found.state, &found.rule) {
+            return;
+        }
+        let has_digits = query.has_digits_of(digits_of(found));
+        let is_match = if query.is_only_digits() {
+            has_digits
+        } else {
+            query.is_text_of(found) || fits(&mut self.search)
+        };
+        if is_match {
+            self.listed.add_by_newest(found, MAX_MATCHES);
+        } else if has_digits {
+            self.alike.add_by_newest(found, MAX_LISTED);
         }
     }
 
@@ -153,17 +158,14 @@ impl Tally {
     }
 }
 
-pub fn digits_of(found: &Found) -> &str {
-    found.redis_key.get(found.redis_key.len().saturating_sub(DIGITS)..).unwrap_or_default()
-}
-
-fn shortened(text: &str) -> String {
-    text.chars().take(MAX_TEXT_CHARACTERS).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use idempotency_records::scan::DIGITS;
+
     use super::*;
+    use crate::survey::row::MAX_TEXT_CHARACTERS;
 
     #[test]
     fn a_tally_keeps_the_newest_and_counts_the_rest() {
@@ -186,7 +188,7 @@ mod tests {
             |digit: &str, state| Found { state, ..Found::unreadable(&digit.repeat(DIGITS), "", None) };
         let [resolved, released] =
             ["a", "b"].map(|digit| record(digit, State::Abandoned { since: Duration::ZERO }));
-        let query = Query { digits: Some("aaaa".into()), id: None };
+        let query = Query { digits: Some("aaaa".into()), ..Query::default() };
         let [overview, search] = [None, Some(&query)].map(|query| {
             let mut tally = Tally::default();
             tally.add(&resolved, query);

@@ -4,10 +4,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use idempotency_records::Error;
+use idempotency::config::Config;
+use idempotency::record::encryption::Protection;
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, Scan, Selection};
-use idempotency_records::store::{Records, Store};
+use idempotency_records::search::Search;
+use idempotency_records::store::{Kind, Records, Store};
+use idempotency_records::{Error, seal};
 
 use super::pace::{Pace, Priority};
 use super::query::Query;
@@ -31,6 +34,7 @@ pub struct Ground {
 pub struct Survey {
     /// `None` for the overview.
     pub query: Option<Query>,
+    keys: Protection,
     findings: Mutex<Findings>,
     /// Signals that a page has asked, or that the survey has ended.
     changed: Condvar,
@@ -40,6 +44,7 @@ pub struct Survey {
 pub struct Findings {
     pub tally: Tally,
     pub progress: Progress,
+    pub reach: Reach,
     /// Records that moved to another server while they were read.
     pub moved: usize,
     pub began_ms: u64,
@@ -49,6 +54,17 @@ pub struct Findings {
     asked: Instant,
     /// The sum of its pauses.
     paused: Duration,
+}
+
+/// Where a survey looks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Wherever a match can be.
+    All,
+    /// In the index of open records.
+    Open,
+    /// Under the store keys that were computed from a key and its caller.
+    Computed,
 }
 
 #[derive(Clone)]
@@ -68,8 +84,8 @@ pub enum Progress {
 
 impl Ground {
     /// Reads one record at once. The surveys make up for the time.
-    pub fn read(&self, records: &mut dyn Records, digits: &str) -> Result<Option<Found>, Error> {
-        let (found, load) = records.read_with_load(&[&self.key_prefix, digits].concat())?;
+    pub fn read(&self, records: &mut dyn Records, key: &str) -> Result<Option<Found>, Error> {
+        let (found, load) = records.read_with_load(key)?;
         if let Some((server, busy)) = load {
             self.pace().charge(&server, busy, clock::now());
         }
@@ -87,12 +103,23 @@ impl Ground {
 }
 
 impl Survey {
-    /// `hints` are the digits of the records to read first.
-    pub fn start(ground: Arc<Ground>, query: Option<Query>, hints: Vec<String>) -> Arc<Self> {
-        let (now, progress, tally) = (clock::now(), Progress::Running { percent: 0 }, Tally::default());
+    /// `hints` are the keys of the records to read first.
+    pub fn start(
+        ground: Arc<Ground>,
+        query: Option<Query>,
+        config: Option<&Config>,
+        hints: Vec<String>,
+    ) -> Arc<Self> {
+        let (now, progress, mut tally) = (clock::now(), Progress::Running { percent: 0 }, Tally::default());
+        if let Some(query) = &query {
+            let rules = config.map(|config| config.rules.as_slice()).unwrap_or_default();
+            tally.search = Search::new(query.clues.clone(), rules, &ground.key_prefix);
+        }
+        let keys = seal::label_keys(config.and_then(|config| config.protect.as_ref()));
         let findings = Findings {
             tally,
             progress,
+            reach: Reach::All,
             moved: 0,
             began_ms: clock::unix_ms(),
             previous: None,
@@ -100,7 +127,7 @@ impl Survey {
             asked: now,
             paused: Duration::ZERO,
         };
-        let survey = Arc::new(Self { query, findings: Mutex::new(findings), changed: Condvar::new() });
+        let survey = Arc::new(Self { query, keys, findings: Mutex::new(findings), changed: Condvar::new() });
         let walker = Arc::clone(&survey);
         thread::spawn(move || {
             walker.end(match walker.walk(&ground, &hints) {
@@ -137,35 +164,67 @@ impl Survey {
         self.changed.notify_all();
     }
 
-    /// Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
-    fn walk(&self, ground: &Ground, mut hints: &[String]) -> Result<(), Error> {
-        let of_digits =
-            self.query.as_ref().and_then(Query::likely_digits).map(|digits| (digits, Priority::Urgent));
-        let of_all =
-            self.query.as_ref().is_none_or(|query| query.id.is_some()).then_some(("", Priority::Usual));
-        let passes: Vec<_> = of_digits.into_iter().chain(of_all).collect();
-        for (at, (beginning, priority)) in passes.iter().enumerate() {
-            let percent = |of_pass| (100 * at as u64 + of_pass) / passes.len() as u64;
-            let mut records = ground.store.open()?;
-            for digits in std::mem::take(&mut hints) {
-                self.add(ground.read(&mut *records, digits)?.as_slice(), 0, 0);
-            }
-            let selection =
-                Selection { prefix: &ground.key_prefix, beginnings: &[beginning], only_open: false };
-            let scans = records.scans(Selection { only_open: beginning.is_empty(), ..selection })?;
-            if scans.iter().any(|scan| scan.is_only_open()) {
-                // An index gives those that need an operator at once. The others follow.
-                self.pass(ground, scans, *priority, |_| true, |_| percent(0))?;
-                let scans = ground.store.open()?.scans(selection)?;
-                self.pass(ground, scans, *priority, |found| !found.state.is_open(), percent)?;
-            } else {
-                self.pass(ground, scans, *priority, |_| true, percent)?;
-            }
-            if !self.findings().is_running() {
-                break;
+    fn walk(&self, ground: &Ground, hints: &[String]) -> Result<(), Error> {
+        let Some(query) = &self.query else { return self.read_all(ground, |percent| percent) };
+        let search = self.findings().tally.search.clone();
+        self.offer_each(ground, &search.store_keys())?;
+        if !query.is_thorough && !search.needs_scan() {
+            self.findings().reach = Reach::Computed;
+            return Ok(());
+        }
+        self.offer_each(ground, hints)?;
+        // Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
+        let is_redis = ground.store.kind() == Kind::Redis;
+        let digits = if is_redis { query.likely_digits() } else { query.digits.as_deref() };
+        let Some(digits) = digits else {
+            return self.read_all(ground, |percent| percent);
+        };
+        let passes = if query.is_only_digits() { 1 } else { 2 };
+        let selection = Selection { beginnings: &[digits], ..Selection::all(&ground.key_prefix) };
+        let scans = ground.store.open()?.scans(selection)?;
+        self.pass(ground, scans, Priority::Urgent, Self::offer, |percent| percent / passes)?;
+        if query.is_only_digits() || !self.findings().is_running() {
+            return Ok(());
+        }
+        // The next pass finds them again, and would count twice those that are left out.
+        self.findings().tally.listed.left_out = 0;
+        self.findings().tally.alike.left_out = 0;
+        self.read_all(ground, |percent| 50 + percent / 2)
+    }
+
+    fn offer_each(&self, ground: &Ground, keys: &[String]) -> Result<(), Error> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let mut records = ground.store.open()?;
+        for key in keys {
+            if let Some(mut found) = ground.read(&mut *records, key)? {
+                seal::reveal_labels(&mut found, &self.keys);
+                self.offer(&mut self.findings().tally, &found);
             }
         }
         Ok(())
+    }
+
+    fn read_all(&self, ground: &Ground, percent: fn(u64) -> u64) -> Result<(), Error> {
+        let all = Selection::all(&ground.key_prefix);
+        let scans = ground.store.open()?.scans(Selection { only_open: true, ..all })?;
+        if !scans.iter().any(|scan| scan.is_only_open()) {
+            return self.pass(ground, scans, Priority::Usual, Self::add, percent);
+        }
+        // An index gives those that need an operator at once. A search waits for the others only if asked to.
+        self.pass(ground, scans, Priority::Usual, Self::add, |_| percent(0))?;
+        match &self.query {
+            Some(query) if query.filter.admits_only_open() => Ok(()),
+            Some(query) if !query.is_thorough && !query.filter.admits_no_open() => {
+                self.findings().reach = Reach::Open;
+                Ok(())
+            }
+            Some(_) | None => {
+                let scans = ground.store.open()?.scans(all)?;
+                self.pass(ground, scans, Priority::Usual, Self::add_unless_open, percent)
+            }
+        }
     }
 
     /// Always steps on the server that is free first. `percent` turns the progress of this pass into that of the survey.
@@ -174,7 +233,7 @@ impl Survey {
         ground: &Ground,
         mut scans: Vec<Box<dyn Scan>>,
         priority: Priority,
-        counts: fn(&Found) -> bool,
+        take: fn(&Self, &mut Tally, &Found),
         percent: impl Fn(u64) -> u64,
     ) -> Result<(), Error> {
         let wait_for = |scan: &dyn Scan| ground.pace().wait_for(scan.server(), priority, clock::now());
@@ -190,7 +249,7 @@ impl Survey {
                 self.end(Progress::Dropped);
             }
             let mut read = step?;
-            read.found.retain(counts);
+            read.found.iter_mut().for_each(|found| seal::reveal_labels(found, &self.keys));
             ground.charge(&mut **scan);
             match priority {
                 Priority::Urgent if scan.is_done() => ground.pace().release(scan.server()),
@@ -199,7 +258,12 @@ impl Survey {
             }
             let passed: u64 = scans.iter().map(|scan| scan.progress().0).sum();
             let of_pass = 100 * passed / scans.iter().map(|scan| scan.progress().1).sum::<u64>().max(1);
-            self.add(&read.found, read.moved, percent(of_pass));
+            let mut findings = self.findings();
+            read.found.iter().for_each(|found| take(self, &mut findings.tally, found));
+            findings.moved = findings.moved.saturating_add(read.moved);
+            if findings.is_running() {
+                findings.progress = Progress::Running { percent: percent(of_pass).min(99) };
+            }
         }
         Ok(())
     }
@@ -219,14 +283,19 @@ impl Survey {
         findings.is_running().then_some(pause)
     }
 
-    fn add(&self, records: &[Found], moved: usize, percent: u64) {
-        let mut findings = self.findings();
-        for found in records {
-            findings.tally.add(found, self.query.as_ref());
+    fn add(&self, tally: &mut Tally, found: &Found) {
+        tally.add(found, self.query.as_ref());
+    }
+
+    fn add_unless_open(&self, tally: &mut Tally, found: &Found) {
+        if !found.state.is_open() {
+            self.add(tally, found);
         }
-        findings.moved = findings.moved.saturating_add(moved);
-        if findings.is_running() {
-            findings.progress = Progress::Running { percent: percent.min(99) };
+    }
+
+    fn offer(&self, tally: &mut Tally, found: &Found) {
+        if let Some(query) = &self.query {
+            tally.offer(found, query);
         }
     }
 }

@@ -1,0 +1,179 @@
+//! Labels in the pages, the search by what people know, and the filter.
+
+use idempotency::config;
+use idempotency::record::Reason;
+use idempotency::record::encryption::{LabelPart, Protection};
+use idempotency::store::Write;
+use idempotency_records::locate::store_keys;
+use serde_json::{Value, json};
+use testkit::RedisServer;
+use testkit::record::{LIFE, PREFIX, claim_ref};
+
+use super::on_call::{OnCall, RELEASE, RESOLVE, console};
+use crate::records::command::Config;
+use crate::records::seal;
+
+const MAY_EXIST: &str = "so the record may exist";
+
+pub fn labelled(redis: &RedisServer, number: u64, labels: &Value) -> String {
+    let key = redis.failed(number);
+    redis.set_fields(&key, &[("labels", &labels.to_string())]);
+    key
+}
+
+fn sorted(mut keys: Vec<String>) -> Vec<String> {
+    keys.sort();
+    keys
+}
+
+#[tokio::test]
+async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text() {
+    for redis in RedisServer::of_each_format() {
+        let config = Config::payments(json!({}));
+        let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+        let uuid = "550e8400-e29b-41d4-a716-446655440000";
+        let hostile = format!("<b>\u{202e}{}", "x".repeat(400));
+        let keys = [
+            json!({"method": "POST", "path": "/pay", "key": uuid, "caller": "ACME Corp", "order": "1234"}),
+            json!({"key": "a2V5Lw==", "caller": ["eu", "acme"], "order": "A-17"}),
+            json!({"key": "{7}", "caller": "acme", "order": hostile}),
+        ];
+        let keys: Vec<_> =
+            (1..).zip(keys).map(|(number, labels)| labelled(&redis, number, &labels)).collect();
+        redis.set_fields(&keys[0], &[("request", "req-7"), ("error", "\"card declined\"")]);
+        let alike = redis.completed(0x1234 << 48, b"paid");
+        for (text, matches) in [
+            ("1234", &[0][..]),
+            ("order=1234", &[0]),
+            (uuid, &[0]),
+            (&format!("key=\"{uuid}\""), &[0]),
+            (&format!("order=1234 key={uuid}"), &[0]),
+            ("ACME Corp", &[0]),
+            ("caller=ACME Corp", &[0]),
+            ("request_id=req-7", &[0]),
+            (r#"{"status":504,"request_id":"req-7"}"#, &[0]),
+            ("a2V5Lw==", &[1]),
+            (" \"A-17\", ", &[1]),
+            ("acme", &[1, 2]),
+            ("acme A-17", &[1]),
+            ("{7}", &[2]),
+            (&hostile, &[2]),
+        ] {
+            let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
+            let page = operator.search(text).await.expect(200, "Not searched");
+            assert!(page.html.contains("id=\"listed\""), "{text}: {}", page.text());
+            assert_eq!(sorted(page.records("listed")), expected, "{text}");
+            assert!(!page.html.contains("<b>") && !page.text().contains('\u{202e}'), "{text}");
+        }
+        assert_eq!(operator.search("1234").await.records("alike"), [alike]);
+
+        let facts = format!(
+            "method POST path /pay key {uuid} caller ACME Corp order 1234 error card declined request id req-7"
+        );
+        let overview = operator.overview().await.expect(200, &facts).expect(200, "failed status 500");
+        assert!(overview.expect(200, "order <b>\\u{202e}xxx").text().contains("x…"));
+        operator.record(&keys[0]).await.expect(200, &format!("status 500 {facts}"));
+        operator.record(&keys[2]).await.expect(200, &hostile.replace('\u{202e}', "\\u{202e}"));
+        operator.submit(&operator.form(&keys[0], &RELEASE).await).await.expect(200, &facts);
+
+        let resolved = operator.change(&keys[0], &RESOLVE).await.expect(200, "Resolved");
+        assert!(!resolved.html.contains(uuid));
+        operator.filled_in("/search?q=1234&poll").await.expect(200, "completed");
+        operator.get("/decisions").await.expect(200, "resolved with status 201 by ann").expect(200, &facts);
+        let output = operator.console.output();
+        assert!([uuid, "ACME", "declined", "/pay"].iter().all(|label| !output.contains(label)), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn a_search_says_where_it_could_not_look() {
+    for redis in RedisServer::of_each_format() {
+        let config = seal::protected();
+        let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
+        let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
+        let (sealed, claim) = (redis.failed(1), claim_ref(1, 1));
+        let labels = json!({"order": "A-17"}).to_string();
+        let labels = protection.seal_label(&claim.key, &claim.owner, LabelPart::Request, labels);
+        redis.set_fields(&sealed, &[("labels", &labels)]);
+        labelled(&redis, 2, &json!({"key": "k-2"}));
+        let bare = redis.failed(3);
+        let with_keys = async |names: &[&str]| {
+            let mut command = console(&redis.url(), &["--config", &config.file()]);
+            command.env_clear().envs(names.iter().map(|name| (name, seal::key(name).unwrap())));
+            OnCall::of(command).await
+        };
+
+        let keyless = with_keys(&[]).await;
+        let page = keyless.search("order=A-17").await.expect(200, MAY_EXIST);
+        let gaps = page.part("gaps");
+        for gap in ["the order of 2 open records", "1 open record, sealed with the key 2026-12", "completed"]
+        {
+            assert!(gaps.contains(gap), "{gaps}");
+        }
+        assert!(!page.text().contains("No record"));
+        keyless.overview().await.expect(200, "labels sealed");
+        keyless.record(&sealed).await.expect(200, "Its labels are sealed with the key 2026-12");
+        keyless.record(&bare).await.expect(200, "status 500 It has no labels");
+
+        let operator = with_keys(&["KEY_a"]).await;
+        assert_eq!(operator.find("A-17").await, sealed);
+        operator.overview().await.expect(200, "order A-17");
+        assert!(!operator.record(&sealed).await.expect(200, "order A-17").text().contains("are sealed"));
+
+        drop(redis);
+        operator.search("A-17").await.expect(503, "The search has failed, so the record may exist");
+    }
+}
+
+#[tokio::test]
+async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
+    let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
+    let rules = config::load(&std::fs::read(config.file()).unwrap()).unwrap().rules;
+    let key = store_keys(&rules[0], PREFIX, "cafe", &["acme"]).pop_first().unwrap();
+    redis.command(&["RENAME", &redis.completed(1, b"paid"), &key]);
+    let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+    let has_scanned = || redis.command(&["INFO", "commandstats"]).contains("cmdstat_scan");
+    for text in ["key=cafe caller=acme", "caller=acme key=cafe"] {
+        assert_eq!(operator.find(text).await, key);
+    }
+    let page = operator.search("key=cafe caller=other").await.expect(200, MAY_EXIST);
+    assert!(!has_scanned() && page.part("gaps").contains("Search all records"));
+
+    let older = labelled(&redis, 2, &json!({"key": "cafe", "caller": "other"}));
+    let all = operator.filled_in("/search?q=key%3Dcafe+caller%3Dother&all").await;
+    assert_eq!(all.records("matches"), [older]);
+    assert!(has_scanned());
+    assert_eq!(operator.find("cafe acme").await, key);
+}
+
+#[tokio::test]
+async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
+    let redis = RedisServer::start();
+    let timeout = redis.in_flight(1);
+    let failure = Write::Fail { reason: Reason::Timeout, failed_ttl: LIFE, error: None };
+    redis.write(&claim_ref(1, 1), failure).unwrap();
+    let keys =
+        [timeout, redis.abandoned(2), redis.failed(3), redis.in_flight(4), redis.completed(5, b"paid")];
+    for key in &keys {
+        redis.set_fields(key, &[("rule", "refunds"), ("request", "req-7"), ("created", "1")]);
+    }
+    (10..110).for_each(|number| drop(redis.failed(number)));
+    let operator = OnCall::start(&redis.url(), &[]).await;
+    assert!(!operator.overview().await.records("unknown").contains(&keys[0]));
+    for (filter, matches) in [
+        ("reason=timeout", &[0][..]),
+        ("state=abandoned", &[1]),
+        ("state=unknown&rule=refunds", &[0, 1, 2]),
+        ("state=&reason=status&rule=refunds", &[2]),
+        ("state=in_flight&q=req-7", &[3]),
+        ("state=completed", &[4]),
+        ("rule=refunds", &[0, 1, 2, 3, 4]),
+    ] {
+        let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
+        let page = operator.filled_in(&format!("/search?{filter}&poll")).await;
+        assert_eq!(sorted(page.records("matches")), expected, "{filter}");
+    }
+    operator.filled_in("/search?reason=reset&poll").await.expect(200, "No record matches this filter");
+    operator.get("/search?state=lost").await.expect(422, "Choose a state");
+    operator.record(&keys[0]).await.expect(200, "status Not known. The service did not respond in time");
+}

@@ -1,0 +1,82 @@
+//! Makes one change, and accounts for it.
+
+use axum::http::StatusCode;
+use idempotency_records::change::{Change, Signature, UNCONFIRMED};
+use idempotency_records::record::Found;
+use idempotency_records::store::Records;
+use idempotency_records::{Error, ErrorKind};
+
+use super::Notice;
+use crate::console::Console;
+use crate::decisions::Decision;
+use crate::survey::Row;
+use crate::{audit, clock, fence};
+
+pub enum Outcome {
+    Done(Notice),
+    /// It is done, and the notice has the audit line that could not be written.
+    Unaudited(Notice),
+    /// The record doesn't allow it, or has changed.
+    Refused(Error),
+    /// The store doesn't allow it.
+    Denied(Notice),
+    /// It may have been made.
+    Unconfirmed(Notice),
+}
+
+pub fn change(
+    console: &Console,
+    records: &mut dyn Records,
+    found: &Found,
+    change: &Change<'_>,
+    signature: Signature<'_>,
+) -> Outcome {
+    let applied = records.apply(found, change, signature);
+    if let Err(error) = &applied {
+        match error.kind {
+            ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed => {
+                return Outcome::Refused(error.clone());
+            }
+            // A script can be stopped after its first write.
+            ErrorKind::Denied if is_intact(records, found) => {
+                let text = error.message.replace(UNCONFIRMED, ". Nothing was changed");
+                let title = format!("{} doesn't allow this change", console.store.kind().name());
+                return Outcome::Denied(Notice::new(StatusCode::FORBIDDEN, title, text));
+            }
+            // It may have been made, so it gets its line.
+            ErrorKind::Denied | ErrorKind::Store => {}
+        }
+    }
+    let decision = Decision {
+        at_ms: clock::unix_ms(),
+        done: change.done(),
+        status: if let Change::Resolve { answer, .. } = change { Some(answer.status) } else { None },
+        is_confirmed: applied.is_ok(),
+        by: signature.by.to_owned(),
+        note: signature.note.to_owned(),
+        was: Row::of(found),
+    };
+    let line = audit::line(&console.store, change, found, signature, applied.is_ok());
+    console.decisions.add(decision);
+    let unwritten = (console.audit)(&line)
+        .err()
+        .map(|error| format!("The audit line could not be written ({error}), so keep it yourself: {line}"));
+    match (applied, unwritten) {
+        (Err(error), unwritten) => {
+            let message =
+                [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
+            Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console))
+        }
+        (Ok(()), None) => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),
+        (Ok(()), Some(unwritten)) => Outcome::Unaudited(Notice::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "Done, but without an audit line",
+            format!("{} {unwritten}", change.result()),
+        )),
+    }
+}
+
+fn is_intact(records: &mut dyn Records, found: &Found) -> bool {
+    let now = records.read(&found.redis_key).ok().flatten();
+    now.is_some_and(|now| fence::seen(&now) == fence::seen(found))
+}

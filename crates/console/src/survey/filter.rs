@@ -1,0 +1,47 @@
+//! Narrows a list by state, reason and rule.
+
+use idempotency::record::Reason;
+use idempotency_records::record::State;
+
+/// The state of [`Filter`] that stands for both failed and abandoned.
+pub const UNKNOWN: &str = "unknown";
+/// The states, with those first that need an operator.
+pub const STATES: [&str; 5] = ["failed", "abandoned", "in_flight", "completed", "unreadable"];
+
+/// An empty field admits all records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Filter {
+    pub state: &'static str,
+    pub reason: &'static str,
+    pub rule: String,
+}
+
+impl Filter {
+    /// An error is advice for the operator.
+    pub fn parse(state: &str, reason: &str, rule: &str) -> Result<Self, &'static str> {
+        let state = ["", UNKNOWN].into_iter().chain(STATES).find(|known| *known == state);
+        let reason = Reason::ALL.map(Reason::as_str).into_iter().chain([""]).find(|known| *known == reason);
+        let (state, reason) = state.zip(reason).ok_or("Choose a state and a reason from the lists.")?;
+        Ok(Self { state, reason, rule: rule.trim().to_owned() })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn admits(&self, state: &State, rule: &str) -> bool {
+        let is_unknown = matches!(state, State::Failed { .. } | State::Abandoned { .. });
+        let has_reason = matches!(state, State::Failed { reason } if reason.as_str() == self.reason);
+        (self.state.is_empty() || self.state == state.word() || (self.state == UNKNOWN && is_unknown))
+            && (self.reason.is_empty() || has_reason)
+            && (self.rule.is_empty() || self.rule == rule)
+    }
+
+    pub fn admits_only_open(&self) -> bool {
+        !self.reason.is_empty() || !(self.state.is_empty() || self.admits_no_open())
+    }
+
+    pub fn admits_no_open(&self) -> bool {
+        matches!(self.state, "completed" | "unreadable")
+    }
+}
