@@ -29,6 +29,7 @@ const CRATES: &[&str] = &[
     "store-service",
     "records",
     "console",
+    "settle",
     "lint",
     "verify",
     "runner",
@@ -94,7 +95,7 @@ fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
     let subcommand = |path: &ModulePath| path.get(1).filter(|_| path[0] == "commands").cloned();
     assert_eq!(
         modules.iter().filter_map(|module| subcommand(&module.path)).collect::<BTreeSet<_>>().len(),
-        16
+        17
     );
     for module in &modules {
         for imported in module.imports.iter().filter_map(subcommand) {

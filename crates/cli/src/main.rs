@@ -19,7 +19,7 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::{
     completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module, resolve, run,
-    schema, serve_store, validate, verify,
+    schema, serve_store, settle, validate, verify,
 };
 use crate::output::{Color, Output};
 
@@ -56,6 +56,7 @@ enum Command {
     Resolve(resolve::Args),
     Forget(forget::Args),
     Console(console::Args),
+    Settle(settle::Args),
     Verify(verify::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(envoy_snippet::Args),
@@ -83,6 +84,7 @@ fn main() -> ExitCode {
         Command::Forget(args) => forget::run(args, &output),
         Command::Resolve(args) => resolve::run(args, &output),
         Command::Console(args) => console::run(args, &output),
+        Command::Settle(args) => settle::run(args, &output),
         Command::ServeStore(args) => serve_store::run(args, &output),
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),

@@ -14,5 +14,6 @@ pub mod resolve;
 pub mod run;
 pub mod schema;
 pub mod serve_store;
+pub mod settle;
 pub mod validate;
 pub mod verify;

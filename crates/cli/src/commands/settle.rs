@@ -1,0 +1,158 @@
+//! `idempotency settle`: its arguments, its signals, and the changes of its configuration.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use idempotency_runner::ProvidedStore;
+use idempotency_settle::{Endpoint, Metrics, Options, Secret, Settler};
+use idempotency_store_service::serve_probes;
+use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag::register_conditional_shutdown;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::args::address::parse_local;
+use crate::config_file::ConfigFile;
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, WARNING};
+use crate::records::source::{self, Wanted};
+
+/// How often the configuration is read again.
+const RELOAD: Duration = Duration::from_secs(2);
+
+/// Ask the service about each failed record, and store its answer.
+///
+/// Each question is a POST, signed as in Standard Webhooks with IDEMPOTENCY_SETTLE_SECRET, and repeated with backoff. An answer with
+/// `x-idempotency-control: outcome=complete` becomes the record's response, and prints an audit line in JSON. Any other answer changes
+/// nothing, and no record is ever released.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    export IDEMPOTENCY_SETTLE_SECRET=\"whsec_$(openssl rand -base64 32)\"\n  \
+    idempotency settle --url http://127.0.0.1:8080/settle\n  \
+    idempotency settle --url https://pay.internal/settle --redis redis://127.0.0.1 \\\n      \
+        --config filter.json --admin-listen 0.0.0.0:9902")]
+pub struct Args {
+    /// The service's endpoint for the questions. It is never the path of the request itself.
+    // No parser of clap's, whose error would repeat a token.
+    #[arg(long, value_name = "URL")]
+    url: String,
+    /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml].
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The filter to use, if that file has several.
+    #[arg(long, value_name = "NAME")]
+    filter: Option<String>,
+    /// The address of /healthz, /readyz and /metrics.
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_local)]
+    admin_listen: Option<SocketAddr>,
+    #[command(flatten)]
+    source: source::Args,
+}
+
+/// The configuration's file, and what it has said last.
+struct Watched<'a> {
+    path: &'a Path,
+    filter: Option<&'a str>,
+    provided: ProvidedStore,
+    bytes: Option<Vec<u8>>,
+}
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let endpoint = Endpoint::parse(&args.url).map_err(|why| Failure::usage(format!("--url: {why}")))?;
+    let secret = Secret::from_environment().map_err(Failure::usage)?;
+    let is_pipe =
+        |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
+    if args.config.as_deref().is_some_and(is_pipe) {
+        return Err(Failure::usage("--config: its changes are followed, so name a regular file"));
+    }
+    let wanted = Wanted { path: args.config.as_deref(), filter: args.filter.as_deref(), is_needed: true };
+    let source = args.source.source(wanted, output)?;
+    let rules = source.rules.ok_or_else(|| Failure::usage("--config FILE is missing"))?;
+    let bytes = std::fs::read(&rules.path).ok();
+    let mut file = Watched { path: &rules.path, filter: wanted.filter, provided: rules.provided, bytes };
+    let config = file.load()?;
+
+    let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    let metrics = Arc::new(Metrics::default());
+    let admin = args.admin_listen.map(|address| runtime.block_on(listen(address, &metrics))).transpose()?;
+    let signals = runtime.block_on(async { [SignalKind::terminate(), SignalKind::interrupt()].map(signal) });
+    let [terminate, interrupt] = signals.map(|signal| signal.map_err(cannot_start));
+    let (mut terminate, mut interrupt) = (terminate?, interrupt?);
+
+    let started = if output.json {
+        let (url, admin) = (endpoint.to_string(), admin.map(|address| address.to_string()));
+        format!("{}\n", json!({ "event": "settle", "url": url, "admin_listen": admin }))
+    } else {
+        let admin = admin.map(|address| format!("The metrics are at http://{address}/metrics\n"));
+        format!(
+            "Asking {endpoint} about the open records in {}\n{}",
+            source.store.name(),
+            admin.unwrap_or_default()
+        )
+    };
+    let warner = output.clone();
+    let options = Options {
+        store: source.store,
+        config,
+        endpoint,
+        secret,
+        metrics,
+        audit: Box::new(|line| io::stdout().write_all(format!("{line}\n").as_bytes())),
+        warn: Box::new(move |text| warn(&warner, text)),
+    };
+    // The lock keeps an audit line behind the first one.
+    let stdout = io::stdout().lock();
+    let settler = Settler::start(options).map_err(Failure::usage)?;
+    output.print(&started);
+    drop(stdout);
+
+    runtime.block_on(async {
+        while !settler.has_ended() {
+            tokio::select! {
+                _ = terminate.recv() => return Ok(()),
+                _ = interrupt.recv() => return Ok(()),
+                () = tokio::time::sleep(RELOAD) => file.pass_change_to(&settler, output),
+            }
+        }
+        Err(Failure::findings("its work has ended unexpectedly".to_owned()))
+    })?;
+    // The wait for an audit line has no end if the reader of the output stalls.
+    for second in [SIGINT, SIGTERM] {
+        let _ = register_conditional_shutdown(second, Exit::Findings as i32, Arc::new(true.into()));
+    }
+    Ok(Exit::Ok)
+}
+
+impl Watched<'_> {
+    fn load(&self) -> Result<String, Failure> {
+        Ok(ConfigFile::read(self.path, self.filter)?.load(self.provided)?.json)
+    }
+
+    fn pass_change_to(&mut self, settler: &Settler, output: &Output) {
+        let bytes = std::fs::read(self.path).ok();
+        if std::mem::replace(&mut self.bytes, bytes) == self.bytes {
+            return;
+        }
+        match self.load() {
+            Ok(config) => settler.follow(&config),
+            Err(failure) => warn(output, &format!("it keeps the rules that it has: {failure}")),
+        }
+    }
+}
+
+async fn listen(address: SocketAddr, metrics: &Arc<Metrics>) -> Result<SocketAddr, Failure> {
+    let failure = |error| Failure::usage(format!("--admin-listen {address}: {error}"));
+    let listener = TcpListener::bind(address).await.map_err(failure)?;
+    let address = listener.local_addr().map_err(failure)?;
+    tokio::spawn(serve_probes(listener, Arc::clone(metrics) as _));
+    Ok(address)
+}
+
+fn warn(output: &Output, text: &str) {
+    output.print_error(&format!("{WARNING}warning:{WARNING:#} {text}"));
+}

@@ -1,0 +1,286 @@
+//! Says which record is asked about next. Callers take turns, and each has a share of the open questions and of the memory.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use crate::question::Subject;
+
+/// The time between two questions: 20 a second.
+const INTERVAL: Duration = Duration::from_millis(50);
+/// Questions that wait for their reply.
+const MOST_ASKED: usize = 32;
+const MOST_ASKED_OF_CALLER: usize = 4;
+/// Records in memory. The others are drawn by lot, in each pass anew.
+const MOST_RECORDS: usize = 100_000;
+const MOST_RECORDS_OF_CALLER: usize = 10_000;
+const LOTS_PER_PASS: usize = 64;
+/// The wait after a record's first question. Each further one is half as long again.
+const FIRST_WAIT: Duration = Duration::from_secs(2);
+const LONGEST_WAIT: Duration = Duration::from_secs(300);
+
+/// A hash of whose a record is.
+pub type Caller = u64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Item {
+    pub subject: Subject,
+    pub store_key: [u8; 32],
+    pub caller: Caller,
+}
+
+pub struct Agenda {
+    entries: HashMap<Subject, Entry>,
+    queues: HashMap<Caller, Queue>,
+    /// When each caller that may get a question is next.
+    turns: BTreeSet<(Instant, Caller)>,
+    asked: usize,
+    next_question: Instant,
+    /// How many records had no room in this pass, and in the one before.
+    surplus: usize,
+    last_surplus: usize,
+}
+
+struct Entry {
+    item: Item,
+    /// `None` while its question waits for the reply.
+    due: Option<Instant>,
+    wait: Duration,
+    is_seen: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: BTreeSet<(Instant, Subject)>,
+    asked: usize,
+    served: Option<Instant>,
+}
+
+impl Agenda {
+    pub fn new(now: Instant) -> Self {
+        Self {
+            entries: HashMap::new(),
+            queues: HashMap::new(),
+            turns: BTreeSet::new(),
+            asked: 0,
+            next_question: now,
+            surplus: 0,
+            last_surplus: 0,
+        }
+    }
+
+    /// A pass has found this open record.
+    pub fn see(&mut self, item: Item, now: Instant) {
+        if let Some(entry) = self.entries.get_mut(&item.subject) {
+            entry.is_seen = true;
+        } else if self.make_room(item.caller) {
+            self.entries
+                .insert(item.subject, Entry { item, due: Some(now), wait: FIRST_WAIT, is_seen: true });
+            self.change(item.caller, |queue| queue.waiting.insert((now, item.subject)));
+        }
+    }
+
+    /// Forgets the records that a whole pass has not found.
+    pub fn end_pass(&mut self) {
+        let mut closed = Vec::new();
+        for (subject, entry) in &mut self.entries {
+            if !std::mem::take(&mut entry.is_seen) && entry.due.is_some() {
+                closed.push(*subject);
+            }
+        }
+        closed.iter().for_each(|subject| self.forget(subject));
+        self.last_surplus = std::mem::take(&mut self.surplus);
+    }
+
+    /// When [`Self::take`] has an item, unless a reply or a record comes first.
+    pub fn next_due(&self) -> Option<Instant> {
+        let (turn, _) = self.turns.first().filter(|_| self.asked < MOST_ASKED)?;
+        Some(self.next_question.max(*turn))
+    }
+
+    /// The record to ask about now. [`Self::postpone`] or [`Self::forget`] ends its question.
+    pub fn take(&mut self, now: Instant) -> Option<Item> {
+        self.next_due().filter(|due| *due <= now)?;
+        let (_, caller) = *self.turns.first()?;
+        let (_, subject) = self.change(caller, |queue| {
+            (queue.asked, queue.served) = (queue.asked + 1, Some(now));
+            queue.waiting.pop_first()
+        })?;
+        (self.asked, self.next_question) = (self.asked + 1, now + INTERVAL);
+        let entry = self.entries.get_mut(&subject)?;
+        entry.due = None;
+        Some(entry.item)
+    }
+
+    pub fn postpone(&mut self, subject: &Subject, now: Instant) {
+        let Some(entry) = self.entries.get_mut(subject).filter(|entry| entry.due.is_none()) else { return };
+        let (due, caller) = (now + entry.wait, entry.item.caller);
+        (entry.due, entry.wait) = (Some(due), (entry.wait * 3 / 2).min(LONGEST_WAIT));
+        self.asked -= 1;
+        self.change(caller, |queue| {
+            queue.asked -= 1;
+            queue.waiting.insert((due, *subject))
+        });
+    }
+
+    pub fn forget(&mut self, subject: &Subject) {
+        let Some(Entry { item, due, .. }) = self.entries.remove(subject) else { return };
+        if let Some(due) = due {
+            self.change(item.caller, |queue| queue.waiting.remove(&(due, *subject)));
+        } else {
+            self.asked -= 1;
+            self.change(item.caller, |queue| queue.asked -= 1);
+        }
+    }
+
+    /// Without a lot, records that are never settled would keep the same others out for ever.
+    fn make_room(&mut self, caller: Caller) -> bool {
+        let has_its_share = self.queues.get(&caller).is_some_and(|own| own.len() >= MOST_RECORDS_OF_CALLER);
+        if !has_its_share && self.entries.len() < MOST_RECORDS {
+            return true;
+        }
+        self.surplus = self.surplus.saturating_add(1);
+        if fastrand::usize(..self.surplus.max(self.last_surplus)) >= LOTS_PER_PASS {
+            return false;
+        }
+        let largest = || self.queues.values().max_by_key(|queue| queue.len());
+        let giver = if has_its_share { self.queues.get(&caller) } else { largest() };
+        let Some((_, last)) = giver.and_then(|queue| queue.waiting.last().copied()) else { return false };
+        self.forget(&last);
+        true
+    }
+
+    /// Keeps `turns` in step with a queue.
+    fn change<T>(&mut self, caller: Caller, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let queue = self.queues.entry(caller).or_default();
+        if let Some(turn) = queue.turn() {
+            self.turns.remove(&(turn, caller));
+        }
+        let result = change(queue);
+        self.turns.extend(queue.turn().map(|turn| (turn, caller)));
+        if queue.len() == 0 {
+            self.queues.remove(&caller);
+        }
+        result
+    }
+}
+
+impl Queue {
+    fn len(&self) -> usize {
+        self.waiting.len() + self.asked
+    }
+
+    /// A caller that was just served comes after all others that are due, however long its own records have waited.
+    fn turn(&self) -> Option<Instant> {
+        let (due, _) = self.waiting.first().filter(|_| self.asked < MOST_ASKED_OF_CALLER)?;
+        Some(self.served.map_or(*due, |served| served.max(*due)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+    use crate::clock;
+
+    fn item(caller: Caller, number: usize) -> Item {
+        Item {
+            subject: (u128::from(caller) << 64 | number as u128).to_be_bytes(),
+            store_key: [0; 32],
+            caller,
+        }
+    }
+
+    fn see(agenda: &mut Agenda, caller: Caller, records: usize, now: Instant) {
+        (0..records).for_each(|number| agenda.see(item(caller, number), now));
+    }
+
+    /// Moves the clock to the next question.
+    fn next(agenda: &mut Agenda, now: &mut Instant) -> Option<Item> {
+        *now = agenda.next_due()?.max(*now);
+        agenda.take(*now)
+    }
+
+    #[test]
+    fn the_waits_of_a_record_grow_from_two_seconds_to_five_minutes_whatever_the_passes_find() {
+        let mut now = clock::now();
+        let (mut agenda, mut waits) = (Agenda::new(now), Vec::new());
+        for _ in 0..17 {
+            let before = now;
+            see(&mut agenda, 1, 1, now);
+            agenda.end_pass();
+            let asked = next(&mut agenda, &mut now).unwrap();
+            agenda.postpone(&asked.subject, now);
+            assert_eq!(agenda.take(now + FIRST_WAIT / 2), None);
+            waits.push((now - before).as_secs());
+        }
+        assert_eq!(waits, [0, 2, 3, 4, 6, 10, 15, 22, 34, 51, 76, 115, 172, 259, 300, 300, 300]);
+    }
+
+    #[test]
+    fn twenty_questions_begin_in_a_second_and_thirty_two_wait_at_once() {
+        let start = clock::now();
+        let (mut agenda, mut now) = (Agenda::new(start), start);
+        (0..100).for_each(|caller| see(&mut agenda, caller, 1, now));
+        let times: Vec<_> = std::iter::from_fn(|| next(&mut agenda, &mut now).map(|_| now - start)).collect();
+        assert_eq!((times.len(), times[20]), (32, Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn a_caller_with_many_records_or_hanging_questions_delays_another_by_one_question() {
+        for hangs in [false, true] {
+            let mut now = clock::now();
+            let (mut agenda, mut asked) = (Agenda::new(now), 0);
+            see(&mut agenda, 1, 2 * MOST_RECORDS_OF_CALLER, now);
+            while let Some(item) = next(&mut agenda, &mut now).filter(|_| asked < 100) {
+                asked += 1;
+                if !hangs {
+                    agenda.postpone(&item.subject, now);
+                }
+            }
+            assert_eq!((asked, agenda.entries.len()), (if hangs { 4 } else { 100 }, MOST_RECORDS_OF_CALLER));
+            see(&mut agenda, 2, 1, now);
+            assert!((0..2).any(|_| next(&mut agenda, &mut now) == Some(item(2, 0))));
+        }
+    }
+
+    #[test]
+    fn records_beyond_the_memory_get_their_question_although_the_others_stay_open() {
+        let mut now = clock::now();
+        let (mut agenda, mut asked) = (Agenda::new(now), HashSet::new());
+        let records = MOST_RECORDS_OF_CALLER + 10;
+        for _pass in 0..8 {
+            see(&mut agenda, 1, records, now);
+            agenda.end_pass();
+            for _ in 0..MOST_RECORDS_OF_CALLER / 2 {
+                let item = next(&mut agenda, &mut now).unwrap();
+                agenda.postpone(&item.subject, now);
+                asked.insert(item.subject);
+            }
+        }
+        assert_eq!((asked.len(), agenda.entries.len()), (records, MOST_RECORDS_OF_CALLER));
+    }
+
+    #[test]
+    fn a_full_agenda_takes_the_room_for_a_new_caller_from_the_largest() {
+        let now = clock::now();
+        let mut agenda = Agenda::new(now);
+        (0..10).for_each(|caller| see(&mut agenda, caller, MOST_RECORDS_OF_CALLER, now));
+        see(&mut agenda, 10, 3, now);
+        assert_eq!((agenda.entries.len(), agenda.queues[&10].len()), (MOST_RECORDS, 3));
+    }
+
+    #[test]
+    fn a_record_that_a_pass_misses_is_forgotten_once_its_question_has_ended() {
+        let now = clock::now();
+        let mut agenda = Agenda::new(now);
+        see(&mut agenda, 1, 2, now);
+        let asked = agenda.take(now).unwrap();
+        (0..2).for_each(|_| agenda.end_pass());
+        assert_eq!((agenda.entries.len(), agenda.next_due()), (1, None));
+        agenda.postpone(&asked.subject, now);
+        agenda.end_pass();
+        assert!(agenda.entries.is_empty() && agenda.queues.is_empty() && agenda.turns.is_empty());
+        assert_eq!(agenda.asked, 0);
+    }
+}

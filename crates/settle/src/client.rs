@@ -1,0 +1,113 @@
+//! Sends a question, and reads its reply within a time and a size.
+
+use std::error::Error;
+use std::time::Duration;
+
+use idempotency::config::StatusMeaning;
+use idempotency::http::headers::HeaderBlock;
+use idempotency::response::control::{Directives, Malformed};
+use reqwest::header::{CONTENT_TYPE, TRANSFER_ENCODING};
+use reqwest::{Response, Version, redirect, retry};
+
+use crate::endpoint::Endpoint;
+use crate::question::Question;
+use crate::secret::Secret;
+
+pub const CONTROL: &str = "x-idempotency-control";
+/// For a question and its whole reply.
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub struct Client {
+    http: reqwest::Client,
+    endpoint: Endpoint,
+    secret: Secret,
+}
+
+pub struct Reply {
+    pub status: u16,
+    pub headers: HeaderBlock,
+    pub directives: Result<Directives, Malformed>,
+    pub body: Body,
+}
+
+pub enum Body {
+    Whole(Vec<u8>),
+    /// The reply doesn't say `outcome=complete`.
+    Unread,
+    TooLarge,
+    /// Only the end of the connection ends it, so a crash of the service would go unnoticed.
+    Undelimited,
+}
+
+impl Client {
+    pub fn new(endpoint: Endpoint, secret: Secret) -> Result<Self, String> {
+        // An error means that it is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut http = reqwest::Client::builder()
+            .redirect(redirect::Policy::none())
+            .retry(retry::never())
+            .no_proxy()
+            .pool_max_idle_per_host(0)
+            .timeout(TIME_LIMIT)
+            .user_agent(concat!("idempotency-settle/", env!("CARGO_PKG_VERSION")));
+        if endpoint.url().scheme() == "http" {
+            // Otherwise a system without root certificates would be an error.
+            http = http.tls_certs_only([]);
+        }
+        let http = http.build().map_err(|error| format!("{endpoint}: {}", describe(error)))?;
+        Ok(Self { http, endpoint, secret })
+    }
+
+    /// The error says why there is no whole reply.
+    pub async fn ask(&self, question: Question, most_bytes: u64) -> Result<Reply, String> {
+        let reply = self.exchange(question, most_bytes).await;
+        reply.map_err(|error| format!("no answer from {}: {}", self.endpoint, describe(error)))
+    }
+
+    async fn exchange(&self, question: Question, most_bytes: u64) -> reqwest::Result<Reply> {
+        let Question { id, unix_seconds, body } = question;
+        let request = self
+            .http
+            .post(self.endpoint.url().clone())
+            .header(CONTENT_TYPE, "application/json")
+            .header("webhook-signature", self.secret.sign(&id, unix_seconds, &body))
+            .header("webhook-timestamp", unix_seconds)
+            .header("webhook-id", id);
+        let response = request.body(body).send().await?;
+        let lines = response.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let (status, headers) = (response.status().as_u16(), HeaderBlock::from_pairs(lines));
+        let directives = Directives::parse(headers.lines(CONTROL));
+        let is_complete = directives.is_ok_and(|said| said.outcome == Some(StatusMeaning::Replay));
+        let body = if is_complete { read_body(response, most_bytes).await? } else { Body::Unread };
+        Ok(Reply { status, headers, directives, body })
+    }
+}
+
+async fn read_body(mut response: Response, most_bytes: u64) -> reqwest::Result<Body> {
+    let is_chunked = response
+        .headers()
+        .get(TRANSFER_ENCODING)
+        .is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"));
+    if response.content_length().is_none() && !is_chunked && response.version() < Version::HTTP_2 {
+        return Ok(Body::Undelimited);
+    }
+    let mut body = Vec::new();
+    while let Some(piece) = response.chunk().await? {
+        if body.len().saturating_add(piece.len()) as u64 > most_bytes {
+            return Ok(Body::TooLarge);
+        }
+        body.extend_from_slice(&piece);
+    }
+    Ok(Body::Whole(body))
+}
+
+/// The innermost cause, without the URL.
+fn describe(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return format!("it took longer than {} s", TIME_LIMIT.as_secs());
+    }
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn Error), |cause| (*cause).source());
+    causes.last().map(ToString::to_string).unwrap_or_default()
+}

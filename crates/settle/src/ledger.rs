@@ -1,0 +1,81 @@
+//! Reads and completes single records, over a connection that it renews after a failure.
+
+use idempotency::record::encryption::Protection;
+use idempotency_console::{Pace, WriteAudit, audit_line};
+use idempotency_records::answer::Answer;
+use idempotency_records::change::{Change, Signature};
+use idempotency_records::record::Found;
+use idempotency_records::store::{Records, Store};
+use idempotency_records::{Error, ErrorKind};
+
+use crate::clock;
+use crate::question::subject;
+use crate::warnings::Warnings;
+
+const SIGNATURE: Signature<'static> =
+    Signature { by: "settle", note: "the service has answered outcome=complete" };
+
+pub struct Ledger {
+    pub store: Store,
+    pub pace: Pace,
+    audit: WriteAudit,
+    connection: Option<Box<dyn Records>>,
+}
+
+impl Ledger {
+    pub fn new(store: Store, audit: WriteAudit) -> Self {
+        Self { store, pace: Pace::default(), audit, connection: None }
+    }
+
+    pub fn read(&mut self, key: &str) -> Result<Option<Found>, Error> {
+        // The server may be well, and have closed an idle connection.
+        let is_reused = self.connection.is_some();
+        let mut read = || self.with_connection(|records| records.read_with_load(key));
+        let (found, load) = read().or_else(|error| if is_reused { read() } else { Err(error) })?;
+        if let Some((server, busy)) = load {
+            self.pace.charge(&server, busy, clock::now());
+        }
+        Ok(found)
+    }
+
+    /// Stores the answer if the record is still the one that was `asked` about.
+    pub fn complete(
+        &mut self,
+        asked: &Found,
+        answer: &Answer,
+        protection: &Protection,
+        warnings: &Warnings,
+    ) -> Result<(), Error> {
+        // A write into a dead connection would need an audit line, since nobody can tell whether it was made.
+        if self.read(&asked.redis_key)?.is_none_or(|present| subject(&present) != subject(asked)) {
+            return Err(Error::changed("the record is no longer the one that was asked about"));
+        }
+        let change = Change::Resolve { answer, protection };
+        let applied = self.with_connection(|records| records.apply(asked, &change, SIGNATURE));
+        let may_be_made = match applied.as_ref().map_err(|error| error.kind) {
+            Ok(()) | Err(ErrorKind::Store) => true,
+            // A script can be stopped after its first write.
+            Err(ErrorKind::Denied) => {
+                !matches!(self.read(&asked.redis_key), Ok(Some(present)) if subject(&present) == subject(asked))
+            }
+            Err(ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed) => false,
+        };
+        if may_be_made {
+            let line = audit_line(&self.store, &change, asked, SIGNATURE, applied.is_ok());
+            if let Err(error) = (self.audit)(&line) {
+                warnings.always(&format!("the audit line could not be written ({error}): {line}"));
+            }
+        }
+        applied
+    }
+
+    fn with_connection<T>(
+        &mut self,
+        work: impl FnOnce(&mut dyn Records) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut records = self.connection.take().map_or_else(|| self.store.open(), Ok)?;
+        let result = work(&mut *records);
+        self.connection = result.is_ok().then_some(records);
+        result
+    }
+}

@@ -1,0 +1,32 @@
+//! Asks the service about open records, and stores its answers. This is `idempotency settle` without its arguments and its output.
+//!
+//! 1. `pass` finds the records that `rules` calls open, again and again.
+//! 2. `agenda` says which of them is next. Callers take turns.
+//! 3. `question` is what the service gets, with the signature of `secret`. `client` sends it.
+//! 4. `verdict` says whether the reply is a response to store. `ledger` stores it, fenced by the record that was asked about.
+//!
+//! **It only ever completes a record.** That the service knows nothing of a request proves nothing while the request may still run.
+//! All state is in the store, so a restart, or a second instance, only repeats questions.
+
+#![forbid(unsafe_code)]
+
+mod agenda;
+mod client;
+mod clock;
+mod endpoint;
+mod ledger;
+mod metrics;
+mod pass;
+mod question;
+mod rules;
+mod secret;
+mod settler;
+mod verdict;
+mod warnings;
+mod worker;
+
+pub use self::endpoint::Endpoint;
+pub use self::metrics::{Metrics, PROMETHEUS};
+pub use self::secret::{SECRET, Secret};
+pub use self::settler::{Options, Settler};
+pub use self::warnings::Warn;

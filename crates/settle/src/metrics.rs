@@ -1,0 +1,110 @@
+//! The metrics, in the text format that Envoy uses, so that `run` can serve both as one page.
+
+use std::fmt::Write as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use idempotency_store_service::Probed;
+
+use crate::clock;
+
+pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// How a question has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Completed,
+    Open,
+    Declined,
+    Error,
+    /// The record has changed since the question, or the store has failed.
+    NotStored,
+}
+
+const OUTCOMES: [(Outcome, &str); 5] = [
+    (Outcome::Completed, "completed"),
+    (Outcome::Open, "open"),
+    (Outcome::Declined, "declined"),
+    (Outcome::Error, "error"),
+    (Outcome::NotStored, "not_stored"),
+];
+
+/// The open records of one pass.
+#[derive(Clone, Copy, Default)]
+pub struct Census {
+    pub open: u64,
+    /// The age of the oldest one at the end of the pass.
+    pub oldest: Option<Duration>,
+}
+
+#[derive(Default)]
+pub struct Metrics(Mutex<Values>);
+
+#[derive(Clone, Copy, Default)]
+struct Values {
+    /// That of the latest whole pass, and when it ended.
+    census: Option<(Census, Instant)>,
+    is_store_up: Option<bool>,
+    questions: [u64; OUTCOMES.len()],
+}
+
+impl Metrics {
+    pub fn text(&self) -> String {
+        let Values { census, is_store_up, questions } = *self.values();
+        let mut text = String::new();
+        let mut gauge = |name: &str, help: &str, value: u64| {
+            let name = format!("idempotency_settle_{name}");
+            let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
+        };
+        // Before the first pass, 0 would say that nothing is open.
+        if let Some((Census { open, oldest }, at)) = census {
+            gauge("open_records", "Records whose retries are refused until they are settled", open);
+            let age = oldest.map_or(0, |age| age.saturating_add(at.elapsed()).as_secs());
+            gauge(
+                "oldest_open_record_age_seconds",
+                "The time since the claim of the oldest open record",
+                age,
+            );
+        }
+        if let Some(is_up) = is_store_up {
+            gauge("store_up", "Whether the latest pass over the store has succeeded", is_up.into());
+        }
+        let name = "idempotency_settle_questions_total";
+        let _ =
+            writeln!(text, "# HELP {name} Questions to the service, by their outcome\n# TYPE {name} counter");
+        for ((_, outcome), count) in OUTCOMES.iter().zip(questions) {
+            let _ = writeln!(text, "{name}{{outcome=\"{outcome}\"}} {count}");
+        }
+        text
+    }
+
+    /// `None` if the pass has failed.
+    pub(crate) fn end_pass(&self, census: Option<Census>) {
+        let mut values = self.values();
+        values.is_store_up = Some(census.is_some());
+        values.census = census.map(|census| (census, clock::now())).or(values.census);
+    }
+
+    pub(crate) fn count(&self, outcome: Outcome) {
+        let mut values = self.values();
+        for ((known, _), count) in OUTCOMES.iter().zip(&mut values.questions) {
+            *count = count.saturating_add((*known == outcome).into());
+        }
+    }
+
+    fn values(&self) -> MutexGuard<'_, Values> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Probed for Metrics {
+    /// It gets no traffic, so a probe could only keep scrapes away.
+    fn unreadiness(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
+        Box::pin(async { Some((PROMETHEUS, self.text())) })
+    }
+}

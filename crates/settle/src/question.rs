@@ -1,0 +1,53 @@
+//! What the service is told about a record.
+
+use idempotency_records::record::{Found, State};
+use idempotency_records::scan::DIGITS;
+use idempotency_records::time::moment;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+const TYPE: &str = "idempotency.record.open";
+
+pub struct Question {
+    /// The value of `webhook-id`.
+    pub id: String,
+    pub unix_seconds: u64,
+    pub body: String,
+}
+
+/// One attempt of one record, in one state. It is the same in every instance, and after a restart.
+pub type Subject = [u8; 16];
+
+impl Question {
+    pub fn about(found: &Found, unix_ms: u64) -> Self {
+        let reason = if let State::Failed { reason } = found.state { Some(reason) } else { None };
+        let body = json!({
+            "type": TYPE,
+            "timestamp": moment(unix_ms),
+            "data": {
+                "record": digits(found),
+                "rule": found.rule,
+                "state": found.state.word(),
+                "reason": reason.map_or(found.state.word(), |reason| reason.as_str()),
+                "status": reason.map(|reason| reason.status()).filter(|status| *status != 0),
+                "attempt": found.attempt,
+                "request_id": Some(&found.request).filter(|id| !id.is_empty()),
+                "created": moment(found.created_ms),
+                "labels": found.labels.values,
+            },
+        });
+        let id = format!("msg_{}", hex::encode(subject(found)));
+        Self { id, unix_seconds: unix_ms / 1000, body: body.to_string() }
+    }
+}
+
+pub fn subject(found: &Found) -> Subject {
+    let Found { redis_key, owner, attempt, state, .. } = found;
+    let hash = Sha256::digest(format!("{redis_key} {owner} {attempt} {}", state.word()));
+    hash.first_chunk().copied().unwrap_or_default()
+}
+
+/// The record's store key, without its prefix.
+pub fn digits(found: &Found) -> &str {
+    found.redis_key.get(found.redis_key.len().saturating_sub(DIGITS)..).unwrap_or_default()
+}

@@ -1,0 +1,69 @@
+//! What the configuration means for settling: which records are open, and which can never get an answer.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use idempotency::config::{self, LabelWord, Mode, OnAbandoned, Rule, Scope, ScopePart};
+use idempotency::record::encryption::Protection;
+use idempotency_records::record::{Found, State};
+use idempotency_records::seal;
+
+pub struct Rules {
+    pub key_prefix: String,
+    pub keys: Protection,
+    /// A sentence for each rule whose records can't be completed.
+    pub gaps: Vec<String>,
+    by_name: HashMap<String, Rc<Rule>>,
+}
+
+impl Rules {
+    pub fn load(json: &str) -> Result<Self, String> {
+        let config = config::load(json.as_bytes()).map_err(|errors| errors.to_string())?;
+        let store = config.redis().ok_or("records in Envoy's memory can't be read from outside")?;
+        Ok(Self {
+            key_prefix: store.key_prefix.clone(),
+            keys: seal::keys(config.protect.as_ref()).map_err(|error| error.message)?,
+            gaps: config.rules.iter().filter_map(|rule| gap(rule)).collect(),
+            by_name: config.rules.iter().map(|rule| (rule.name.clone(), Rc::clone(rule))).collect(),
+        })
+    }
+
+    /// The record's rule, if it replays responses.
+    pub fn of(&self, found: &Found) -> Option<&Rc<Rule>> {
+        self.by_name.get(&found.rule).filter(|rule| rule.mode == Mode::Enforce)
+    }
+
+    /// Whether retries are refused until someone decides. A question may make the service close the key, which would break a retry
+    /// that is allowed to run: a takeover, or one under a rule that is not enforced.
+    pub fn is_open(&self, found: &Found) -> bool {
+        match found.state {
+            State::Failed { .. } => self.of(found).is_some() || !self.by_name.contains_key(&found.rule),
+            State::Abandoned { .. } => {
+                self.of(found).is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain)
+            }
+            State::InFlight { .. } | State::Completed | State::Unreadable { .. } => false,
+        }
+    }
+}
+
+fn gap(rule: &Rule) -> Option<String> {
+    let parts = match &rule.scope {
+        Scope::Shared => &[][..],
+        Scope::Parts(parts) => parts,
+    };
+    let is_shared = parts.iter().all(|part| matches!(part, ScopePart::Constant(_)));
+    let why = match (rule.labels.has(LabelWord::Key), is_shared || rule.labels.has(LabelWord::Caller)) {
+        _ if rule.mode != Mode::Enforce => return None,
+        _ if parts.iter().any(ScopePart::is_credential) => {
+            "its caller is a credential, which is never a label"
+        }
+        (true, true) => return None,
+        (true, false) => "its labels lack caller",
+        (false, true) => "its labels lack key",
+        (false, false) => "its labels lack key and caller",
+    };
+    Some(format!(
+        "rule {:?}: {why}, so the service is told of its records, but no answer is stored",
+        rule.name
+    ))
+}

@@ -1,0 +1,98 @@
+//! Starts and stops the two threads: one for the store, and one for the service.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Sender};
+use std::thread::{self, JoinHandle};
+
+use idempotency_console::WriteAudit;
+use idempotency_records::store::Store;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::client::Client;
+use crate::endpoint::Endpoint;
+use crate::ledger::Ledger;
+use crate::metrics::Metrics;
+use crate::rules::Rules;
+use crate::secret::Secret;
+use crate::warnings::{Warn, Warnings};
+use crate::worker::{Links, Message, Worker};
+
+pub struct Options {
+    pub store: Store,
+    /// The filter's configuration as JSON, because a `Config` can't pass to another thread.
+    pub config: String,
+    pub endpoint: Endpoint,
+    pub secret: Secret,
+    pub metrics: Arc<Metrics>,
+    pub audit: WriteAudit,
+    pub warn: Warn,
+}
+
+/// It settles until it is dropped. The drop gives up open questions, and waits until a change that is under way has its audit line.
+pub struct Settler {
+    outbox: Sender<Message>,
+    is_stopping: Arc<AtomicBool>,
+    worker: Option<JoinHandle<()>>,
+    /// Its drop ends the thread of the questions.
+    _open: oneshot::Sender<()>,
+}
+
+impl Settler {
+    /// It doesn't need the store to be up.
+    pub fn start(options: Options) -> Result<Self, String> {
+        let Options { store, config, endpoint, secret, metrics, audit, warn } = options;
+        let cannot_start = |error: io::Error| format!("can't start: {error}");
+        let client = Client::new(endpoint, secret)?;
+        let (runtime, open) = start_runtime().map_err(cannot_start)?;
+        let ((outbox, inbox), (loaded, loading)) = (mpsc::channel(), mpsc::channel());
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let links =
+            Links { client, runtime, outbox: outbox.clone(), metrics, is_stopping: Arc::clone(&is_stopping) };
+        let work = move || match Rules::load(&config) {
+            Ok(rules) => {
+                let worker = Worker::new(links, rules, Ledger::new(store, audit), Warnings::new(warn));
+                drop(loaded);
+                worker.run(&inbox);
+            }
+            Err(why) => drop(loaded.send(why)),
+        };
+        let worker = thread::Builder::new().spawn(work).map_err(cannot_start)?;
+        match loading.recv() {
+            Ok(why) => Err(why),
+            Err(_) => Ok(Self { outbox, is_stopping, worker: Some(worker), _open: open }),
+        }
+    }
+
+    /// Uses this configuration from now on.
+    pub fn follow(&self, config: &str) {
+        let _ = self.outbox.send(Message::Configured(config.to_owned()));
+    }
+
+    /// Asks no further question, and doesn't wait.
+    pub fn close(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let _ = self.outbox.send(Message::Stop);
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.worker.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+}
+
+impl Drop for Settler {
+    fn drop(&mut self) {
+        self.close();
+        let _ = self.worker.take().map(JoinHandle::join);
+    }
+}
+
+/// The stores' clients block, so the questions get a thread of their own.
+fn start_runtime() -> io::Result<(Handle, oneshot::Sender<()>)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (handle, (open, closed)) = (runtime.handle().clone(), oneshot::channel());
+    thread::Builder::new().spawn(move || runtime.block_on(closed))?;
+    Ok((handle, open))
+}

@@ -1,0 +1,122 @@
+//! Decides whether a reply is the response of the record that was asked about.
+
+use std::rc::Rc;
+
+use idempotency::config::{Rule, StatusMeaning};
+use idempotency::http::grpc::{Code, STATUS as GRPC_STATUS};
+use idempotency::http::headers::HeaderBlock;
+use idempotency_records::answer::{Answer, Draft};
+use idempotency_records::grpc;
+use idempotency_records::record::Found;
+use idempotency_records::response::Labels;
+
+use crate::client::{Body, CONTROL, Reply};
+
+const GRPC_MESSAGE: &str = "grpc-message";
+const PARTS: Labels = Labels {
+    status: "the status",
+    grpc_status: GRPC_STATUS,
+    grpc_message: GRPC_MESSAGE,
+    header: "a header",
+    trailer: "a trailer",
+    body: "the body",
+};
+
+/// No text in it has a label, or a part of the reply's body.
+pub enum Verdict {
+    Complete(Box<Answer>),
+    /// The service has taken notice.
+    Open,
+    /// The status says that the question has failed.
+    Error(u16),
+    /// The service wants something that is not done, for this reason.
+    Declined(String),
+}
+
+/// `rule` is the record's, if the configuration has it.
+pub fn decide(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Verdict {
+    let Ok(directives) = reply.directives else {
+        return Verdict::Declined(format!("{CONTROL} is malformed"));
+    };
+    match directives.outcome {
+        None if (200..300).contains(&reply.status) => Verdict::Open,
+        None => Verdict::Error(reply.status),
+        Some(StatusMeaning::Failure) => Verdict::Open,
+        Some(StatusMeaning::Release) => Verdict::Declined(
+            "outcome=release is never obeyed, because the request may still take effect. Close the key in the service, and \
+             answer with outcome=complete"
+                .to_owned(),
+        ),
+        Some(StatusMeaning::Replay) if directives.omits_response => {
+            Verdict::Declined("response=omit leaves nothing to store".to_owned())
+        }
+        Some(StatusMeaning::Replay) => match answer(reply, found, rule) {
+            Ok(answer) => Verdict::Complete(Box::new(answer)),
+            Err(why) => Verdict::Declined(why),
+        },
+    }
+}
+
+fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer, String> {
+    let rule = rule.ok_or("the record names no rule of this configuration")?;
+    let name = &rule.name;
+    if !found.labels.identify_request() {
+        return Err(match found.labels.sealed_with() {
+            Some(id) => {
+                format!("the record's labels are sealed with the key {id:?}, which can't open them here")
+            }
+            None => format!(
+                "a record of rule {name:?} lacks its key or its caller among its labels, so the answer may be another caller's"
+            ),
+        });
+    }
+    let body = match reply.body {
+        Body::Whole(body) => body,
+        Body::TooLarge | Body::Unread => {
+            return Err(format!("the body is larger than max_response_body_bytes of rule {name:?}"));
+        }
+        Body::Undelimited => {
+            return Err("the body has no content-length and is not chunked, so it may be cut off".to_owned());
+        }
+    };
+    let call = call_status(reply.status, &reply.headers, rule)?;
+    let code = call.as_ref().map(|(code, _)| *code);
+    let draft = Draft {
+        status: reply.status,
+        grpc_status: code,
+        grpc_message: call.as_ref().and_then(|(_, message)| message.as_deref()),
+        headers: &lines(&reply.headers)?,
+        trailers: &[],
+        // A call that has failed has no message, not even an empty one.
+        body: Some(body).filter(|body| !body.is_empty() || code.is_none_or(|code| code == Code::Ok)),
+        labels: PARTS,
+    };
+    Answer::of(draft, rule).map_err(|error| error.message)
+}
+
+/// A record doesn't show whether its request was a gRPC call, whose client couldn't read an HTTP response.
+fn call_status(
+    status: u16,
+    headers: &HeaderBlock,
+    rule: &Rule,
+) -> Result<Option<(Code, Option<String>)>, String> {
+    if rule.grpc_calls.is_none() && headers.first(GRPC_STATUS).is_none() {
+        return Ok(None);
+    }
+    let said = grpc::Status::read(|name| headers.first(name)).filter(|_| status == 200);
+    said.and_then(|said| Some((said.code()?, said.message))).map(Some).ok_or_else(|| {
+        format!(
+            "under rule {:?}, the answer for a gRPC call needs the status 200 and a valid {GRPC_STATUS}",
+            rule.name
+        )
+    })
+}
+
+/// A rule without the setting `control` would keep that header.
+fn lines(headers: &HeaderBlock) -> Result<Vec<String>, String> {
+    let is_for_settle =
+        |name: &[u8]| [CONTROL, GRPC_STATUS, GRPC_MESSAGE].iter().any(|own| own.as_bytes() == name);
+    let lines = headers.iter().filter(|(name, _)| !is_for_settle(name));
+    let lines = lines.map(|(name, value)| String::from_utf8([name, b": ", value].concat()));
+    lines.collect::<Result<_, _>>().map_err(|_| "a header is not UTF-8".to_owned())
+}

@@ -1,0 +1,42 @@
+//! Warnings that would otherwise come with every question.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use crate::clock;
+
+/// The same warning comes at most once in this time, and so do `MOST` different ones.
+const QUIET: Duration = Duration::from_secs(60);
+const MOST: usize = 64;
+
+/// Shows a warning to the operator.
+pub type Warn = Box<dyn Fn(&str) + Send>;
+
+pub struct Warnings {
+    warn: Warn,
+    given: HashMap<String, Instant>,
+}
+
+impl Warnings {
+    pub fn new(warn: Warn) -> Self {
+        Self { warn, given: HashMap::new() }
+    }
+
+    pub fn always(&self, text: &str) {
+        (self.warn)(text);
+    }
+
+    /// `record` are the digits of one record that it is about.
+    pub fn rarely(&mut self, text: &str, record: Option<&str>) {
+        let now = clock::now();
+        self.given.retain(|_, at| now.duration_since(*at) < QUIET);
+        if self.given.len() >= MOST || self.given.contains_key(text) {
+            return;
+        }
+        self.given.insert(text.to_owned(), now);
+        match record.and_then(|digits| digits.get(..16)) {
+            Some(digits) => self.always(&format!("record {digits}: {text}")),
+            None => self.always(text),
+        }
+    }
+}
