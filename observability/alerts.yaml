@@ -259,3 +259,25 @@ groups:
       summary: 'The filter met something on {{ $labels.instance }} that it should not'
       description: 'unexpected_events or host_errors rose.'
       runbook_url: docs/runbooks/internal-errors.md
+
+# These metrics are those of `idempotency settle` and `run --settle`. Without either, the group is silent.
+- name: idempotency-settle
+  rules:
+  - alert: IdempotencyRecordsStayOpen
+    # Keep the age well below failed_ttl: when a record expires, its retry runs again.
+    expr: idempotency_settle_open_records > 0 and idempotency_settle_oldest_open_record_age_seconds > 900
+    for: 1m
+    labels: { severity: warning }
+    annotations:
+      summary: 'The service does not settle the open records of {{ $labels.instance }}'
+      description: '{{ $value | printf "%.0f" }} records are open, the oldest for more than 15 minutes. Their retries get 424, and run again when the record expires.'
+      runbook_url: docs/runbooks/open-records.md
+
+  - alert: IdempotencySettleWithoutStore
+    expr: idempotency_settle_store_up == 0
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: 'settle on {{ $labels.instance }} can not read the store'
+      description: 'It finds no new open records, so nobody asks about them, and IdempotencyRecordsStayOpen does not count them.'
+      runbook_url: docs/runbooks/open-records.md

@@ -534,3 +534,37 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyCallersUnknown",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRecordsStayOpen fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_settle_open_records{job="settle",instance="a"}', values: '1x40' }
+  - { series: 'idempotency_settle_oldest_open_record_age_seconds{job="settle",instance="a"}', values: '0+60x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordsStayOpen",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRecordsStayOpen stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_settle_open_records{job="settle",instance="a"}', values: '200x40' }
+  - { series: 'idempotency_settle_oldest_open_record_age_seconds{job="settle",instance="a"}', values: '45x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyRecordsStayOpen",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencySettleWithoutStore fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_settle_store_up{job="settle",instance="a"}', values: '1x10 0x30' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencySettleWithoutStore",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencySettleWithoutStore stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_settle_store_up{job="settle",instance="a"}', values: '1x19 0x2 1x18' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencySettleWithoutStore",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]

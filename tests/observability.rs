@@ -32,6 +32,11 @@ fn series() -> BTreeSet<String> {
     names.insert("envoy_wasm_idempotency_vm_reload".to_owned());
     // Only the native module has this metric.
     names.insert(in_prometheus("panics"));
+    // `idempotency settle` serves these. The command's tests play their alerts.
+    names.extend(
+        ["open_records", "oldest_open_record_age_seconds", "store_up"]
+            .map(|end| format!("idempotency_settle_{end}")),
+    );
     // Made by Envoy as observability/by-rule.yaml says.
     names.insert("idempotency_by_rule".to_owned());
     for (name, kind) in metrics() {

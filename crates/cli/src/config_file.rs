@@ -149,9 +149,10 @@ impl RunOptions {
     pub fn proxy(&self) -> Result<Proxy, Mistake> {
         check_timeouts(self.timeouts)?;
         let proxy = self.proxy.proxy(self.timeouts, self.is_transparent)?;
-        if proxy.console.is_some() && !self.store.is_named() {
+        let reader = proxy.console.map(|_| "console").or(proxy.settle.as_ref().map(|_| "settle"));
+        if let Some(reader) = reader.filter(|_| !self.store.is_named()) {
             return Err(Mistake::new(
-                "console",
+                reader,
                 "it can't read the records in Envoy's memory: add --store records.db",
             ));
         }

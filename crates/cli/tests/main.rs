@@ -17,4 +17,5 @@ mod records;
 mod run;
 mod runbooks;
 mod serve_store;
+mod settle;
 mod verify;

@@ -4,28 +4,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use idempotency::config;
 use idempotency_console::{Listener, Options, WriteAudit};
-use idempotency_records::store::Store;
 use tokio::sync::oneshot;
 
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::network;
-use crate::options::DatabaseOptions;
 use crate::plugin::Plugin;
-use crate::redis::Redis;
-
-/// How long a page waits for a database.
-const TIMEOUT: Duration = Duration::from_secs(5);
+use crate::records::Records;
 
 /// A console that has its port, and waits for Envoy.
 pub struct ReservedConsole {
     listener: Listener,
-    store: Store,
-    key_prefix: String,
+    records: Records,
 }
 
 /// A console that serves. Its drop waits for the changes that are under way, so that each gets its audit line.
@@ -39,28 +32,14 @@ pub struct Console {
 }
 
 impl ReservedConsole {
-    pub fn bind(
-        address: SocketAddr,
-        redis: Option<&Redis>,
-        database: Option<&DatabaseOptions>,
-        plugin: &Plugin,
-    ) -> Result<Self, Error> {
-        let in_redis = redis.map(|redis| Store::Redis(Box::new(redis.store.clone())));
-        let in_database = database
-            .map(|database| Store::Database { location: database.location.clone(), timeout: TIMEOUT });
-        let (Some(store), Some(settings)) = (in_redis.or(in_database), plugin.config.redis()) else {
-            return Err(Error::usage(
-                "--console can't read the records in Envoy's memory: add --store records.db",
-            ));
-        };
+    pub fn bind(address: SocketAddr, records: Records) -> Result<Self, Error> {
         let listener = Listener::bind(address, None, Vec::new())
             .map_err(|error| network::unavailable("--console", address, &error))?;
-        // A reload can't change the prefix.
-        Ok(Self { listener, store, key_prefix: settings.key_prefix.clone() })
+        Ok(Self { listener, records })
     }
 
     pub fn open(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
-        let Self { listener, store, key_prefix } = self;
+        let Self { listener, records: Records { store, key_prefix } } = self;
         let config = Arc::new(Mutex::new(plugin.json.clone()));
         let current = Arc::clone(&config);
         let load = move || {

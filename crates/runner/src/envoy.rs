@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use idempotency_records::session::{PASSWORD, URL};
+use idempotency_settle::SECRET;
 use idempotency_sql_store as sql;
 use rustix::process::{Pid, Signal};
 
@@ -48,7 +49,7 @@ impl Envoy {
             "--log-format",
             "%v",
         ]);
-        command.env_remove(URL).env_remove(sql::URL).env_remove(sql::PASSWORD);
+        command.env_remove(URL).env_remove(sql::URL).env_remove(sql::PASSWORD).env_remove(SECRET);
         command.envs(redis_password.map(|password| (PASSWORD, password)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // The terminal sends Ctrl-C to a whole group, and Envoy would drop its requests at once.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use envoy_configuration::address::Address;
 use idempotency::config::Config;
 use idempotency_console::WriteAudit;
+use idempotency_settle::Endpoint;
 
 use crate::access_log::{Contact, Request};
 use crate::database::Database;
@@ -17,7 +18,7 @@ pub trait Reporter {
     /// While Envoy runs, this must not wait for a reader of the output.
     fn event(&self, event: Event<'_>);
 
-    /// The writer of the console's audit lines.
+    /// A writer of audit lines, for the console or for `settle`.
     fn audit(&self) -> WriteAudit;
 
     /// Whether an audit line is not yet written. A stop waits for it.
@@ -78,6 +79,7 @@ pub struct Started<'a> {
     pub probes: Option<SocketAddr>,
     /// The console's URL.
     pub console: Option<&'a str>,
+    pub settle: Option<&'a Endpoint>,
     pub upstream: &'a Address,
     pub config: &'a Config,
     pub redis: Option<&'a Redis>,

@@ -28,8 +28,10 @@ mod network;
 mod options;
 mod plugin;
 mod probes;
+mod records;
 mod redis;
 mod rights;
+mod settle;
 mod signals;
 mod supervisor;
 mod watch;
@@ -47,7 +49,9 @@ pub use crate::event::{Event, Reporter, Started, Work};
 pub use crate::options::{DatabaseOptions, Options, Proxy, RedisOptions, StoreOptions, Tokens};
 use crate::plugin::Plugin;
 use crate::probes::Probes;
+use crate::records::Records;
 pub use crate::redis::Redis;
+use crate::settle::PreparedSettle;
 use crate::signals::Signals;
 use crate::supervisor::{Supervisor, Watches};
 
@@ -70,7 +74,10 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let redis = setup.redis.as_ref();
     let plugin = Plugin::load(&options.config, &setup)?;
     rights::check(redis, &plugin.config)?;
-    let reserve = |address| ReservedConsole::bind(address, redis, options.database(), &plugin);
+    let records = |option| Records::find(option, redis, options.database(), &plugin);
+    let prepare = |endpoint| PreparedSettle::new(endpoint, records("--settle")?);
+    let settle = proxy.settle.as_ref().map(prepare).transpose()?;
+    let reserve = |address| ReservedConsole::bind(address, records("--console")?);
     let console = proxy.console.map(reserve).transpose()?;
     network::check_free(proxy.listen, proxy.admin)?;
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
@@ -85,5 +92,5 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let _service = setup.database.as_ref().map(|database| database.serve(&socket)).transpose()?;
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
     let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
-    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, watches)
+    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, settle, watches)
 }

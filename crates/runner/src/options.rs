@@ -8,6 +8,7 @@ use envoy_configuration::run::{Certificate, Keys, Trust};
 use envoy_configuration::timeouts::Timeouts;
 use idempotency_manifest::File;
 use idempotency_records::session::Store;
+use idempotency_settle::Endpoint;
 use idempotency_sql_store::Location;
 
 pub struct Options {
@@ -39,6 +40,8 @@ pub struct Proxy {
     /// The address of `/healthz`, `/readyz` and `/metrics`.
     pub probes: Option<SocketAddr>,
     pub console: Option<SocketAddr>,
+    /// Where the service is asked about open records.
+    pub settle: Option<Endpoint>,
 }
 
 /// What the tokens of callers must have.

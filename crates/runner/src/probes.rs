@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
+use idempotency_settle::{Metrics, PROMETHEUS};
 use idempotency_store_service::{Probed, serve_probes};
 
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::network;
-
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// They answer until the process ends.
 pub struct Probes {
@@ -24,6 +23,7 @@ pub struct Probes {
 struct State {
     /// It is set when Envoy serves clients.
     admin: OnceLock<Admin>,
+    settle: OnceLock<Arc<Metrics>>,
     is_stopping: AtomicBool,
 }
 
@@ -47,6 +47,10 @@ impl Probes {
 
     pub fn set_ready(&self, admin: Admin) {
         let _ = self.state.admin.set(admin);
+    }
+
+    pub fn add_metrics(&self, settle: &Arc<Metrics>) {
+        let _ = self.state.settle.set(Arc::clone(settle));
     }
 
     pub fn set_stopping(&self) {
@@ -73,7 +77,9 @@ impl Probed for State {
                     let _ = sender.send(admin.prometheus());
                 }
             });
-            Some((PROMETHEUS, text.await.ok()?.ok()?))
+            let mut text = text.await.ok()?.ok()?;
+            text.extend(self.settle.get().map(|settle| settle.text()));
+            Some((PROMETHEUS, text))
         })
     }
 }

@@ -60,7 +60,7 @@ impl Client {
     }
 
     /// The error says why there is no whole reply.
-    pub async fn ask(&self, question: Question, most_bytes: u64) -> Result<Reply, String> {
+    pub(crate) async fn ask(&self, question: Question, most_bytes: u64) -> Result<Reply, String> {
         let reply = self.exchange(question, most_bytes).await;
         reply.map_err(|error| format!("no answer from {}: {}", self.endpoint, describe(error)))
     }

@@ -1,6 +1,7 @@
 //! The URL that gets the questions.
 
 use std::fmt;
+use std::net::{SocketAddr, UdpSocket};
 
 use url::Url;
 
@@ -20,7 +21,23 @@ impl Endpoint {
         Ok(Self(url))
     }
 
-    pub const fn url(&self) -> &Url {
+    /// Fails if the questions would come to this listener of the filter, which would take them for requests of clients.
+    pub fn check_not(&self, listen: SocketAddr) -> Result<(), String> {
+        let is_own = |address: &SocketAddr| {
+            let ip = address.ip().to_canonical();
+            // Only an address of this machine can be bound.
+            let is_local = || UdpSocket::bind((ip, 0)).is_ok();
+            ip == listen.ip() || ip.is_unspecified() || (listen.ip().is_unspecified() && is_local())
+        };
+        if self.0.port_or_known_default() == Some(listen.port())
+            && self.0.socket_addrs(|| None).is_ok_and(|addresses| addresses.iter().any(is_own))
+        {
+            return Err(format!("{self} is the listener of `run`: give an address of the service itself"));
+        }
+        Ok(())
+    }
+
+    pub(crate) const fn url(&self) -> &Url {
         &self.0
     }
 }

@@ -25,6 +25,7 @@ mod verdict;
 mod warnings;
 mod worker;
 
+pub use self::client::Client;
 pub use self::endpoint::Endpoint;
 pub use self::metrics::{Metrics, PROMETHEUS};
 pub use self::secret::{SECRET, Secret};

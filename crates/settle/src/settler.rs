@@ -12,11 +12,9 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::client::Client;
-use crate::endpoint::Endpoint;
 use crate::ledger::Ledger;
 use crate::metrics::Metrics;
 use crate::rules::Rules;
-use crate::secret::Secret;
 use crate::warnings::{Warn, Warnings};
 use crate::worker::{Links, Message, Worker};
 
@@ -24,8 +22,7 @@ pub struct Options {
     pub store: Store,
     /// The filter's configuration as JSON, because a `Config` can't pass to another thread.
     pub config: String,
-    pub endpoint: Endpoint,
-    pub secret: Secret,
+    pub client: Client,
     pub metrics: Arc<Metrics>,
     pub audit: WriteAudit,
     pub warn: Warn,
@@ -43,9 +40,8 @@ pub struct Settler {
 impl Settler {
     /// It doesn't need the store to be up.
     pub fn start(options: Options) -> Result<Self, String> {
-        let Options { store, config, endpoint, secret, metrics, audit, warn } = options;
+        let Options { store, config, client, metrics, audit, warn } = options;
         let cannot_start = |error: io::Error| format!("can't start: {error}");
-        let client = Client::new(endpoint, secret)?;
         let (runtime, open) = start_runtime().map_err(cannot_start)?;
         let ((outbox, inbox), (loaded, loading)) = (mpsc::channel(), mpsc::channel());
         let is_stopping = Arc::new(AtomicBool::new(false));

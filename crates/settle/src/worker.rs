@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
-use idempotency_records::record::Found;
+use idempotency_records::record::{DENIED, Found};
 use idempotency_records::{Error, ErrorKind, seal};
 use tokio::runtime::Handle;
 
@@ -104,6 +104,9 @@ impl Worker {
             return Ok(());
         };
         for mut found in pass.step(&mut self.ledger.pace)? {
+            if found.is_denied() {
+                return Err(Error::store(format!("a record is unreadable: {DENIED}")));
+            }
             if !self.rules.is_open(&found) {
                 continue;
             }

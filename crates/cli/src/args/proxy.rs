@@ -8,6 +8,7 @@ use envoy_configuration::run::{Certificate, Keys, Trust};
 use envoy_configuration::starter::RunSetting;
 use envoy_configuration::timeouts::Timeouts;
 use idempotency_runner::{Proxy, Tokens};
+use idempotency_settle::Endpoint;
 use ipnet::IpNet;
 use serde_json::json;
 
@@ -56,6 +57,10 @@ pub struct ProxyArgs {
     /// port of 127.0.0.1.
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = ANY_PORT, value_parser = parse_local, help_heading = OPERATION)]
     pub console: Option<SocketAddr>,
+    /// Ask the service at this URL about each failed request, and store its answer, as `settle` does. It needs --store, and
+    /// IDEMPOTENCY_SETTLE_SECRET.
+    #[arg(long, value_name = "URL", help_heading = OPERATION)]
+    settle: Option<String>,
     /// Open Envoy's admin interface at this address. Whoever reaches it can stop Envoy.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
     admin: Option<SocketAddr>,
@@ -86,6 +91,7 @@ impl ProxyArgs {
             tls_key: member.path("tls_key"),
             admin_listen: member.value("admin_listen", parse_local),
             console: member.value("console", parse_console).flatten(),
+            settle: member.value("settle", |text| Endpoint::parse(text).map(|_| text.to_owned())),
             admin: member.value("admin", parse_local),
         }
     }
@@ -115,6 +121,11 @@ impl ProxyArgs {
             ("tls_key", path(&self.tls_key), ""),
             ("admin_listen", json!(self.admin_listen), "/healthz, /readyz and /metrics."),
             ("console", json!(self.console), "The pages on which to find and resolve failed requests."),
+            (
+                "settle",
+                json!(self.settle),
+                "The service is asked here about failed requests. It needs IDEMPOTENCY_SETTLE_SECRET.",
+            ),
             ("admin", json!(self.admin), "Envoy's admin interface."),
         ];
         given(all)
@@ -137,6 +148,7 @@ impl ProxyArgs {
             tls_key: self.tls_key.or(other.tls_key),
             admin_listen: self.admin_listen.or(other.admin_listen),
             console: self.console.or(other.console),
+            settle: self.settle.or(other.settle),
             admin: self.admin.or(other.admin),
         }
     }
@@ -164,7 +176,15 @@ impl ProxyArgs {
             admin: self.admin,
             probes: self.admin_listen,
             console: self.console,
+            settle: self.endpoint().map_err(|why| Mistake::new("settle", why))?,
         })
+    }
+
+    fn endpoint(&self) -> Result<Option<Endpoint>, String> {
+        let Some(url) = &self.settle else { return Ok(None) };
+        let endpoint = Endpoint::parse(url)?;
+        endpoint.check_not(self.listen.unwrap_or(LISTEN))?;
+        Ok(Some(endpoint))
     }
 
     fn trust(&self) -> Result<Trust, Mistake> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idempotency_runner::ProvidedStore;
-use idempotency_settle::{Endpoint, Metrics, Options, Secret, Settler};
+use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
 use idempotency_store_service::serve_probes;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -62,7 +62,8 @@ struct Watched<'a> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let endpoint = Endpoint::parse(&args.url).map_err(|why| Failure::usage(format!("--url: {why}")))?;
+    let wrong_url = |why: String| Failure::usage(format!("--url: {why}"));
+    let endpoint = Endpoint::parse(&args.url).map_err(|why| wrong_url(why.to_owned()))?;
     let secret = Secret::from_environment().map_err(Failure::usage)?;
     let is_pipe =
         |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
@@ -75,6 +76,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let bytes = std::fs::read(&rules.path).ok();
     let mut file = Watched { path: &rules.path, filter: wanted.filter, provided: rules.provided, bytes };
     let config = file.load()?;
+    if let Ok(proxy) = ConfigFile::read(file.path, file.filter)?.run.proxy() {
+        endpoint.check_not(proxy.listen).map_err(wrong_url)?;
+    }
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
@@ -99,8 +103,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let options = Options {
         store: source.store,
         config,
-        endpoint,
-        secret,
+        client: Client::new(endpoint, secret).map_err(Failure::usage)?,
         metrics,
         audit: Box::new(|line| io::stdout().write_all(format!("{line}\n").as_bytes())),
         warn: Box::new(move |text| warn(&warner, text)),

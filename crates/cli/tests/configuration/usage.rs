@@ -24,6 +24,7 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
         "list",
         "forget",
         "resolve",
+        "settle",
         "serve-store",
         "completions",
         "man",

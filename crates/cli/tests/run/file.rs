@@ -209,6 +209,17 @@ fn validate_and_run_find_the_same_mistakes() {
         ("redis: 'redis://:sesame@127.0.0.1'", RULES, "run.redis: a password doesn't belong"),
         ("redis_user: a", RULES, "need its address"),
         ("console: true", RULES, "run.console: it can't read"),
+        ("settle: 'http://127.0.0.1:1/'", RULES, "run.settle: it can't read"),
+        (
+            "store: a.db, settle: 'http://me:sesame@127.0.0.1:1/'",
+            RULES,
+            "run.settle: expected a URL without a user",
+        ),
+        (
+            "store: a.db, settle: 'http://localhost:10000/'",
+            RULES,
+            "run.settle: http://localhost:10000 is the listener",
+        ),
         ("jwks: keys", claim, "run.jwt_issuer: missing"),
         (&format!("{tokens} 'http://keys.test/'"), claim, "the network could replace the keys"),
         (&format!("{tokens} chain"), claim, "expected a JSON Web Key Set"),

@@ -1,6 +1,8 @@
 //! Exercises the runbooks. Each test injects a fault, waits for its alert in a real Prometheus, checks the runbook's first
 //! command, fixes the fault, and expects the alert to clear under continued traffic.
 
+mod settle;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -68,7 +70,7 @@ fn each_alert_is_played() {
     let field = |name: &'static str| rules.lines().filter_map(move |line| line.trim().strip_prefix(name));
     let runbooks = field("runbook_url: docs/runbooks/").map(|page| page.trim_end_matches(".md"));
     let alerts: BTreeSet<(&str, &str)> = field("- alert: ").zip(runbooks).collect();
-    let played = [&REQUESTS[..], &OUTAGE, &PROCESS, &REDIS, &LOSSES, &WRITES].concat();
+    let played = [&REQUESTS[..], &OUTAGE, &PROCESS, &REDIS, &LOSSES, &WRITES, &settle::ALERTS].concat();
     assert_eq!(played.iter().map(|played| (played.0, played.1)).collect::<BTreeSet<_>>(), alerts);
 }
 
@@ -84,11 +86,14 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     path
 }
 
+fn first_command(runbook: &str) -> String {
+    let page = read(format!("docs/runbooks/{runbook}.md"));
+    page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap().to_owned()
+}
+
 /// Runs a runbook's first command and checks its exit code and output.
 fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, says: &str) {
-    let page = read(format!("docs/runbooks/{runbook}.md"));
-    let command = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
-    let command = command.replace("127.0.0.1:9901", &envoy.admin_addr().to_string());
+    let command = first_command(runbook).replace("127.0.0.1:9901", &envoy.admin_addr().to_string());
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(envoy.configuration(), folder.path().join("envoy.yaml")).unwrap();
     let path = format!("{}:{}", std::path::Path::new(BINARY).parent().unwrap().display(), env!("PATH"));

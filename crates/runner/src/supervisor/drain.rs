@@ -24,6 +24,7 @@ impl Supervisor<'_> {
         self.setup.probes.iter().for_each(Probes::set_stopping);
         let mut console = self.console.take();
         console.iter_mut().for_each(Console::close);
+        self.settle.iter().for_each(|settle| settle.settler.close());
         let mut is_closed = self.admin.close_for_clients().is_some();
         // A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
         let _ = self.relay(TICK);
@@ -47,7 +48,9 @@ impl Supervisor<'_> {
                 let limit = if is_only_streams { STREAM_GRACE } else { own.longest };
                 reporter.event(Event::Waiting { work, limit: limit.saturating_sub(start.elapsed()) });
             }
-            let is_audited = console.iter().all(Console::has_ended) && !reporter.owes_audit_lines();
+            let is_audited = console.iter().all(Console::has_ended)
+                && own.settle.iter().all(|settle| settle.settler.has_ended())
+                && !reporter.owes_audit_lines();
             (std::mem::replace(&mut was_idle, is_idle) && is_idle && is_audited).then_some(())
         });
         let is_stored = match drained {
@@ -66,7 +69,7 @@ impl Supervisor<'_> {
                 "stopped before all results were stored: those requests may have run, as after a crash";
             return Err(Error::interrupted(message.to_owned()));
         }
-        drop(console);
+        drop((console, self.settle.take()));
         if self.reporter.owes_audit_lines() {
             return Err(Error::interrupted("stopped before all audit lines were printed".to_owned()));
         }

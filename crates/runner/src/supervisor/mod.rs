@@ -25,6 +25,7 @@ use crate::envoy_files::EnvoyFiles;
 use crate::error::Error;
 use crate::event::{Event, Reporter};
 use crate::plugin::Plugin;
+use crate::settle::{PreparedSettle, Settle};
 use crate::signals::Signals;
 
 /// The time between two polls of the signals, the file or Envoy's statistics.
@@ -41,6 +42,7 @@ pub struct Supervisor<'a> {
     envoy: Envoy,
     admin: Admin,
     console: Option<Console>,
+    settle: Option<Settle>,
     signals: Signals,
     /// The configuration with which Envoy started.
     first: Config,
@@ -98,6 +100,7 @@ impl<'a> Supervisor<'a> {
             envoy,
             admin,
             console: None,
+            settle: None,
             signals,
             first,
             history: History::default(),
@@ -115,8 +118,13 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Returns when Envoy has ended.
-    pub fn run(mut self, console: Option<ReservedConsole>, watches: Watches) -> Result<(), Error> {
-        match self.start(console).and_then(|()| self.serve(watches)) {
+    pub fn run(
+        mut self,
+        console: Option<ReservedConsole>,
+        settle: Option<PreparedSettle>,
+        watches: Watches,
+    ) -> Result<(), Error> {
+        match self.start(console, settle).and_then(|()| self.serve(watches)) {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::Deadline) => Err(Error::usage(format!(
                 "Envoy did not start within {} s{}",
@@ -159,6 +167,7 @@ impl<'a> Supervisor<'a> {
                 return Err(Interruption::Deadline);
             }
             self.report_trouble();
+            self.report_settle();
             self.relay(TICK)?;
         }
     }
@@ -172,6 +181,10 @@ impl<'a> Supervisor<'a> {
             None => self.reporter.event(Event::StoreRecovered),
         }
         self.trouble = trouble;
+    }
+
+    fn report_settle(&self) {
+        self.settle.iter().flat_map(|settle| settle.warnings.try_iter()).for_each(|text| self.warn(&text));
     }
 
     fn warn(&self, message: &str) {

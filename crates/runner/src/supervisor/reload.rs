@@ -91,6 +91,9 @@ impl Supervisor<'_> {
         if let Some(console) = &self.console {
             console.follow(&self.plugin);
         }
+        if let Some(settle) = &self.settle {
+            settle.settler.follow(&self.plugin.json);
+        }
         self.reporter.event(Event::Reloaded { file: name });
         for consequence in change::consequences(&self.history, &old.config, &self.plugin.config) {
             self.warn(&consequence);

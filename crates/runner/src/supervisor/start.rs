@@ -11,9 +11,14 @@ use crate::admin::Admin;
 use crate::console::ReservedConsole;
 use crate::event::{Event, Started};
 use crate::network;
+use crate::settle::PreparedSettle;
 
 impl Supervisor<'_> {
-    pub(super) fn start(&mut self, console: Option<ReservedConsole>) -> Result<(), Interruption> {
+    pub(super) fn start(
+        &mut self,
+        console: Option<ReservedConsole>,
+        settle: Option<PreparedSettle>,
+    ) -> Result<(), Interruption> {
         if self.setup.options.proxy.admin.is_some() {
             // Only Envoy knows which port 0 stands for.
             let files = self.files;
@@ -43,6 +48,7 @@ impl Supervisor<'_> {
             probes: probes.map(|probes| probes.address),
             admin: self.files.admin_address(),
             console: url,
+            settle: self.setup.options.proxy.settle.as_ref(),
             upstream: &self.setup.options.proxy.upstream,
             config: &self.plugin.config,
             redis: self.setup.redis.as_ref(),
@@ -53,6 +59,7 @@ impl Supervisor<'_> {
             self.warn(&format!("the console can't start: {error}"));
             None
         });
+        settle.into_iter().for_each(|settle| self.start_settle(settle));
         self.report_warnings(&[]);
         self.warn_of_open_ports();
         self.warn_of_missing_keys();
@@ -61,6 +68,16 @@ impl Supervisor<'_> {
             self.report_contact(Contact::NoConnection);
         }
         Ok(())
+    }
+
+    fn start_settle(&mut self, prepared: PreparedSettle) {
+        match prepared.start(&self.plugin, self.reporter.audit()) {
+            Ok(settle) => {
+                self.setup.probes.iter().for_each(|probes| probes.add_metrics(&settle.metrics));
+                self.settle = Some(settle);
+            }
+            Err(why) => self.warn(&format!("--settle: no record is settled: {why}")),
+        }
     }
 
     /// Envoy has asked for the keys before it opened its port.

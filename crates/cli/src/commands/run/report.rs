@@ -91,7 +91,7 @@ impl Reporter for Report {
         }
     }
 
-    /// Prints the console's audit lines, which are JSON also without `--json`.
+    /// Prints the audit lines, which are JSON also without `--json`.
     fn audit(&self) -> WriteAudit {
         let sender = self.printer.priority_sender();
         Box::new(move |line| {
@@ -134,6 +134,7 @@ impl Report {
         let (rate, capacity) = capacity(started);
         let (store, place) = store(started);
         let mut notes = vec![place];
+        notes.extend(started.settle.map(|endpoint| format!("{endpoint} is asked about failed requests")));
         notes.extend(risks(started));
         notes.extend(capacity.into_iter().chain(after_a_crash(config)).chain(after_a_disconnect(config)));
 

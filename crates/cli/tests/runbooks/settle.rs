@@ -1,0 +1,57 @@
+//! The alerts on the metrics of `idempotency settle`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::json;
+use testkit::prometheus::{History, Prometheus};
+use testkit::{RawOrigin, RawReply, Redis, eventually};
+
+use super::{Played, first_command, hasty_rules};
+use crate::records::command::{Config, run};
+use crate::settle::service::{Service, noticed, paid};
+use crate::settle::settling::Settling;
+
+pub const ALERTS: [Played; 2] = [
+    ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=alice"),
+    ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
+    let (mut redis, config) = (Redis::start().await, Config::payments(json!({"labels": ["key", "caller"]})));
+    let (url, name) = (redis.blocking().url(), redis.blocking().failed(1));
+    let fields = [("created", "1"), ("rule", "payments"), ("labels", r#"{"key":"k","caller":"alice"}"#)];
+    redis.blocking().set_fields(&name, &fields);
+    let knows = Arc::new(AtomicBool::new(false));
+    let answers = Arc::clone(&knows);
+    let service =
+        Service::start(move |_, _| if answers.load(Ordering::SeqCst) { paid() } else { noticed() }).await;
+    let settling = Settling::start(&url, &config, &service).await;
+
+    // This Prometheus scrapes Envoy's path, so it gets a copy of each page.
+    let copy = RawOrigin::start(RawReply::whole(503, &[], b"")).await;
+    let prometheus =
+        Prometheus::with_rules(&History::default(), &[copy.addr()], &hasty_rules(&config.path(""))).await;
+    let until_firing = async |alerts: &[&str]| {
+        eventually(&format!("only {alerts:?} fire"), async || {
+            let text = [("content-type", idempotency_settle::PROMETHEUS.as_bytes())];
+            copy.set(RawReply::whole(200, &text, settling.metrics().await.as_bytes()));
+            prometheus.firing().await.iter().eq(alerts.iter().copied())
+        })
+        .await;
+    };
+    let play = async |(alert, runbook, code, says): Played| {
+        until_firing(&[alert]).await;
+        let command = first_command(runbook);
+        run(&command.split_whitespace().skip(1).chain(["--redis", &url]).collect::<Vec<_>>())
+            .expect(code, says);
+    };
+    play(ALERTS[0]).await;
+    knows.store(true, Ordering::SeqCst);
+    until_firing(&[]).await;
+    redis.kill();
+    play(ALERTS[1]).await;
+    redis.restart().await;
+    until_firing(&[]).await;
+}

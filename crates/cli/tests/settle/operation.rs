@@ -1,0 +1,156 @@
+//! Starts, outages, reloads, and callers that take more than their share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use idempotency::config::RecordFormat;
+use serde_json::json;
+use testkit::{RawReply, RedisServer, eventually};
+
+use super::service::{SECRET, Service, noticed, paid};
+use super::settling::Settling;
+use super::stock::{Is, Record, Stock, number_of};
+use crate::records::command::{Config, run_with};
+use crate::records::seal;
+
+pub fn payments() -> Config {
+    Config::payments(json!({"labels": ["key", "caller"]}))
+}
+
+/// `set_open` takes the store away, and brings it back.
+pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnMut(bool)) {
+    let (config, address, all) = (payments(), stock.address(), 0..10);
+    stock.add(all.clone().map(Record::new));
+    let knows = Arc::new(AtomicBool::new(false));
+    let answers = Arc::clone(&knows);
+    let service =
+        Service::start(move |_, _| if answers.load(Ordering::SeqCst) { paid() } else { noticed() }).await;
+    let killed = Settling::start(&address, &config, &service).await;
+    service.wait_asked(0, 1).await;
+    drop(killed);
+
+    let first = Settling::start(&address, &config, &service).await;
+    first.wait_metric("open_records", 10).await;
+    set_open(false);
+    knows.store(true, Ordering::SeqCst);
+    let second = Settling::start(&address, &config, &service).await;
+    for settling in [&first, &second] {
+        settling.wait_metric("store_up", 0).await;
+    }
+    assert_eq!((first.metric("open_records").await, second.metric("open_records").await), (Some(10), None));
+    set_open(true);
+
+    let mut audited = Vec::new();
+    for settling in [&first, &second] {
+        settling.wait_metric("open_records", 0).await;
+    }
+    for settling in [first, second] {
+        let confirmed = settling.events("audit").into_iter().filter(|line| line["confirmed"] == true);
+        audited.extend(confirmed.map(|line| number_of(line["redis_key"].as_str().unwrap())));
+        assert!(settling.stop().await.contains("warning: "));
+    }
+    audited.sort_unstable();
+    assert!(audited == all.collect::<Vec<_>>() && audited == stock.numbers("completed"), "{audited:?}");
+    let asked = service.about(0);
+    assert!(asked.len() >= 2 && asked.iter().all(|question| question.id == asked[0].id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
+    let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
+    stock.add((1..=100).map(|number| Record::of("secret-flood", number)));
+    let service =
+        Service::start(|question, _| if question.number == 0 { paid() } else { RawReply::hang() }).await;
+    let settling = Settling::start(&stock.address(), &config, &service).await;
+    eventually("four questions hang", async || service.questions().len() >= 4).await;
+    stock.add([Record::new(0)]);
+    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    assert_eq!(service.questions().iter().position(|question| question.number == 0), Some(4));
+
+    settling.wait_output("it took longer than 10 s").await;
+    eventually("the next ones hang", async || service.questions().len() >= 9).await;
+    let began = Instant::now();
+    settling.stop().await;
+    assert!(began.elapsed() < Duration::from_secs(8));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_waits_for_its_file_and_follows_the_configuration() {
+    let (config, service) = (payments(), Service::start(|_, _| paid()).await);
+    let file = config.path("records.db");
+    let settling = Settling::start(file.to_str().unwrap(), &config, &service).await;
+    settling.wait_metric("store_up", 0).await;
+    assert!(!file.exists());
+    let stock = Stock::database(file.to_str().unwrap());
+    stock.add([Record { is: Is::Abandoned, ..Record::new(1) }, Record::new(2)]);
+    config.put("filter.json", b"{");
+    settling.wait_output("it keeps the rules that it has").await;
+    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    assert!(service.about(1).is_empty());
+
+    let retaining = Config::payments(json!({"labels": ["key"], "on_abandoned": "retain"}));
+    std::fs::copy(retaining.file(), config.file()).unwrap();
+    settling.wait_metric("questions_total{outcome=\"completed\"}", 2).await;
+    assert!(settling.stop().await.contains("rule \"payments\": its labels lack caller"));
+    assert_eq!(stock.numbers("completed"), [1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pass_leaves_redis_most_of_its_time() {
+    let (redis, config, service) = (RedisServer::start(), payments(), Service::start(|_, _| noticed()).await);
+    redis.command(&["EVAL", "for n = 1, 50000 do redis.call('SET', 'other:' .. n, '') end", "0"]);
+    let (began, settling) = (Instant::now(), Settling::start(&redis.url(), &config, &service).await);
+    settling.wait_metric("open_records", 0).await;
+    let (took, stats) = (began.elapsed(), redis.command(&["INFO", "commandstats"]));
+    let scans = stats.lines().find_map(|line| line.strip_prefix("cmdstat_scan:calls=")).unwrap();
+    let (calls, rest) = scans.split_once(",usec=").unwrap();
+    let busy = Duration::from_micros(rest.split(',').next().unwrap().parse().unwrap());
+    assert!(calls.parse::<u32>().unwrap() > 90 && busy < took / 10, "{scans} in {took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
+    let (redis, config) = (RedisServer::start().writing(RecordFormat::Compact), payments());
+    redis.failed(1);
+    redis.command(&["ACL", "SETUSER", "default", "-getrange"]);
+    let service = Service::start(|_, _| paid()).await;
+    let settling = Settling::start(&redis.url(), &config, &service).await;
+    settling.wait_output("needs the right +getrange").await;
+    assert_eq!((settling.metric("store_up").await, settling.metric("open_records").await), (Some(0), None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
+    let (redis, service) = (RedisServer::start(), Service::start(|_, _| paid()).await);
+    let (url, plain, protected) = (service.url(), payments(), seal::protected());
+    let listen = url.split('/').nth(2).unwrap();
+    let of_run = Config::whole(json!({
+        "run": {"upstream": "127.0.0.1:1", "listen": listen.replace("127.0.0.1", "0.0.0.0")},
+        "rules": [{"name": "payments", "scope": "shared"}],
+    }));
+    for (url, secret, config, says) in [
+        (&*url, "", &plain, "IDEMPOTENCY_SETTLE_SECRET is not set"),
+        (&url, "hunter2", &plain, "is not whsec_ and base64"),
+        (&url, "whsec_hunter20", &plain, "needs at least 24 random bytes"),
+        (
+            &url.replace("//", "//me:hunter2@"),
+            SECRET,
+            &plain,
+            "--url: expected a URL without a user or a password",
+        ),
+        (&url.replace("http://", "ftp://"), SECRET, &plain, "--url: expected a URL with http://"),
+        (&url, SECRET, &protected, "the environment variable KEY_a has no key"),
+        (&url, SECRET, &of_run, "is the listener of `run`"),
+    ] {
+        let arguments = ["settle", "--url", url, "--store", &redis.url(), "--config", &config.file()];
+        let ended = run_with(&arguments, b"", |command| {
+            command.env("IDEMPOTENCY_SETTLE_SECRET", secret);
+        });
+        let ended = ended.expect(2, says);
+        assert!(
+            ended.out.is_empty() && !ended.err.contains("hunter2") && !ended.err.contains("secret-"),
+            "{ended:?}"
+        );
+    }
+}

@@ -1,0 +1,39 @@
+//! The way to the records, for the console and for `settle`.
+
+use std::time::Duration;
+
+use idempotency_records::store::Store;
+
+use crate::error::Error;
+use crate::options::DatabaseOptions;
+use crate::plugin::Plugin;
+use crate::redis::Redis;
+
+/// How long they wait for a database.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub struct Records {
+    pub store: Store,
+    /// A reload can't change it.
+    pub key_prefix: String,
+}
+
+impl Records {
+    /// `option` is the one that needs them.
+    pub fn find(
+        option: &str,
+        redis: Option<&Redis>,
+        database: Option<&DatabaseOptions>,
+        plugin: &Plugin,
+    ) -> Result<Self, Error> {
+        let in_redis = redis.map(|redis| Store::Redis(Box::new(redis.store.clone())));
+        let in_database = database
+            .map(|database| Store::Database { location: database.location.clone(), timeout: TIMEOUT });
+        let (Some(store), Some(settings)) = (in_redis.or(in_database), plugin.config.redis()) else {
+            return Err(Error::usage(format!(
+                "{option} can't read the records in Envoy's memory: add --store records.db"
+            )));
+        };
+        Ok(Self { store, key_prefix: settings.key_prefix.clone() })
+    }
+}

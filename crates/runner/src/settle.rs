@@ -1,0 +1,48 @@
+//! The work of `run --settle`, whose warnings wait for the supervisor's thread.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+
+use idempotency_console::WriteAudit;
+use idempotency_records::store::Store;
+use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
+
+use crate::error::Error;
+use crate::plugin::Plugin;
+use crate::records::Records;
+
+/// It has passed its checks, and waits for Envoy.
+pub struct PreparedSettle {
+    client: Client,
+    store: Store,
+}
+
+pub struct Settle {
+    pub settler: Settler,
+    pub metrics: Arc<Metrics>,
+    /// The settler limits how often it warns.
+    pub warnings: Receiver<String>,
+}
+
+impl PreparedSettle {
+    pub fn new(endpoint: &Endpoint, records: Records) -> Result<Self, Error> {
+        let client = Secret::from_environment().and_then(|secret| Client::new(endpoint.clone(), secret));
+        Ok(Self {
+            client: client.map_err(|why| Error::usage(format!("--settle: {why}")))?,
+            store: records.store,
+        })
+    }
+
+    pub fn start(self, plugin: &Plugin, audit: WriteAudit) -> Result<Settle, String> {
+        let (metrics, (sender, warnings)) = (Arc::new(Metrics::default()), mpsc::channel());
+        let settler = Settler::start(Options {
+            store: self.store,
+            config: plugin.json.clone(),
+            client: self.client,
+            metrics: Arc::clone(&metrics),
+            audit,
+            warn: Box::new(move |text| drop(sender.send(format!("--settle: {text}")))),
+        })?;
+        Ok(Settle { settler, metrics, warnings })
+    }
+}
