@@ -5,10 +5,16 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
+use serde_json::Value;
 use tempfile::TempDir;
-use testkit::{PATIENCE, Process, documents_of, poll_until, wait_until};
+use testkit::process::run;
+use testkit::{PATIENCE, Process, documents_of, poll_until, unique_key, wait_until};
 
 use crate::proxy::Proxy;
+use crate::service::Service;
+use crate::settle;
+
+const RECORDS: &str = "records.db";
 
 /// The command, until it is dropped.
 pub struct Started {
@@ -34,17 +40,19 @@ pub fn in_front_of(upstream: &str, [listen, admin]: [SocketAddr; 2]) -> Command 
 }
 
 impl Started {
-    /// Runs the command with the plugin configuration of a shipped Envoy file.
-    pub async fn with_rules_of(file: &str, upstream: SocketAddr, addresses: [SocketAddr; 2]) -> Self {
+    /// Runs the command with the plugin configuration of a shipped Envoy file, and with a rule whose records are settled.
+    pub async fn with_rules_of(file: &str, service: &Service, addresses: [SocketAddr; 2]) -> Self {
         let bootstrap = documents_of(file).remove(0);
         let manager = &bootstrap["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0];
         let plugin = &manager["typed_config"]["http_filters"][0]["typed_config"]["config"];
         let rules = plugin["configuration"]["value"].as_str().expect("a plugin configuration");
+        let mut rules: Value = serde_json::from_str(rules).expect("JSON");
+        rules["rules"].as_array_mut().expect("rules").insert(0, settle::rule());
         let folder = tempfile::tempdir().expect("a temporary folder");
         let config = folder.path().join("idempotency.json");
-        std::fs::write(&config, rules).expect("a temporary file");
-        let mut command = in_front_of(&format!("http://{upstream}"), addresses);
-        command.arg("--config").arg(config);
+        std::fs::write(&config, rules.to_string()).expect("a temporary file");
+        let mut command = in_front_of(&format!("http://{}", service.origin().addr()), addresses);
+        command.arg("--config").arg(config).args(["--settle", &service.settle_url()]);
         Self::start_in(folder, command, addresses).await
     }
 
@@ -84,6 +92,11 @@ impl Started {
         self.proxy.log_text().matches("listening on").count()
     }
 
+    /// What `idempotency list` prints about the command's records.
+    pub fn list(&self, arguments: &[&str]) -> String {
+        run(subcommand("list").args(arguments).arg("--store").arg(self.folder.path().join(RECORDS)))
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.process.exited().is_none()
     }
@@ -92,7 +105,9 @@ impl Started {
 /// The records are in `folder`, and so are the temporary files, which a command that is killed leaves behind.
 fn spawn(arguments: &[OsString], folder: &Path, log: &Path) -> Process {
     let mut command = subcommand("run");
-    command.args(arguments).arg("--store").arg(folder.join("records.db")).env("TMPDIR", folder);
+    command.args(arguments).arg("--store").arg(folder.join(RECORDS)).env("TMPDIR", folder);
+    // Hexadecimal digits are base64, too.
+    command.env("IDEMPOTENCY_SETTLE_SECRET", format!("whsec_{}", unique_key().replace('-', "")));
     Process::start(command, log)
 }
 

@@ -17,6 +17,7 @@ mod proxy;
 mod redis;
 mod running;
 mod service;
+mod settle;
 mod single;
 mod story;
 
@@ -168,24 +169,31 @@ async fn on_one_envoy() -> Option<Running> {
     let mut envoys = if native::is_asked_for(0) {
         Envoys::Own(vec![start_native(file, upstream).await])
     } else {
-        Envoys::OfTheCommand(Started::with_rules_of(file, upstream, addresses()).await)
+        Envoys::OfTheCommand(Started::with_rules_of(file, &service, addresses()).await)
     };
     let envoy = envoys.proxies().remove(0);
     let (url, admin) = (format!("http://{}", envoy.addr), format!("http://{}", envoy.admin));
     println!("Envoy             {url}  (admin: {admin})");
     println!("payments service  http://{upstream}");
-    println!("rules             those of {file}");
+    let settles = matches!(envoys, Envoys::OfTheCommand(_));
+    println!(
+        "rules             those of {file}{}",
+        if settles { ", and one with labels for /settled/" } else { "" }
+    );
     let mut story = Story::new(service, envoys.proxies());
     single::tell(&mut story, &mut envoys).await;
     let mut lines = vec!["Envoy is still running. Try it yourself, and run each line twice:\n".to_owned()];
-    for (path, key) in [
+    let settled =
+        [("/settled/payments/slow?ms=3000", "my-late"), ("/settled/payments/charge-then-fail", "my-settled")];
+    let tries = [
         ("/payments", "my-first"),
         ("/payments/slow?ms=5000", "my-slow"),
         ("/detached/payments/slow?ms=5000", "my-detached"),
         ("/payments/flaky", "my-flaky"),
         ("/payments/charge-then-fail", "my-failing"),
         ("/atomic/payments", "my-atomic"),
-    ] {
+    ];
+    for (path, key) in tries.into_iter().chain(settled.into_iter().filter(|_| settles)) {
         let headers = format!("-H 'Idempotency-Key: {key}' -H 'x-account-id: me'");
         lines.push(format!("  curl -i '{url}{path}' {headers} -d '{{\"amount\":500}}'"));
     }

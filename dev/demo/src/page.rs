@@ -57,6 +57,11 @@ impl Page {
         println!("    < ({text})");
     }
 
+    pub fn command(&self, line: &str, output: &str) {
+        println!("    $ {line}");
+        output.lines().for_each(|line| println!("      {line}"));
+    }
+
     /// Prints whether a block met its expectations.
     pub fn verdict(&mut self, what: &str, differences: &[String]) {
         let (tint, mark) = if differences.is_empty() { ("32", "✓") } else { ("31", "✗") };

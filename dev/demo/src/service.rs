@@ -1,4 +1,4 @@
-//! The demo payments service. It knows nothing about idempotency: it executes and counts every request that reaches it.
+//! The demo payments service. It detects no repetition: it executes and counts every request that reaches it.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use testkit::{Behaviour, Origin, Port, Reply, Request, Seen};
 use tokio::sync::watch;
 
+use crate::settle::RULE;
+
 const USUAL_PORT: u16 = 8080;
 
 /// Each payment, with the id of its request.
@@ -14,8 +16,10 @@ type Ledger = Mutex<Vec<(String, Value)>>;
 
 pub struct Service {
     origin: Origin,
+    /// Gets the questions of `settle`. Envoy forwards nothing to it.
+    back_office: Origin,
     ledger: Arc<Ledger>,
-    /// While it is true, `/payments` executes and does not answer.
+    /// While it is true, `/payments` executes and does not answer, and questions wait.
     held: watch::Sender<bool>,
 }
 
@@ -31,7 +35,18 @@ impl Service {
             async move { answer(&seen, nth, hold, &books, &payments).await }
         });
         origin.on("/", behaviour);
-        Self { origin, ledger, held }
+        let back_office = Origin::serve(Port::new().listen());
+        let (hold, payments) = (held.subscribe(), Arc::clone(&ledger));
+        let behaviour = Behaviour::func(move |seen, _| {
+            let (hold, payments) = (hold.clone(), Arc::clone(&payments));
+            async move { answer_question(&seen, hold, &payments).await }
+        });
+        back_office.on("/", behaviour);
+        Self { origin, back_office, ledger, held }
+    }
+
+    pub fn settle_url(&self) -> String {
+        format!("http://{}/settle", self.back_office.addr())
     }
 
     /// The service that Envoy forwards to.
@@ -92,7 +107,7 @@ async fn answer(
         ledger.push((seen.header("x-request-id").unwrap_or_default().to_owned(), payment.clone()));
         reply(201, &payment).header("location", format!("/payments/{id}"))
     };
-    match path {
+    match path.strip_prefix("/settled").unwrap_or(path) {
         "/payments" | "/detached/payments" => {
             let payment = pay();
             // The sender lives as long as the service.
@@ -111,6 +126,18 @@ async fn answer(
         "/atomic/payments" if nth == 1 => reply(500, &json!({"error": "failed and rolled back"})),
         "/payments/flaky" | "/atomic/payments" => pay(),
         _ => reply(404, &json!({"error": "no such path"})),
+    }
+}
+
+/// Settles only a charge that is in the ledger. examples/payments/ also closes a key without one, and verifies the signature.
+async fn answer_question(seen: &Seen, mut hold: watch::Receiver<bool>, payments: &Ledger) -> Reply {
+    let question: Value = serde_json::from_slice(&seen.body).unwrap_or_default();
+    let record = &question["data"];
+    let _ = hold.wait_for(|held| !held).await;
+    let ledger = payments.lock().expect("the ledger");
+    match ledger.iter().find(|(id, _)| record["rule"] == RULE && record["request_id"] == *id) {
+        Some((_, payment)) => reply(201, payment).header("x-idempotency-control", "outcome=complete"),
+        None => Reply::status(204),
     }
 }
 

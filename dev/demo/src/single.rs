@@ -3,6 +3,7 @@
 use testkit::PATIENCE;
 
 use crate::running::Envoys;
+use crate::settle;
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 
@@ -58,6 +59,9 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
     story.play(0, &atomic, Executed(201), 2).await;
 
     clients_that_disconnect(story).await;
+    if let Envoys::OfTheCommand(command) = envoys {
+        settle::tell(story, command).await;
+    }
 }
 
 async fn clients_that_disconnect(story: &mut Story) {
