@@ -187,7 +187,7 @@ lint-rest:
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
 	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
-	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py scripts/tiers*.py
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py scripts/tiers*.py examples/payments/*.py
 	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples tests
 
 .PHONY: licences

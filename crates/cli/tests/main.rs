@@ -11,6 +11,7 @@
 
 mod configuration;
 mod console;
+mod guide;
 mod history;
 mod install;
 mod records;

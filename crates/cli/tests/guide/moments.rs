@@ -1,0 +1,220 @@
+//! Each order of an original, its charge, a crash and the question, forced with gates.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::hmac;
+use serde_json::json;
+use testkit::{Barrier, PATIENCE, Protocol, Request, Response, eventually, poll_until, refusal, send_once};
+
+use super::network::Point::{self, *};
+use super::provider::TOO_MUCH;
+use super::shop::{SECRET, Shop, is_final};
+
+/// The instance that never crashes. Each crash has one of its own.
+const STEADY: usize = 0;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_provider_did() {
+    let shop = Shop::open(4).await;
+    tokio::join!(
+        commits_before_the_question(&shop),
+        commits_during_the_question(&shop),
+        races_with_the_question(&shop),
+        charged_before_the_question_and_commits_after_it(&shop),
+        is_about_to_charge_during_the_question(&shop),
+        arrives_after_the_question(&shop),
+        crashes_just_before_the_charge(&shop, 1),
+        crashes_just_after_the_charge(&shop, 2),
+        crashes_while_its_charge_is_on_the_way(&shop, 3),
+        stays_open_until_the_provider_is_sure(&shop),
+        is_declined(&shop),
+        has_a_key_in_quotes(&shop),
+        is_closed_only_by_a_signed_and_recent_question_of_its_rule(&shop),
+    );
+}
+
+async fn commits_before_the_question(shop: &Shop) {
+    let payment = Stopped::at(shop, "commits-before", AfterCommit).await;
+    payment.settles_as(201).await;
+}
+
+async fn commits_during_the_question(shop: &Shop) {
+    let payment = Stopped::at(shop, "commits-during", BeforeCharge).await;
+    let cancel = payment.gate(BeforeCancel);
+    payment.question.open();
+    reached(&cancel).await;
+    assert_eq!(payment.go_on().await, 1);
+    cancel.open();
+    payment.settles_as(201).await;
+}
+
+async fn races_with_the_question(shop: &Shop) {
+    let payment = Stopped::at(shop, "races", BeforeRow).await;
+    reached(&payment.question).await;
+    payment.question.open();
+    payment.go_on().await;
+    payment.settles().await;
+}
+
+async fn charged_before_the_question_and_commits_after_it(shop: &Shop) {
+    let payment = Stopped::at(shop, "commits-after", AfterCharge).await;
+    payment.settles_as(201).await;
+    assert_eq!(payment.go_on().await, 1);
+}
+
+async fn is_about_to_charge_during_the_question(shop: &Shop) {
+    let payment = Stopped::at(shop, "charges-after", BeforeCharge).await;
+    payment.settles_as(410).await;
+    assert_eq!(payment.go_on().await, 0);
+    assert!(shop.provider.refused().contains(&payment.order));
+}
+
+async fn arrives_after_the_question(shop: &Shop) {
+    let payment = Stopped::at(shop, "arrives-after", BeforeRow).await;
+    payment.settles_as(410).await;
+    assert_eq!(payment.go_on().await, 0);
+    assert_eq!(shop.gates.passed(&payment.order, BeforeCharge), 0);
+}
+
+async fn crashes_just_before_the_charge(shop: &Shop, instance: usize) {
+    let payment = Stopped::by_a_crash(shop, "crashes-before", BeforeCharge, instance).await;
+    payment.settles_as(410).await;
+}
+
+async fn crashes_just_after_the_charge(shop: &Shop, instance: usize) {
+    let payment = Stopped::by_a_crash(shop, "crashes-after", AfterCharge, instance).await;
+    payment.settles_as(201).await;
+}
+
+async fn crashes_while_its_charge_is_on_the_way(shop: &Shop, instance: usize) {
+    let payment = Stopped::by_a_crash(shop, "crashes-during", BeforeCharge, instance).await;
+    let answer = payment.settles_as(410).await;
+    payment.original.open();
+    eventually("the charge is refused", async || shop.provider.refused().contains(&payment.order)).await;
+    shop.assert_true(&payment.order, &answer);
+}
+
+async fn stays_open_until_the_provider_is_sure(shop: &Shop) {
+    let payment = Stopped::at(shop, "undecided", BeforeCharge).await;
+    shop.provider.set_undecided(&payment.order, true);
+    payment.question.open();
+    // The second question shows that the first has been answered.
+    eventually("it is asked again", async || shop.gates.passed(&payment.order, BeforeCancel) >= 2).await;
+    assert_eq!(shop.running.ask(&payment.request).await.kind(), refusal(424, "failed"));
+    assert_eq!(payment.go_on().await, 1);
+    payment.settles_as(201).await;
+}
+
+async fn is_declined(shop: &Shop) {
+    let request = shop.payment("declined", TOO_MUCH, STEADY).await;
+    Stopped::with(shop, "declined", request, AfterCharge, None).await.settles_as(402).await;
+}
+
+/// The label has no quotes, so a row whose key has them would not be found.
+async fn has_a_key_in_quotes(shop: &Shop) {
+    let request = shop.payment("quoted", 100, STEADY).await.without("idempotency-key").key("\"quoted\"");
+    Stopped::with(shop, "quoted", request, AfterCharge, None).await.settles_as(201).await;
+}
+
+async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop) {
+    let ask = async |request| send_once(shop.addr_of(STEADY), Protocol::Http1, &request).await.unwrap();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let good = |key| question(key, "payments", now, SECRET);
+    for (request, status) in [
+        (good("open").without("webhook-signature"), 401),
+        (good("other").body(good("open").body), 401),
+        (question("open", "payments", now, b"another secret"), 401),
+        (question("open", "payments", now - 600, SECRET), 401),
+        (question("open", "payments", now + 600, SECRET), 401),
+        (question("open", "refunds", now, SECRET), 404),
+    ] {
+        let answer = ask(request).await;
+        assert_eq!((answer.status, answer.header("x-idempotency-control")), (status, None));
+    }
+    let answer = ask(good("closed")).await;
+    assert_eq!((answer.status, answer.header("x-idempotency-control")), (410, Some("outcome=complete")));
+
+    for (order, status) in [("open", 201), ("closed", 410)] {
+        let answer = ask(shop.payment(order, 100, STEADY).await).await;
+        assert_eq!(answer.status, status);
+        shop.assert_true(order, &answer);
+    }
+}
+
+fn question(key: &str, rule: &str, timestamp: u64, secret: &[u8]) -> Request {
+    let body = json!({"data": {"rule": rule, "labels": {"key": key, "caller": "alice"}}});
+    let signed = format!("id.{timestamp}.{body}");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), signed.as_bytes());
+    Request::post("/settle")
+        .header("webhook-id", "id")
+        .header("webhook-timestamp", timestamp.to_string())
+        .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)))
+        .json(&body)
+}
+
+/// A payment whose retry gets 424, while its original and its question wait at their gates.
+struct Stopped<'a> {
+    shop: &'a Shop,
+    order: String,
+    request: Request,
+    original: Barrier,
+    question: Barrier,
+}
+
+impl<'a> Stopped<'a> {
+    async fn at(shop: &'a Shop, order: &str, point: Point) -> Self {
+        Self::with(shop, order, shop.payment(order, 100, STEADY).await, point, None).await
+    }
+
+    async fn by_a_crash(shop: &'a Shop, order: &str, point: Point, instance: usize) -> Self {
+        Self::with(shop, order, shop.payment(order, 100, instance).await, point, Some(instance)).await
+    }
+
+    async fn with(shop: &'a Shop, order: &str, request: Request, point: Point, crash: Option<usize>) -> Self {
+        let [original, question] = [point, BeforeQuestion].map(|point| shop.gates.close(order, point));
+        let (first, ()) = tokio::join!(shop.running.ask(&request), async {
+            reached(&original).await;
+            if let Some(instance) = crash {
+                shop.crash(instance).await;
+            }
+        });
+        assert!(!is_final(&first), "{order}: {first:?}");
+        let decided = async || Some(shop.running.ask(&request).await).filter(|retry| retry.status != 409);
+        let retry = poll_until(PATIENCE, "the record has failed", decided).await;
+        assert_eq!(retry.kind(), refusal(424, "failed"), "{order}");
+        Self { shop, order: order.to_owned(), request, original, question }
+    }
+
+    fn gate(&self, point: Point) -> Barrier {
+        self.shop.gates.close(&self.order, point)
+    }
+
+    /// Lets the original run to its end, and returns how often the order has been charged then.
+    async fn go_on(&self) -> usize {
+        self.original.open();
+        eventually("the original has ended", async || self.shop.gates.passed(&self.order, AfterCommit) == 1)
+            .await;
+        self.shop.provider.charges(&self.order).len()
+    }
+
+    async fn settles(&self) -> Response {
+        self.question.open();
+        let answer = self.shop.final_answer(&self.request).await;
+        assert!(answer.is_replay(), "{}: {answer:?}", self.order);
+        self.shop.assert_true(&self.order, &answer);
+        assert_eq!(self.shop.balancer.executions_of(self.request.value("idempotency-key").unwrap()), 1);
+        answer
+    }
+
+    async fn settles_as(&self, status: u16) -> Response {
+        let answer = self.settles().await;
+        assert_eq!(answer.status, status, "{}", self.order);
+        answer
+    }
+}
+
+async fn reached(gate: &Barrier) {
+    gate.wait_arrived(1, PATIENCE).await;
+}
