@@ -23,7 +23,10 @@ use crate::key::Key;
 pub const SCHEMA: &str = include_str!("schema.sql");
 const SWAP: &str = include_str!("swap.sql");
 /// Each row of a statement that begins so has the time. Without a record, there is one row with nothing else.
-const WITH_TIME: &str = "SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint, correction, found.* FROM idempotency_v1.clock LEFT JOIN";
+/// Autovacuum never analyzes a table of one row, so without `LIMIT` the planner expects thousands, and compiles the statement.
+const WITH_TIME: &str =
+    "SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint, correction, found.*
+    FROM (SELECT correction FROM idempotency_v1.clock LIMIT 1) AS clock LEFT JOIN";
 const READ: &str = "(
     SELECT place, version, expires, head, piece FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, start, bytes, place),
     LATERAL (SELECT version, expires, head, substr(response, start + 1, bytes) AS piece FROM idempotency_v1.records

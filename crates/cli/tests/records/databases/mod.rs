@@ -44,6 +44,7 @@ mod postgres {
     use testkit::Postgres;
 
     use super::cases;
+    use super::database::Database;
 
     #[test]
     fn records_look_as_in_redis_and_changes_are_fenced() {
@@ -55,6 +56,23 @@ mod postgres {
     #[test]
     fn records_are_found_by_what_people_know() {
         cases::records_are_found_by_what_people_know(&Postgres::start().url());
+    }
+
+    /// A planner that expects thousands of rows compiles each page of a search, which takes ten times as long as to read it.
+    #[test]
+    fn the_planner_expects_no_more_rows_than_a_page_has() {
+        let server = Postgres::start_with(&[
+            "session_preload_libraries=auto_explain",
+            "auto_explain.log_min_duration=0",
+            "logging_collector=on",
+        ]);
+        let database = Database::create(&server.url());
+        database.failed(1);
+        database.run(&["list", "--state", "failed"]).expect(0, "failed");
+        let rows = r"substring(pg_read_file(pg_current_logfile()) FROM 'ORDER BY key\n[^\n]* rows=(\d+)')";
+        server.wait_for(&format!("{rows} IS NOT NULL"));
+        let expected: u64 = server.sql(&format!("SELECT {rows}")).parse().unwrap();
+        assert!(expected < 1000, "{expected}");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
