@@ -77,7 +77,7 @@ impl fmt::Display for BlindSpot {
             }
             Self::Sealed { key_id, records } => write!(
                 f,
-                "the labels of {}, sealed with the key {}, which is not at hand",
+                "the labels of {}, sealed with the key {}, which is not at hand: the variable that `protect.keys` names for it is unset or wrong",
                 some(records, "open "),
                 plain::text(key_id)
             ),

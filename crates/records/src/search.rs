@@ -197,7 +197,19 @@ impl Clue {
         value
     }
 
+    /// A text with spaces may be one value, or a clue in each word.
     fn fit(&self, found: &Found) -> Fit {
+        let whole = self.fit_whole(found);
+        if !self.value().contains(' ') {
+            return whole;
+        }
+        let text =
+            self.name().map_or_else(|| self.value().to_owned(), |name| format!("{name}={}", self.value()));
+        let words = text.split(' ').filter_map(Self::parse).map(|word| word.fit_whole(found));
+        words.max().map_or(whole, |words| words.min(whole))
+    }
+
+    fn fit_whole(&self, found: &Found) -> Fit {
         let (labels, value) = (&found.labels, self.value());
         // A header has its key in quotes, and so has JSON.
         let bare = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);

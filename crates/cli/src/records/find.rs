@@ -76,7 +76,7 @@ impl Args {
         let advice = match (needs_scan, &source.rules) {
             (false, _) => "Check the spelling of key and caller; or the record has expired or was released",
             (true, Some(_)) => {
-                "--find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
+                "--find key=KEY --find caller=CALLER, with a caller for each part of the scope, needs no labels, and finds completed records too"
             }
             (true, None) => {
                 "With --config, --find key=KEY --find caller=CALLER needs no labels, and finds completed records too"

@@ -113,7 +113,7 @@ impl Args {
                 && !redis_key.starts_with(&settings.redis.key_prefix)
             {
                 return Err(Failure::usage(format!(
-                    "--redis-key: it does not begin with the configuration's key_prefix {:?}. {HINT}",
+                    "the record's name does not begin with the configuration's key_prefix {:?}. {HINT}",
                     settings.redis.key_prefix
                 )));
             }

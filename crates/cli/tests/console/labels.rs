@@ -37,6 +37,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             json!({"method": "POST", "path": "/pay", "key": uuid, "caller": "ACME Corp", "order": "1234"}),
             json!({"key": "a2V5Lw==", "caller": ["eu", "acme"], "order": "A-17"}),
             json!({"key": "{7}", "caller": "acme", "order": hostile}),
+            json!({"key": "12345", "caller": "bob"}),
         ];
         let keys: Vec<_> =
             (1..).zip(keys).map(|(number, labels)| labelled(&redis, number, &labels)).collect();
@@ -56,6 +57,10 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             (" \"A-17\", ", &[1]),
             ("acme", &[1, 2]),
             ("acme A-17", &[1]),
+            ("order=A-17 acme", &[1]),
+            ("acme key=a2V5Lw==", &[1]),
+            ("key=12345", &[3]),
+            ("bob key=12345", &[3]),
             ("{7}", &[2]),
             (&hostile, &[2]),
         ] {

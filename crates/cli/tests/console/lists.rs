@@ -85,6 +85,9 @@ async fn each_kind_of_search_lists_all_its_matches() {
             (instance, &[0, 1][..]),
             (&json!({"status": 424, "instance": instance}).to_string(), &[0, 1]),
             ("424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay", &[0, 1]),
+            ("POST /pay 424 failed 17ms rule=payments record=eb19260d request_id=req-9", &[0, 1]),
+            ("record=eb19260d", &[0, 1]),
+            ("key=eb19260d", &[0, 1]),
             (" EB19 ", &[0, 1, 2]),
             ("eb19260d", &[3, 0, 1]),
             (&keys[1][5..], &[1]),
@@ -97,11 +100,11 @@ async fn each_kind_of_search_lists_all_its_matches() {
         }
         let whole = operator.search(&keys[1]).await.expect(303, "");
         assert_eq!(whole.response.header("location"), Some(&*path_of(&keys[1])));
-        for text in ["req", "*", "eb1?", "ffff", "a<script>b"] {
+        for text in ["req", "*", "eb1?", "ffff", "key=ffff", "a<script>b"] {
             let page = operator.search(text).await.expect(200, "Nothing was found").expect(200, text);
             assert!(!page.html.contains("<script>"));
         }
-        operator.search("key=ffff").await.expect(200, "No record matches");
+        operator.search("record=ffff").await.expect(200, "No record matches");
         for text in ["", "refused.missing-key rule=payments attempt=0 key=-"] {
             operator.search(text).await.expect(422, "Nothing to search for");
         }

@@ -160,7 +160,10 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
     assert_eq!((&json["reason"], &json["status"]), (&json!("status"), &json!(502)));
     assert_eq!((&json["labels"]["error"], &json["labels_sealed_with"]), (&json!("no funds"), &Value::Null));
 
-    let cases: [(&[&str], &[&str]); 14] = [
+    let cases: [(&[&str], &[&str]); 17] = [
+        (&["key=k-1 caller=alice"], &[&first]),
+        (&["alice ORD-1"], &[&first]),
+        (&["bob ORD-1"], &[]),
         (&["order=ORD-1"], &[&first]),
         (&["-2"], &[&second]),
         (&["\"k-1\""], &[&first]),

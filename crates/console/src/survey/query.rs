@@ -9,8 +9,6 @@ use super::row::Row;
 
 /// With fewer digits, a key says too little.
 const MIN_DIGITS: usize = 4;
-/// More digits after a lone `key=` may also be an idempotency key.
-const MAX_LOGGED_DIGITS: usize = 16;
 const TRACE_ID_DIGITS: usize = 32;
 /// All labels of a record together are shorter.
 const MAX_TEXT_BYTES: usize = 2048;
@@ -60,7 +58,7 @@ impl Query {
             _ => word,
         };
         Ok(Self {
-            digits: as_digits(word.strip_prefix("key=").unwrap_or(word)),
+            digits: as_digits(word.rsplit_once("key=").map_or(word, |(_, digits)| digits)),
             id: Some(id.to_owned()),
             value: Some(text.trim().to_owned()),
             clues: clues(id),
@@ -119,18 +117,12 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     if let Some(rest) = marks.iter().find_map(|mark| Some(text.rsplit_once(mark)?.1)) {
         return leading(rest).map(Some).ok_or(none);
     }
-    let (before, rest) = match (text.rsplit_once(" key="), text.strip_prefix("key=")) {
-        (Some(parts), _) => parts,
-        (None, Some(rest)) => ("", rest),
-        (None, None) => return Ok(None),
-    };
-    let is_line = ["rule=", "attempt="].iter().any(|field| before.contains(field))
-        || (!before.is_empty() && Clue::parse(before).is_none_or(|clue| matches!(clue, Clue::Any(_))));
-    if is_line || rest == "-" {
-        return leading(rest).map(Some).ok_or(none);
+    let is_line = ["rule=", "attempt="].iter().any(|field| text.contains(field));
+    let field = [" record=", " key="].iter().find_map(|mark| Some(text.rsplit_once(mark)?.1));
+    match field.filter(|_| is_line) {
+        Some(rest) => leading(rest).map(Some).ok_or(none),
+        None => Ok(text.strip_prefix("record=").and_then(as_digits)),
     }
-    let is_logged = |digits: &String| digits.len() <= MAX_LOGGED_DIGITS || digits.len() == DIGITS;
-    Ok(as_digits(rest).filter(|digits| before.is_empty() && is_logged(digits)))
 }
 
 fn request_id_in(problem: &str) -> Option<String> {
@@ -171,7 +163,7 @@ mod tests {
             r#"HTTP/1.1 424 {"status":424,"instance":"urn:envoy-idempotency:records\/EB19260D","reason":"reset"}"#,
             r#"{"path":"/pay","idempotency":"refused.failed rule=pay attempt=0 key=eb19260d","status":424}"#,
             r#"{"outcome":"failed","record":"eb19260d"}"#,
-            "key=eb19260d",
+            "record=eb19260d",
             "idem:eb19260d\n",
         ] {
             assert_eq!(parse(pasted), Some((Some("eb19260d".into()), None)), "{pasted}");
@@ -183,6 +175,7 @@ mod tests {
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         assert_eq!(parse(trace), Some((Some(trace.into()), Some(trace.into()))));
         assert_eq!(parse(&format!("00-{trace}-00f067aa0ba902b7-01")), Some((None, Some(trace.into()))));
+        assert_eq!(parse("key=eb19260d"), Some((Some("eb19260d".into()), Some("key=eb19260d".into()))));
         assert_eq!(parse(" 'req-7' "), Some((None, Some("req-7".into()))));
         for nothing in
             ["", " ", "refused.missing-key rule=pay attempt=0 key=-", r#"{"status":400}"#, &"x".repeat(3000)]

@@ -198,7 +198,7 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
         operator.submit(&stale).await.expect(409, "changed meanwhile"),
         operator.change(&abandoned, &RELEASE).await.expect(200, "Released"),
         operator.change(&completed, &FORGET).await.expect(200, "Removed"),
-        operator.search("key=ffff").await.expect(200, "No record matches"),
+        operator.search("record=ffff").await.expect(200, "No record matches"),
     ];
     assert!(pages.iter().all(|page| !page.html.contains("Redis")));
     assert_eq!(operator.audited("done"), ["resolved", "released", "forgotten"]);
