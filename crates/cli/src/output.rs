@@ -71,6 +71,10 @@ impl Output {
         let _ = writeln!(AutoStream::new(io::stderr(), self.color), "{line}");
     }
 
+    pub fn warn(&self, text: &str) {
+        self.print_error(&format!("{WARNING}warning:{WARNING:#} {text}"));
+    }
+
     /// Reports a failure and returns its exit code.
     pub fn failure(&self, failure: &Failure) -> Exit {
         if self.json {

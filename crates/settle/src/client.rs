@@ -6,7 +6,7 @@ use std::time::Duration;
 use idempotency::config::StatusMeaning;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::control::{Directives, Malformed};
-use reqwest::header::{CONTENT_TYPE, TRANSFER_ENCODING};
+use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};
 
 use crate::endpoint::Endpoint;
@@ -71,6 +71,8 @@ impl Client {
             .http
             .post(self.endpoint.url().clone())
             .header(CONTENT_TYPE, "application/json")
+            // Nothing tells which codings the client of the replay can read.
+            .header(ACCEPT_ENCODING, "identity")
             .header("webhook-signature", self.secret.sign(&id, unix_seconds, &body))
             .header("webhook-timestamp", unix_seconds)
             .header("webhook-id", id);

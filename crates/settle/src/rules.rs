@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use idempotency::config::{self, LabelWord, Mode, OnAbandoned, Rule, Scope, ScopePart};
+use idempotency::config::{self, Config, LabelWord, Mode, OnAbandoned, Rule, Scope, ScopePart};
 use idempotency::record::encryption::Protection;
 use idempotency_records::record::{Found, State};
 use idempotency_records::seal;
@@ -11,7 +11,6 @@ use idempotency_records::seal;
 pub struct Rules {
     pub key_prefix: String,
     pub keys: Protection,
-    /// A sentence for each rule whose records can't be completed.
     pub gaps: Vec<String>,
     by_name: HashMap<String, Rc<Rule>>,
 }
@@ -23,7 +22,7 @@ impl Rules {
         Ok(Self {
             key_prefix: store.key_prefix.clone(),
             keys: seal::keys(config.protect.as_ref()).map_err(|error| error.message)?,
-            gaps: config.rules.iter().filter_map(|rule| gap(rule)).collect(),
+            gaps: gaps(&config),
             by_name: config.rules.iter().map(|rule| (rule.name.clone(), Rc::clone(rule))).collect(),
         })
     }
@@ -44,6 +43,16 @@ impl Rules {
             State::InFlight { .. } | State::Completed | State::Unreadable { .. } => false,
         }
     }
+
+    /// Whether it is abandoned under a rule that was renamed or removed, so that nothing tells if a retry may take it over.
+    pub fn is_orphan(&self, found: &Found) -> bool {
+        matches!(found.state, State::Abandoned { .. }) && !self.by_name.contains_key(&found.rule)
+    }
+}
+
+/// A sentence for each rule whose records can't be completed.
+pub fn gaps(config: &Config) -> Vec<String> {
+    config.rules.iter().filter_map(|rule| gap(rule)).collect()
 }
 
 fn gap(rule: &Rule) -> Option<String> {

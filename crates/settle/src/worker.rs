@@ -83,6 +83,10 @@ impl Worker {
 
     fn configure(&mut self, json: &str) {
         match Rules::load(json) {
+            // `run` refuses such a file, and goes on with the former prefix.
+            Ok(rules) if rules.key_prefix != self.rules.key_prefix => {
+                self.warnings.always("it keeps the rules that it has: another key_prefix needs a restart");
+            }
             Ok(rules) => {
                 let new_gaps = rules.gaps.iter().filter(|gap| !self.rules.gaps.contains(gap));
                 new_gaps.for_each(|gap| self.warnings.always(gap));
@@ -106,6 +110,12 @@ impl Worker {
         for mut found in pass.step(&mut self.ledger.pace)? {
             if found.is_denied() {
                 return Err(Error::store(format!("a record is unreadable: {DENIED}")));
+            }
+            if self.rules.is_orphan(&found) {
+                pass.count(&found);
+                let text =
+                    "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
+                self.warnings.rarely(text, Some(digits(&found)));
             }
             if !self.rules.is_open(&found) {
                 continue;

@@ -60,7 +60,7 @@ pub struct ProxyArgs {
     /// Ask the service at this URL about each failed request, and store its answer, as `settle` does. It needs --store, and
     /// IDEMPOTENCY_SETTLE_SECRET.
     #[arg(long, value_name = "URL", help_heading = OPERATION)]
-    settle: Option<String>,
+    pub settle: Option<String>,
     /// Open Envoy's admin interface at this address. Whoever reaches it can stop Envoy.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
     admin: Option<SocketAddr>,

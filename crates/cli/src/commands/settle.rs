@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::args::address::parse_local;
 use crate::config_file::ConfigFile;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, WARNING};
+use crate::output::Output;
 use crate::records::source::{self, Wanted};
 
 /// How often the configuration is read again.
@@ -106,7 +106,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         client: Client::new(endpoint, secret).map_err(Failure::usage)?,
         metrics,
         audit: Box::new(|line| io::stdout().write_all(format!("{line}\n").as_bytes())),
-        warn: Box::new(move |text| warn(&warner, text)),
+        warn: Box::new(move |text| warner.warn(text)),
     };
     // The lock keeps an audit line behind the first one.
     let stdout = io::stdout().lock();
@@ -143,7 +143,7 @@ impl Watched<'_> {
         }
         match self.load() {
             Ok(config) => settler.follow(&config),
-            Err(failure) => warn(output, &format!("it keeps the rules that it has: {failure}")),
+            Err(failure) => output.warn(&format!("it keeps the rules that it has: {failure}")),
         }
     }
 }
@@ -154,8 +154,4 @@ async fn listen(address: SocketAddr, metrics: &Arc<Metrics>) -> Result<SocketAdd
     let address = listener.local_addr().map_err(failure)?;
     tokio::spawn(serve_probes(listener, Arc::clone(metrics) as _));
     Ok(address)
-}
-
-fn warn(output: &Output, text: &str) {
-    output.print_error(&format!("{WARNING}warning:{WARNING:#} {text}"));
 }

@@ -154,3 +154,10 @@ fn explain_names_both_limits_and_the_labels_that_are_stored() {
     let out = explain("timeout: 5s").expect(0, "as attempt 1, for at most 5s\n").out;
     assert!(!out.contains("until the request has completed"), "{out}");
 }
+
+#[test]
+fn init_says_when_settle_could_store_no_answer() {
+    let init = ["init", "-", "--upstream", "127.0.0.1:1", "--settle", "http://127.0.0.1:1/settle"];
+    assert!(run(&init).expect(0, "").err.contains("its labels lack caller"));
+    assert_eq!(run(&[&init[..], &["--labels", "key,caller"]].concat()).expect(0, "").err, "");
+}

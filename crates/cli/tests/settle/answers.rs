@@ -155,7 +155,8 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     }
     settling.wait_metric("questions_total{outcome=\"completed\"}", completed.len() as u64).await;
     settling.wait_metric("questions_total{outcome=\"not_stored\"}", 1).await;
-    settling.wait_metric("open_records", open.len() as u64).await;
+    // The abandoned record of the removed rule counts, too.
+    settling.wait_metric("open_records", open.len() as u64 + 1).await;
     let audit = settling.events("audit");
     let told = settling.stop().await;
 

@@ -23,7 +23,7 @@ mod redis {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_outage_a_restart_and_a_second_instance_complete_each_record_once() {
         let stock = Stock::Redis(RedisServer::start());
-        let Stock::Redis(redis) = &stock else { unreachable!() };
+        let Stock::Redis(redis) = &stock else { panic!("not Redis") };
         let set_open = |is_open| {
             redis.command(&["ACL", "SETUSER", "default", if is_open { "+@all" } else { "-time" }]);
             redis.command(&["CLIENT", "KILL", "TYPE", "normal"]);

@@ -97,6 +97,25 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_change_of_the_file_hides_an_open_record() {
+    let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
+    let service = Service::start(|_, _| paid()).await;
+    stock.add([Record { is: Is::Abandoned, rule: "renamed", ..Record::new(1) }]);
+    let settling = Settling::start(&stock.address(), &config, &service).await;
+    settling.wait_metric("open_records", 1).await;
+    settling.wait_output("the configuration lacks its rule").await;
+
+    let mut moved: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(config.file()).unwrap()).unwrap();
+    moved["store"]["redis"]["key_prefix"] = json!("other:");
+    config.put("filter.json", moved.to_string().as_bytes());
+    settling.wait_output("another key_prefix needs a restart").await;
+    stock.add([Record::new(2)]);
+    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    assert!(service.about(1).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pass_leaves_redis_most_of_its_time() {
     let (redis, config, service) = (RedisServer::start(), payments(), Service::start(|_, _| noticed()).await);
     redis.command(&["EVAL", "for n = 1, 50000 do redis.call('SET', 'other:' .. n, '') end", "0"]);

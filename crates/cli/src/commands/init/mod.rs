@@ -81,6 +81,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let note = if is_forgetful { format!("{}\n", recipe::NEEDS_STORE) } else { String::new() };
         format!("wrote {name}\n{note}next: {}\n", args.next_command(&name))
     };
+    if args.proxy.settle.is_some() {
+        for gap in idempotency_settle::gaps(&config) {
+            output.warn(&format!("--settle: {gap}. It needs `labels: [key, caller]`: docs/labels.md"));
+        }
+    }
     if output.json {
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
         output.print_json(&json!({ "file": name, "yaml": yaml, "sustained_keys_per_second": rate }));
