@@ -29,13 +29,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let waits =
         config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait).map(|rule| rule.wait_timeout);
     if let Some((manager, longest)) = main.zip(waits.max()) {
-        check_idle(manager, ("wait_timeout", longest), "the client gets 408 while it waits", report);
+        check_idle(manager, ("wait_timeout", longest), "the client gets 504 or 408 while it waits", report);
     }
     if let Some((manager, (longest, setting))) = main.zip(client_limit(config)) {
         check_idle(
             manager,
             (setting, longest),
-            "the client then gets 408 while its execution goes on",
+            "the client then gets 504 or 408 while its execution goes on",
             report,
         );
     }
