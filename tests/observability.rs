@@ -56,46 +56,6 @@ fn names_in(expr: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Extracts each metric's doc comment.
-fn said_in_the_source() -> BTreeMap<String, String> {
-    let (mut said, mut comment) = (BTreeMap::new(), vec![]);
-    for line in read("src/metrics.rs").lines().map(str::trim) {
-        if let Some(text) = line.strip_prefix("/// ") {
-            comment.push(text.to_owned());
-            continue;
-        }
-        let name = line.split_once(" = \"").and_then(|(_, rest)| rest.strip_suffix("\","));
-        if let Some(name) = name {
-            said.insert(name.to_owned(), comment.join(" "));
-        }
-        comment.clear();
-    }
-    said
-}
-
-#[test]
-fn the_reference_has_every_metric_with_its_type_and_what_the_source_says_of_it() {
-    let document = read("docs/observability.md");
-    let mut rows: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for line in document.lines().filter(|line| line.starts_with("| `") && line.contains(" | `idempotency_")) {
-        let cells: Vec<String> =
-            line.trim_matches('|').split(" | ").map(|cell| cell.trim().to_owned()).collect();
-        assert_eq!(cells.len(), 4, "{line}");
-        let name = cells[0].trim_matches('`').to_owned();
-        assert!(rows.insert(name, cells).is_none(), "twice: {line}");
-    }
-    let said = said_in_the_source();
-    assert_eq!(
-        rows.keys().map(String::as_str).collect::<Vec<_>>(),
-        metrics().into_keys().collect::<Vec<_>>()
-    );
-    for (name, kind) in metrics() {
-        let row = &rows[name];
-        assert_eq!((row[1].as_str(), row[2].as_str()), (format!("`{}`", in_prometheus(name)).as_str(), kind));
-        assert_eq!(row[3], said[name], "{name}");
-    }
-}
-
 struct Alert {
     name: String,
     severity: String,

@@ -1,7 +1,7 @@
 //! The codes of all findings, each with its meaning and its remedy.
 //!
-//! `--allow`, `--explain` and the table in docs/validate.md are made of this table. The texts are Markdown, with links
-//! relative to docs/. After a change, `UPDATE_REFERENCE=1 cargo test --workspace --test lint` writes the page anew.
+//! `--allow`, `--explain` and docs/reference/findings.md are made of this table. The texts are Markdown, with links
+//! relative to docs/. After a change, `make reference` writes the page anew.
 
 use std::fmt;
 

@@ -22,7 +22,7 @@ use crate::output::Output;
 /// without the filter. It can't compare settings with each other; `validate` does.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Print the tables of docs/configuration.md instead.
+    /// Print the settings as Markdown tables instead.
     #[arg(long, hide = true)]
     markdown: bool,
 }
@@ -213,7 +213,7 @@ fn plain(markdown: &str) -> String {
     text.replace("**", "").replace("<br>", " ")
 }
 
-/// The tables of docs/configuration.md, each between its marker comments.
+/// The tables of the settings, each between its marker comments.
 fn reference() -> String {
     let top = settings();
     let rule = inner(&top, "rules");
@@ -273,7 +273,7 @@ const SECTIONS: [&str; 7] = ["store", "defaults", "rules", "match", "statuses", 
 /// Settings whose fields repeat those of their parent, which has the rows.
 const NESTED: [(&str, &str); 2] = [("key.from.all", "key.from"), ("fingerprint.previous", "fingerprint")];
 
-/// Frequent kinds of strings, which the page defines once.
+/// Frequent kinds of strings, which the tables abbreviate.
 const TERMS: [(&str, &str); 2] = [
     ("1 to 64 letters, digits, `_`, `.` or `-`", "a *name*"),
     ("a string of 1 to 256 bytes without control characters", "a *text*"),

@@ -26,7 +26,7 @@ const STYLES: Styles = Styles { error: ERROR, warning: WARNING, good: GOOD, stro
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
-    The codes in brackets are explained by --explain CODE, and in docs/validate.md."
+    The codes in brackets are explained by --explain CODE, and in docs/reference/findings.md."
 )]
 pub struct Args {
     /// The files and folders to check; - is standard input [default: idempotency.yaml].

@@ -21,7 +21,7 @@ mod spellings;
 mod usage;
 mod validate;
 
-pub use testkit::files::{project, read};
+pub use testkit::files::read;
 pub use testkit::scratch::Scratch;
 
 use testkit::findings::Validator;

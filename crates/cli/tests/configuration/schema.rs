@@ -1,4 +1,4 @@
-//! The schema and the reference agree with the loader.
+//! The schema and its Markdown tables agree with the loader.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,6 @@ use idempotency::config::{Config, load, parse_duration};
 use serde_json::{Map, Value, json};
 use testkit::config_cases;
 
-use super::{project, read};
 use crate::records::command::run;
 
 fn schema() -> Value {
@@ -310,25 +309,26 @@ fn a_default_that_is_written_out_changes_nothing() {
     assert!(count > 50, "{count}");
 }
 
-/// `UPDATE_REFERENCE=1` regenerates the page.
 #[test]
-fn the_pages_tables_are_those_of_the_settings() {
-    const END: &str = "<!-- end of settings -->\n";
+fn the_markdown_has_seven_tables_with_a_row_for_each_setting() {
     let tables = run(&["schema", "--markdown"]).expect(0, "").out;
-    let mut page = read("docs/configuration.md");
-    let before = page.clone();
-    let mut count = 0;
-    for table in tables.split_inclusive(END).map(str::trim_start) {
-        let mark = table.lines().next().unwrap();
-        let begin = page.find(mark).unwrap_or_else(|| panic!("docs/configuration.md has no {mark}"));
-        let end = begin + page[begin..].find(END).unwrap() + END.len();
-        page.replace_range(begin..end, table);
-        count += 1;
+    let marks = tables.lines().filter_map(|line| line.strip_prefix("<!-- settings: ")?.strip_suffix(" -->"));
+    assert_eq!(
+        marks.collect::<Vec<_>>(),
+        ["top", "store", "rule", "match", "statuses", "refusals", "limits"]
+    );
+    assert_eq!(tables.matches("<!-- end of settings -->\n").count(), 7);
+    for (place, _) in settings(&schema()) {
+        // The members of `refusals` share one table.
+        if place.iter().rev().nth(1) != Some(&"refusals") {
+            assert!(tables.contains(&format!("{}` | ", place.last().unwrap())), "{place:?}");
+        }
     }
-    assert_eq!(count, 7);
-    if std::env::var_os("UPDATE_REFERENCE").is_some() {
-        std::fs::write(project("docs/configuration.md"), &page).unwrap();
-    } else {
-        assert!(page == before, "docs/configuration.md has drifted: UPDATE_REFERENCE=1 make cli-test");
+    for part in [
+        "| `key.max_length` | integer | `255` | The longest key, decoded, in bytes. | 1 to 1024 |\n",
+        "| `name` | string | **required** |",
+        "| `proxy-*` | not kept | RFC 9110 section 11.7 |\n",
+    ] {
+        assert!(tables.contains(part), "{part}");
     }
 }

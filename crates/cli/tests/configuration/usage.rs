@@ -1,7 +1,5 @@
 //! What every subcommand has in common.
 
-use idempotency_lint::Code;
-
 use super::Scratch;
 use crate::records::command::{command, run};
 
@@ -65,18 +63,6 @@ fn each_subcommand_has_a_manual_page() {
     let page = std::fs::read_to_string(folder.path().join("idempotency-validate.1")).unwrap();
     assert!(page.contains("Treat warnings as errors"), "{page}");
     run(&["man", "/dev/null/man"]).expect(2, "/dev/null/man");
-}
-
-#[test]
-fn every_exit_code_and_every_finding_is_in_the_page() {
-    let page = super::read("docs/command.md") + &super::read("docs/validate.md");
-    for code in 0..=6 {
-        assert!(page.contains(&format!("| {code} |")), "exit code {code}");
-    }
-    assert!(Code::ALL.len() > 25, "{:?}", Code::ALL);
-    for code in Code::ALL {
-        assert!(page.contains(&format!("`{code}`")), "docs/validate.md does not explain {code}");
-    }
 }
 
 #[test]

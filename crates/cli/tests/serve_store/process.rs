@@ -69,17 +69,6 @@ async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
     redis.kill();
     eventually("the outage shows", async || service.metric("redis_up").await == 0).await;
     assert_eq!(status("/readyz").await, 200);
-
-    let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/store-service.md")).unwrap();
-    for line in service.admin_get("/metrics").await.text().lines() {
-        let name = line.strip_prefix("# TYPE ").and_then(|rest| rest.split(' ').next());
-        let label = line.split('"').nth(1).filter(|_| !line.contains("le="));
-        assert!(
-            name.or(label).is_none_or(|word| page.contains(&format!("`{word}"))),
-            "not in the page: {line}"
-        );
-    }
 }
 
 #[tokio::test]

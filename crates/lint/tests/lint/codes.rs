@@ -1,4 +1,4 @@
-//! The table of codes feeds `--allow`, `--explain` and docs/validate.md.
+//! The table of codes feeds `--allow`, `--explain` and docs/reference/findings.md.
 
 use std::collections::HashSet;
 
@@ -9,34 +9,11 @@ use testkit::manifests::wasm_plugin;
 use crate::harness::Check;
 use crate::{Scratch, project, read};
 
-const PAGE: &str = "docs/validate.md";
-
-/// `UPDATE_REFERENCE=1` regenerates the page.
-#[test]
-fn the_pages_table_is_that_of_the_codes() {
-    const BEGIN: &str = "<!-- codes: generated from crates/lint/src/codes.rs -->\n";
-    const END: &str = "<!-- end of codes -->\n";
-    let mut table = String::from("| code | meaning | remedy |\n|---|---|---|\n");
-    for code in Code::ALL {
-        let [meaning, remedy] = [code.meaning(), code.remedy()].map(|text| text.replace('|', "\\|"));
-        table += &format!("| `{code}` | {meaning} | {remedy} |\n");
-    }
-    let before = read(PAGE);
-    let (head, rest) = before.split_once(BEGIN).expect(BEGIN);
-    let page = [head, BEGIN, &table, END, rest.split_once(END).expect(END).1].concat();
-    if std::env::var_os("UPDATE_REFERENCE").is_some() {
-        std::fs::write(project(PAGE), &page).unwrap();
-    } else {
-        assert!(page == before, "{PAGE} has drifted: UPDATE_REFERENCE=1 cargo test --workspace --test lint");
-    }
-}
-
 #[test]
 fn allow_knows_each_documented_code() {
-    let page = read(PAGE);
-    let rows = page.split_once("## Codes").unwrap().1.lines().filter_map(|row| row.split('|').nth(1));
-    let codes = rows.flat_map(|cell| cell.split('`').skip(1).step_by(2)).filter(|code| *code != "config");
-    let allowed: Vec<&str> = codes.collect();
+    let page = read("docs/reference/findings.md");
+    let codes = page.lines().filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
+    let allowed: Vec<&str> = codes.filter(|code| *code != "config").collect();
     assert!(allowed.len() > 50, "{allowed:?}");
     let scratch = Scratch::new();
     let check = Check::new([scratch.put("a.yaml", &wasm_plugin())]);

@@ -1,0 +1,16 @@
+//! docs/reference/findings.md, from the table of codes.
+
+use idempotency_lint::Code;
+
+use crate::page::{self, paragraph};
+
+#[test]
+fn the_page_is_current() {
+    let entries = Code::ALL.iter().map(|code| {
+        let remedy = format!("**Remedy:** {}", code.remedy());
+        let text = format!("## `{code}`\n\n{}{}", paragraph(code.meaning()), paragraph(&remedy));
+        // The table's links are relative to docs/.
+        (code.name().to_owned(), text.replace("](", "](../"))
+    });
+    page::check("docs/reference/findings.md", entries.collect());
+}

@@ -1,0 +1,13 @@
+//! Generates the reference pages from the code. Each test fails while its page is stale, and rewrites the page under
+//! `UPDATE_REFERENCE=1`, which `make reference` sets.
+
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+
+mod commands;
+mod configuration;
+mod findings;
+mod metrics;
+mod page;
+mod refusals;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_idempotency");
