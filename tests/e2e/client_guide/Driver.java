@@ -1,4 +1,4 @@
-// Sends intents, all at once, with the Java code of docs/clients.md, and prints a line about each.
+// Sends intents, all at once, with the Java code of examples/clients, and prints a line about each.
 
 import java.net.URI;
 import java.net.http.HttpClient;

@@ -1,4 +1,4 @@
-// Sends intents, all at once, with the Go code of docs/clients.md, and prints what came of each.
+// Sends intents, all at once, with the Go code of examples/clients, and prints what came of each.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Sends intents, all at once, with the JavaScript code of docs/clients.md, and prints what came of each.
+// Sends intents, all at once, with the JavaScript code of examples/clients, and prints what came of each.
 import { Rejected, Unsettled, send } from "./intent.mjs";
 
 async function outcome({ url, key, body, headers, patience_ms: patience, timeout_ms: timeout, resent }) {

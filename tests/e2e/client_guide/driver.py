@@ -1,4 +1,4 @@
-"""Sends intents, all at once, with the Python code of docs/clients.md, and prints what came of each."""
+"""Sends intents, all at once, with the Python code of examples/clients, and prints what came of each."""
 
 import json
 import sys

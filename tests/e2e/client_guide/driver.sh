@@ -1,4 +1,4 @@
-# Sends intents, all at once, with the curl code of docs/clients.md, and prints a line about each.
+# Sends intents, all at once, with the curl code of examples/clients, and prints a line about each.
 cd "$(dirname "$0")" || exit
 # shellcheck source=/dev/null
 . ./intent.sh

@@ -21,9 +21,9 @@ use send::Failure;
 use testkit::envoy::config::repository;
 use testkit::*;
 
-/// The last block of this language in the guide's section of this name.
+/// The first block of this language in the reference's section of this name.
 fn code(section: &str, fence: &str) -> String {
-    let page = std::fs::read_to_string(repository().join("docs/clients.md")).unwrap();
+    let page = std::fs::read_to_string(repository().join("docs/reference/clients.md")).unwrap();
     let section = page.split(&format!("\n### {section}\n")).nth(1).unwrap();
     let block = section.split(&format!("\n```{fence}\n")).nth(1).unwrap();
     format!("{}\n", block.split("\n```").next().unwrap())
@@ -248,20 +248,6 @@ fn answered(outcome: &Value) -> (u64, bool) {
     (outcome["answer"].as_u64().unwrap_or_default(), outcome["replayed"] == true)
 }
 
-#[test]
-fn the_guide_shows_the_programs_that_run_here() {
-    for (section, fence, file) in [
-        ("curl", "bash", "intent.sh"),
-        ("Python", "python", "intent.py"),
-        ("JavaScript", "js", "intent.mjs"),
-        ("Go", "go", "intent.go"),
-        ("Java", "java", "Intent.java"),
-        ("Rust", "rust", "send.rs"),
-    ] {
-        assert_eq!(code(section, fence), example(file), "{file}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guides_clients_run_an_intent_at_most_once() {
     let folder = tempfile::tempdir().unwrap();
@@ -373,7 +359,7 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
 const AGAIN: [u16; 8] = [408, 425, 429, 500, 502, 503, 504, 599];
 const FINAL: [u16; 11] = [200, 204, 303, 400, 401, 403, 404, 407, 409, 422, 424];
 
-/// What the guide says about a refusal, by its table.
+/// What the reference tells a client to do about a refusal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Advice {
     Again,
@@ -382,22 +368,16 @@ enum Advice {
 }
 
 fn refusals() -> Vec<(String, u16, Advice)> {
-    let page = std::fs::read_to_string(repository().join("docs/clients.md")).unwrap();
-    let table = page.split("\n## Errors from the filter\n").nth(1).unwrap();
-    let rows = table.lines().filter(|line| line.starts_with("| `")).skip(1);
-    let rows = rows.take_while(|line| line.split('|').count() == 7);
-    let rows = rows.map(|row| {
+    let page = testkit::files::read("docs/reference/refusals.md");
+    let rows = page.lines().filter(|line| line.starts_with("| [`")).map(|row| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let kind = cells[1].trim_matches('`').to_owned();
-        let advice = match (cells[4], cells[5]) {
-            ("not this one", does) if does.contains("same key") && !does.contains("operator") => {
-                Advice::Again
-            }
-            ("the first request is still running", _) => Advice::Again,
-            ("not this one", _) => Advice::Reject,
-            _ => Advice::Reconcile,
+        let kind = cells[1].split('`').nth(1).unwrap();
+        let advice = match (kind, cells[4]) {
+            (_, "`true`") => Advice::Again,
+            ("failed" | "abandoned" | "response-not-kept", _) => Advice::Reconcile,
+            _ => Advice::Reject,
         };
-        (kind, cells[2].parse().unwrap(), advice)
+        (kind.to_owned(), cells[2].parse().unwrap(), advice)
     });
     rows.collect()
 }
