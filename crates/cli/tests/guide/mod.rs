@@ -1,6 +1,5 @@
 //! The example of docs/partially-applied-handlers.md, which is in examples/payments/, behind `idempotency run --settle`.
 
-mod commands;
 mod moments;
 mod network;
 mod provider;
