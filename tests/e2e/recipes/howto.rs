@@ -12,11 +12,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use testkit::envoy::config::repository;
 use testkit::*;
 
-/// The first YAML or JSON in a section of the recipes.
-fn recipe(section: &str, language: &str) -> Value {
+/// The first YAML or JSON below a heading of these pages.
+fn recipe(heading: &str, language: &str) -> Value {
     let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
-    let text = ["docs/howto/recipes.md", "docs/limits.md"].map(read).concat();
-    let (_, text) = text.split_once(&format!("\n## {section}\n")).unwrap();
+    let text = ["docs/howto/recipes.md", "docs/howto/uploads.md", "docs/limits.md"].map(read).concat();
+    let (_, text) = text.split_once(&format!("# {heading}\n")).unwrap();
     let code = text.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
     serde_saphyr::from_str(code).unwrap()
 }
@@ -92,7 +92,7 @@ async fn a_transcoded_response_is_replayed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_upload_is_known_by_its_digest() {
-    let plugin = recipe("Large uploads", "json");
+    let plugin = recipe("Protect large uploads", "json");
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
     let body = vec![b'x'; 12 << 20];
     for proto in Protocol::BOTH {
