@@ -57,7 +57,7 @@ fn answer(seen: &Seen, _: usize) -> RawReply {
 
 /// The headers that the manual lets differ, without `server`, which may only be added.
 fn listed() -> Vec<String> {
-    let page = read("docs/run.md");
+    let page = read("docs/reference/run.md");
     let section =
         page.split("## What the service and the client see").nth(1).unwrap().split("\n## ").next().unwrap();
     let names = section.split('`').skip(1).step_by(2).filter(|name| *name != "server");
