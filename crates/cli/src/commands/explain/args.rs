@@ -21,6 +21,7 @@ pub struct Args {
     /// The filter to use, if the file has several.
     #[arg(long, value_name = "NAME")]
     pub filter: Option<String>,
+    /// The request's method.
     #[arg(short = 'X', long, default_value = "POST")]
     pub method: String,
     /// Path and query as the client sends them.
