@@ -123,6 +123,7 @@ async fn run_protects_the_form_that_it_suggests() {
     let file = scratch.put("paypal.yaml", &run(&["init", "-", "--recipe", "paypal-ipn"]).expect(0, "").out);
     let running = Running::start(&url(&origin), &["--config", &file]).await;
     running.wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'").await;
+    assert!(running.output().contains("runs it again\n"), "`retain` would lose events: {}", running.output());
     let message = Request::post("/webhooks/paypal-ipn")
         .header("content-type", "application/x-www-form-urlencoded")
         .body("txn_id=order-1&payment_status=order-1&verify_sign=order-1");

@@ -1,7 +1,7 @@
 //! What the start lines say about the store and the rules.
 
 use envoy_configuration::defaults::RATE;
-use idempotency::config::{Config, OnAbandoned, RecordFormat, StoreConfig};
+use idempotency::config::{Config, OnAbandoned, OnFailure, RecordFormat, StoreConfig};
 use idempotency_runner::{Database, Started};
 use idempotency_sql_store::Location;
 
@@ -98,21 +98,23 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
 }
 
 pub fn after_a_crash(config: &Config) -> Option<String> {
-    let taking_over = config.enforced_rules().filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
+    let taking_over = || config.enforced_rules().filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
     let mishap = match config.store {
         StoreConfig::Redis(_) => {
             "Envoy crashes during a request, or loses the store for longer than lock_ttl"
         }
         StoreConfig::SharedData(_) => "Envoy crashes during a request",
     };
-    let Some(lease) = taking_over.map(|rule| rule.lock_ttl).min() else {
+    let Some(lease) = taking_over().map(|rule| rule.lock_ttl).min() else {
         let note =
             format!("on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept");
         return config.enforced_rules().next().map(|_| note);
     };
+    // A rule for webhooks wants another run after any unknown outcome, and would lose events with `retain`.
+    let is_wanted = taking_over().all(|rule| rule.on_unknown == OnFailure::Release);
+    let advice = if is_wanted { "" } else { "; with retain (--on-abandoned retain) it gets 424" };
     Some(format!(
-        "on_abandoned is takeover: if {mishap}, a retry after {} runs it again; with retain \
-         (--on-abandoned retain) it gets 424",
+        "on_abandoned is takeover: if {mishap}, a retry after {} runs it again{advice}",
         humantime::format_duration(lease)
     ))
 }
