@@ -16,7 +16,7 @@ pub struct Settings {
     pub limits: Limits,
 }
 
-/// The bounds, which docs/store-service.md lists.
+/// The bounds, which docs/dev/flow-control.md lists.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub connections: usize,

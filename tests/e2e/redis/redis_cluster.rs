@@ -277,7 +277,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     let [half, ..] = summary(of_live.iter().copied()).1;
     let [of_dead, ..] = summary(within(known).filter(|shot| !is_live(shot))).1;
     assert!(half < of_dead / 4, "{half:?} beside {of_dead:?}");
-    // A claim and a write, where a dead key has only the claim. docs/redis.md bounds a wait by 8 timeouts.
+    // A claim and a write, where a dead key has only the claim. docs/dev/flow-control.md bounds a wait by 8 timeouts.
     let (kinds, [half, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
     assert!(half < 4 * of_dead && longest < 8 * timeout, "{half:?}, {longest:?} beside {of_dead:?}");
