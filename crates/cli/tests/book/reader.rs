@@ -1,0 +1,168 @@
+//! Takes the steps of a page in a folder that stands for a clone, on free ports.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+use testkit::envoy::binary;
+use testkit::files::{project, read};
+use testkit::postgres::Postgres;
+use testkit::process::installed;
+
+use crate::output::first_missing;
+use crate::ports::Ports;
+use crate::steps::{Step, steps};
+use crate::terminal::Terminal;
+
+const COPIED: [&str; 4] = ["deploy", "envoy", "examples", "observability"];
+const LISTEN: u16 = 10000;
+const POSTGRES: u16 = 5432;
+
+/// The command, with a free port where it would take its default one.
+const COMMAND: &str = r#"#!/usr/bin/env bash
+case " $* " in
+*' --listen'*) ;;
+' init'*' --upstream'*) set -- "$@" --listen 127.0.0.1:10000 ;;
+' run '*) grep -qs '^ *listen:' idempotency.yaml -- "$@" || set -- "$@" --listen 127.0.0.1:10000 ;;
+esac
+exec "$REAL_COMMAND" "$@"
+"#;
+
+/// Carries the folder, the variables and the functions from one block to the next.
+const SESSION: &str = r#"[ ! -f "$SESSION" ] || . "$SESSION"
+trap '{ export -p; declare -f; printf "cd %q\n" "$PWD"; } >"$SESSION"' EXIT
+set -a
+"#;
+
+struct Reader {
+    /// The terminals in which servers run, with their ports. They end before their folder is deleted.
+    servers: Vec<(Vec<u16>, Terminal)>,
+    printed: String,
+    ports: Ports,
+    tools: Vec<String>,
+    postgres: Option<Postgres>,
+    home: TempDir,
+}
+
+pub async fn follow(page: &str) {
+    let steps = steps(page);
+    assert!(steps.iter().any(|(_, step)| matches!(step, Step::Prints(_))), "{page} checks no result");
+    let mut reader = Reader::new();
+    for (_, step) in &steps {
+        reader.prepare(step).await;
+    }
+    reader.install();
+    for (line, step) in &steps {
+        println!("{page}:{line}");
+        if let Err(why) = reader.take(step) {
+            let screens: String = reader.servers.iter().map(|(_, terminal)| terminal.screen()).collect();
+            panic!("{page}:{line}: {why}\nThe servers have printed:\n{screens}");
+        }
+    }
+}
+
+impl Reader {
+    fn new() -> Self {
+        let (home, mut ports) = (tempfile::tempdir().unwrap(), Ports::default());
+        // Under root, nginx has workers of another user.
+        fs::set_permissions(home.path(), Permissions::from_mode(0o755)).unwrap();
+        ports.reserve(LISTEN);
+        Self { servers: Vec::new(), printed: String::new(), ports, tools: Vec::new(), postgres: None, home }
+    }
+
+    async fn prepare(&mut self, step: &Step) {
+        if let Step::Start { ports, .. } = step {
+            ports.iter().for_each(|port| self.ports.reserve(*port));
+        }
+        let Step::Needs(names) = step else { return };
+        for name in names {
+            if let Ok(port) = name.parse() {
+                self.ports.reserve(port);
+            } else if name == "postgres" {
+                self.ports.insert(POSTGRES, self.postgres.insert(Postgres::start()).addr().port());
+            } else {
+                self.tools.push(installed(name).await);
+            }
+        }
+    }
+
+    fn install(&self) {
+        COPIED.iter().for_each(|folder| self.copy(Path::new(folder)));
+        self.save("../bin/idempotency", COMMAND);
+        let programs = self.home.path().join("bin");
+        fs::set_permissions(programs.join("idempotency"), Permissions::from_mode(0o755)).unwrap();
+        symlink(binary(), programs.join("envoy")).unwrap();
+    }
+
+    /// What is no text is left from somebody's try of an example.
+    fn copy(&self, path: &Path) {
+        if let Ok(entries) = fs::read_dir(project(path)) {
+            entries.for_each(|entry| self.copy(&path.join(entry.unwrap().file_name())));
+        } else if let Ok(text) = fs::read_to_string(project(path)) {
+            self.save(path, &text);
+        }
+    }
+
+    fn save(&self, file: impl AsRef<Path>, text: &str) {
+        let path = self.folder().join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, self.ports.replace(text)).unwrap();
+    }
+
+    fn take(&mut self, step: &Step) -> Result<(), String> {
+        match step {
+            Step::Needs(_) => {}
+            Step::Save { file, text } => self.save(file, text),
+            Step::Shows { file, text } => {
+                if !read(file).contains(text) {
+                    return Err(format!("{file} doesn't have this text"));
+                }
+            }
+            Step::Start { ports, script } => {
+                let mut terminal = self.terminal(script);
+                ports.iter().try_for_each(|port| terminal.wait_until_it_serves(self.ports.real(*port)))?;
+                self.servers.push((ports.clone(), terminal));
+            }
+            Step::Stop { port } => {
+                let index = self.servers.iter().position(|(ports, _)| ports.contains(port));
+                self.servers.remove(index.ok_or("nothing serves this port")?).1.press_ctrl_c();
+            }
+            Step::Run { status, script } => {
+                let mut terminal = self.terminal(&[SESSION, script].concat());
+                let ended = terminal.wait_for_exit();
+                self.printed = terminal.screen();
+                println!("{}", self.printed);
+                if ended != Some(*status) {
+                    return Err(format!("its exit status is {ended:?}"));
+                }
+            }
+            Step::Prints(shown) => {
+                if let Some(line) = first_missing(&self.ports.replace(shown), &self.printed) {
+                    return Err(format!("this line was not printed: {line}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn terminal(&self, script: &str) -> Terminal {
+        let (home, tools) = (self.home.path(), self.tools.join(":"));
+        let programs: String = self.tools.iter().flat_map(|tool| [tool, ":", tool, "/bin:"]).collect();
+        let path = format!("{}/bin:{programs}{}:/usr/sbin", home.display(), std::env::var("PATH").unwrap());
+        // A test that runs in the background inherits that Ctrl-C is ignored.
+        let mut shell = Command::new("env");
+        shell.args(["--default-signal=INT", "bash", "-e", "-c", &self.ports.replace(script)]);
+        shell.current_dir(self.folder()).env("TMPDIR", home).env("SESSION", home.join("session"));
+        shell.env("PATH", path).env("PYTHONPATH", &tools).env("NODE_PATH", &tools);
+        shell.env("REAL_COMMAND", env!("CARGO_BIN_EXE_idempotency")).env("ENVOY_PATH", binary());
+        shell.env("no_proxy", "127.0.0.1,localhost").env("PYTHONUNBUFFERED", "1");
+        shell.env_remove("IDEMPOTENCY_STORE_URL").env_remove("IDEMPOTENCY_REDIS_URL");
+        Terminal::open(shell)
+    }
+
+    fn folder(&self) -> PathBuf {
+        self.home.path().join("clone")
+    }
+}

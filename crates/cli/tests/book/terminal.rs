@@ -1,0 +1,51 @@
+//! A shell whose jobs end with it.
+
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::Duration;
+
+use tempfile::NamedTempFile;
+use testkit::{PATIENCE, Process, wait_until};
+
+const LONGEST_COMMAND: Duration = Duration::from_secs(120);
+
+pub struct Terminal {
+    shell: Process,
+    screen: NamedTempFile,
+}
+
+impl Terminal {
+    pub fn open(command: Command) -> Self {
+        let screen = NamedTempFile::new().unwrap();
+        Self { shell: Process::start(command, screen.path()), screen }
+    }
+
+    pub fn wait_until_it_serves(&mut self, port: u16) -> Result<(), String> {
+        self.shell.wait_ready(|| TcpStream::connect(("127.0.0.1", port)).is_ok())
+    }
+
+    pub fn wait_for_exit(&mut self) -> Option<i32> {
+        wait_until(LONGEST_COMMAND, "the command ends", || self.shell.exited()).code()
+    }
+
+    pub fn press_ctrl_c(&mut self) {
+        self.signal(libc::SIGINT);
+        self.wait_for_exit();
+    }
+
+    pub fn screen(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.screen.path()).unwrap()).into_owned()
+    }
+
+    fn signal(&self, signal: i32) {
+        // SAFETY: the group is that of our child, and has members as long as a job runs.
+        unsafe { libc::kill(-self.shell.pid().cast_signed(), signal) };
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        self.signal(libc::SIGKILL);
+        wait_until(PATIENCE, "the shell ends", || self.shell.exited());
+    }
+}
