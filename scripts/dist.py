@@ -253,7 +253,11 @@ RELOCATIONS = [
 
 
 def examples() -> Iterator[tuple[str, bytes]]:
-    """The files of envoy/ and deploy/, with the paths that they have in a release."""
+    """The programs of the guides, and the files of envoy/ and deploy/ with the paths that they have in a release."""
+    for name, data in files_below(ROOT / "examples", "examples/"):
+        # A try of an example leaves these behind.
+        if not re.search(r"__pycache__|\.db\b", name):
+            yield name, data
     yield "examples/framing.wat", (ROOT / FRAMING).read_bytes()
     for folder in ("envoy", "deploy"):
         for name, data in files_below(ROOT / folder, f"examples/{folder}/"):
