@@ -135,6 +135,10 @@ images: image-tools build ## build the chart and its two images for this machine
 	@commands=$$(MACHINES=$$(uname -m) scripts/build-commands.sh); certifi=$$(scripts/tool.sh certifi); \
 	scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands "$$commands" --certifi "$$certifi"
 
+.PHONY: book
+book: ## build the manual into target/book/, with search and diagrams
+	@tools=$$(scripts/tool.sh mdbook); PATH="$$tools:$$PATH" scripts/book.py
+
 .PHONY: clean
 clean: ## remove what was built, but not .tools/ (Envoy)
 	rm -rf dist target
@@ -187,8 +191,10 @@ lint-rest:
 	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
 	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
-	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/dist_*.py scripts/tiers*.py examples/payments/*.py
-	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples tests
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/tiers*.py examples/service.py examples/payments/*.py
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --cache-dir /dev/null \
+	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
+	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples scripts tests
 
 .PHONY: licences
 licences: ## check the licences of the crates that ship against deny.toml
@@ -210,6 +216,11 @@ test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kub
 .PHONY: browser-test
 browser-test: setup setup-redis setup-chromium build ## test the console in Chromium; SCREENSHOTS=1 ARGS=… as for e2e
 	@$(WITH_ENVOY) $(CARGO_TEST) --test browser -- $(ARGS)
+
+.PHONY: book-test
+book-test: setup build ## follow the examples of the manual; ARGS=… as for e2e
+	@scripts/require.sh curl nginx postgres redis-server
+	@$(WITH_ENVOY) $(CARGO_TEST) --test book -- $(ARGS)
 
 .PHONY: overload
 overload: setup setup-redis build build-tests ## run the overload tests on both builds, one at a time; ARGS=… as for e2e
@@ -304,6 +315,10 @@ callgrind: ## compare the core's instruction counts with the recorded ones
 configurations: ## the files of envoy/ and deploy/, from crates/envoy-config
 	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy the_shipped_configurations
 
+.PHONY: reference
+reference: any-module ## the pages on commands, settings, findings, metrics and refusals, from the code
+	$(ANY_MODULE) UPDATE_REFERENCE=1 $(CARGO_TEST) --test reference
+
 .PHONY: native-profile
 native-profile: setup setup-redis build ## the profile that guides the compiler in `make native`; installs rustup's llvm-tools
 	rustup component add llvm-tools
@@ -384,7 +399,7 @@ cli-and-native-test: cli-test native-test
 # What `make test-full` adds to `make test`. The steps after a `+` depend on no clock.
 .PHONY: test-rest
 test-rest: full-tools setup setup-prometheus
-	@$(STEPS) test-rest build-test-hooks+lint-workflows+licences validate-native story tier-test-full+lint-rest+planted
+	@$(STEPS) test-rest build-test-hooks+lint-workflows+licences+book validate-native story tier-test-full+lint-rest+planted
 
 .PHONY: tier-quick
 tier-quick: any-module
@@ -407,7 +422,7 @@ any-module:
 .PHONY: clippy
 clippy: any-module
 	$(ANY_MODULE) cargo clippy $(WORKSPACE) --all-targets -- -D warnings
-	$(ANY_MODULE) cargo clippy $(WORKSPACE) --test applications --test browser --test compat --test installed --test mesh -- -D warnings
+	$(ANY_MODULE) cargo clippy $(WORKSPACE) --test applications --test book --test browser --test compat --test installed --test mesh -- -D warnings
 
 .PHONY: lint-workflows
 lint-workflows:

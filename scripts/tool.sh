@@ -27,6 +27,7 @@ grpc-js        npm     @grpc/grpc-js@1.14.7
 grpcio-status  pypi    grpcio-status==1.86.0 grpcio==1.86.0
 kubernetes     conda   helm,kubectl,kube-apiserver,etcd kubernetes-server==1.34.3 kubernetes-client==1.34.3 kubernetes-helm==4.2.0 etcd==3.4.16
 mcp            pypi    mcp==2.4.1
+mdbook         conda   mdbook,mdbook-mermaid mdbook==0.5.2 mdbook-mermaid==0.17.0
 mypy           pypi    mypy==2.5.0
 openai         pypi    openai==3.76.1
 prometheus     script  install-prometheus.sh

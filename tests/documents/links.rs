@@ -1,13 +1,13 @@
-//! Every link leads somewhere, and an index leads to every page.
+//! Every link leads somewhere, and the contents lead to every page.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
-use testkit::files::project;
+use testkit::files::{files, project, read};
 
 use crate::page::{Page, pages};
 
-const INDEXES: [&str; 3] = ["docs/README.md", "docs/dev/README.md", "docs/runbooks/README.md"];
+const CONTENTS: &str = "docs/SUMMARY.md";
 
 #[test]
 fn every_link_and_anchor_leads_somewhere() {
@@ -37,14 +37,28 @@ fn every_link_and_anchor_leads_somewhere() {
 }
 
 #[test]
-fn the_index_leads_to_every_page() {
-    let mut listed = BTreeSet::from([PathBuf::from(INDEXES[0])]);
-    for index in INDEXES.map(Page::parse) {
-        assert!(listed.contains(&index.path), "no index links to {}", index.name());
-        listed.extend(index.links.iter().map(|link| resolve(&index.path, link.split('#').next().unwrap())));
+fn the_contents_have_every_page() {
+    let contents = Page::parse(CONTENTS);
+    let listed: BTreeSet<PathBuf> = contents.links.iter().map(|link| resolve(&contents.path, link)).collect();
+    for page in files("docs", "md").iter().filter(|page| **page != contents.path) {
+        assert!(listed.contains(page), "{CONTENTS} lacks {}", page.display());
     }
-    for page in pages().iter().filter(|page| page.path.starts_with("docs")) {
-        assert!(listed.contains(&page.path), "no index links to {}", page.name());
+}
+
+#[test]
+fn what_the_releases_the_messages_and_the_shipped_files_cite_exists() {
+    let citation = regex::Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").unwrap();
+    let folders = ["crates", "deploy", "envoy", "examples", "observability", "src"];
+    let sources = folders.iter().flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
+    for source in sources.flatten().chain([PathBuf::from("tests/documents/cited.txt")]) {
+        for cited in citation.captures_iter(&read(&source)) {
+            let here = format!("{}: {}", source.display(), &cited[0]);
+            assert!(project(&cited[1]).exists(), "{here}");
+            assert!(
+                cited.get(2).is_none_or(|it| Page::parse(&cited[1]).anchors().contains(it.as_str())),
+                "{here}"
+            );
+        }
     }
 }
 

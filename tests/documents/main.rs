@@ -4,6 +4,7 @@
 
 mod client_guide;
 mod examples;
+mod german;
 mod links;
 mod names;
 mod page;

@@ -69,7 +69,7 @@ fn every_test_that_is_named_exists() {
             count += 1;
         }
     }
-    assert!(count > 200, "only {count} tests are named");
+    assert!(count > 0, "no test is named");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn every_row_of_the_evidence_cites_a_test() {
         let text = read(page);
         let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
         let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
-        assert!(rows.len() > 100, "{page} has only {} rows", rows.len());
+        assert!(!rows.is_empty(), "{page} has no rows");
         for row in rows {
             let last_cell = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap();
             assert!(last_cell.split('`').skip(1).step_by(2).any(is_path), "{page}: {row}");

@@ -15,7 +15,6 @@ pub struct Page {
     headings: Vec<String>,
     /// The first word after the fence, and the text.
     pub code: Vec<(String, String)>,
-    tables: Vec<Vec<Vec<String>>>,
 }
 
 impl Page {
@@ -24,7 +23,7 @@ impl Page {
         let path = path.as_ref();
         let text = read(path);
         let mut page = Page { path: path.to_owned(), ..Page::default() };
-        // The text of the current heading, code block or cell.
+        // The text of the current heading or code block.
         let mut here: Option<String> = None;
         for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
             match event {
@@ -45,12 +44,6 @@ impl Page {
                     here = Some(String::new());
                 }
                 Event::End(TagEnd::CodeBlock) => page.code.last_mut().unwrap().1 = here.take().unwrap(),
-                Event::Start(Tag::Table(_)) => page.tables.push(vec![]),
-                Event::Start(Tag::TableHead | Tag::TableRow) => page.tables.last_mut().unwrap().push(vec![]),
-                Event::Start(Tag::TableCell) => here = Some(String::new()),
-                Event::End(TagEnd::TableCell) => {
-                    page.tables.last_mut().unwrap().last_mut().unwrap().push(here.take().unwrap());
-                }
                 Event::Text(text) | Event::Code(text) => {
                     if let Some(here) = &mut here {
                         here.push_str(&text);
@@ -77,11 +70,6 @@ impl Page {
 
     pub fn name(&self) -> std::path::Display<'_> {
         self.path.display()
-    }
-
-    pub fn table(&self, first_header: &str) -> &[Vec<String>] {
-        let found = self.tables.iter().find(|table| table[0][0] == first_header);
-        &found.unwrap_or_else(|| panic!("{}: no table of {first_header}", self.name()))[1..]
     }
 }
 

@@ -14,11 +14,6 @@ const EXPECTED: &[(&str, &str, &[&str])] = &[
     ("envoy/rds/routes.yaml", "", &["no-filter"]),
     // The filter always warns that Webdis must be 0.1.20 or newer.
     ("envoy/envoy-gateway/backends.yaml", "", &["config"]),
-    // The page says next to it which limit of Envoy has to be raised.
-    ("docs/howto/recipes.md", "\"max_request_body_bytes\": 16777216", &["config"]),
-    // The caller of a webhook is its one provider, and a key in a body is held until the body is complete.
-    ("docs/howto/key-sources.md", "\"constant\": \"provider\"", &["config"]),
-    ("docs/de/key-sources.md", "\"constant\": \"provider\"", &["config"]),
 ];
 
 /// The YAML of a page, and the JSON that is a whole plugin configuration.

@@ -1,0 +1,19 @@
+//! A German page shows the code of its English one, which is the code that the tests run.
+
+use crate::page::{Page, pages};
+
+#[test]
+fn each_german_page_has_the_code_of_its_original() {
+    let code = |page: &Page| -> Vec<(String, String)> {
+        page.code.iter().filter(|(language, _)| language != "mermaid").cloned().collect()
+    };
+    let (german, english): (Vec<Page>, Vec<Page>) =
+        pages().into_iter().partition(|page| page.path.starts_with("docs/de"));
+    assert!(!german.is_empty());
+    for page in german {
+        let name = page.path.file_name().unwrap().to_str().unwrap();
+        let places = [format!("docs/{name}"), format!("docs/howto/{name}")];
+        let original = english.iter().find(|it| places.contains(&it.name().to_string())).unwrap();
+        assert_eq!(code(&page), code(original), "{}", page.name());
+    }
+}
