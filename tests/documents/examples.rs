@@ -28,7 +28,9 @@ fn every_command_that_is_shown_exists() {
                     count += 1;
                 }
                 let program = pair[0].rsplit('/').next().unwrap();
-                if program == "idempotency" && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
+                // A user of Redis has the same name.
+                let is_command = program == "idempotency" && !words.contains(&"SETUSER");
+                if is_command && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
                     assert!(command.contains(pair[1]), "{here}: the command has {command:?}");
                 }
             }
@@ -114,7 +116,8 @@ fn no_diagram_has_a_semicolon() {
 fn every_python_that_is_shown_parses() {
     let blocks = blocks("python");
     assert!(blocks.len() > 3, "only {} blocks", blocks.len());
-    let program = "import ast, json, sys\nfor name, text in json.loads(sys.argv[1]): ast.parse(text, name)";
+    let program = "import ast, json, sys, textwrap\n\
+        for name, text in json.loads(sys.argv[1]): ast.parse(textwrap.dedent(text), name)";
     let blocks = serde_json::to_string(&blocks).unwrap();
     let output = std::process::Command::new("python3").args(["-c", program, &blocks]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -47,7 +47,10 @@ fn completed(text: &str) -> String {
     let store = (is_of_run && !has("store:")).then_some("store: { redis: { cluster: store } }\n");
     let cluster =
         (is_of_run && text.contains("execution: detached\n")).then_some("execute_cluster: execute\n");
-    [text].into_iter().chain(store).chain(cluster).collect()
+    let timeout = cluster
+        .filter(|_| !text.contains("execute_timeout"))
+        .and(Some("defaults: { execute_timeout: 30s }\n"));
+    [text].into_iter().chain(store).chain(cluster).chain(timeout).collect()
 }
 
 #[test]
