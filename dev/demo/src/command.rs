@@ -5,14 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::process::run;
 use testkit::{PATIENCE, Process, documents_of, poll_until, unique_key, wait_until};
 
 use crate::proxy::Proxy;
-use crate::service::Service;
-use crate::settle;
+use crate::service::{SETTLED_RULE, Service};
 
 const RECORDS: &str = "records.db";
 
@@ -47,7 +46,7 @@ impl Started {
         let plugin = &manager["typed_config"]["http_filters"][0]["typed_config"]["config"];
         let rules = plugin["configuration"]["value"].as_str().expect("a plugin configuration");
         let mut rules: Value = serde_json::from_str(rules).expect("JSON");
-        rules["rules"].as_array_mut().expect("rules").insert(0, settle::rule());
+        rules["rules"].as_array_mut().expect("rules").insert(0, settled_rule());
         let folder = tempfile::tempdir().expect("a temporary folder");
         let config = folder.path().join("idempotency.json");
         std::fs::write(&config, rules.to_string()).expect("a temporary file");
@@ -117,4 +116,15 @@ impl Drop for Started {
         self.process.terminate();
         wait_until(PATIENCE, "`idempotency run` ends", || self.process.exited());
     }
+}
+
+fn settled_rule() -> Value {
+    json!({
+        "name": SETTLED_RULE,
+        "match": {"path": {"prefix": "/settled/"}},
+        "execution": "detached",
+        "respond_timeout": "1s",
+        "execute_timeout": "30s",
+        "labels": ["key", "caller", "error", {"name": "order", "from": {"body": "/order"}}],
+    })
 }

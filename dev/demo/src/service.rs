@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 use testkit::{Behaviour, Origin, Port, Reply, Request, Seen};
 use tokio::sync::watch;
 
-use crate::settle::RULE;
-
+pub const SETTLED_RULE: &str = "settled";
 const USUAL_PORT: u16 = 8080;
 
 /// Each payment, with the id of its request.
@@ -135,7 +134,7 @@ async fn answer_question(seen: &Seen, mut hold: watch::Receiver<bool>, payments:
     let record = &question["data"];
     let _ = hold.wait_for(|held| !held).await;
     let ledger = payments.lock().expect("the ledger");
-    match ledger.iter().find(|(id, _)| record["rule"] == RULE && record["request_id"] == *id) {
+    match ledger.iter().find(|(id, _)| record["rule"] == SETTLED_RULE && record["request_id"] == *id) {
         Some((_, payment)) => reply(201, payment).header("x-idempotency-control", "outcome=complete"),
         None => Reply::status(204),
     }

@@ -1,25 +1,13 @@
 //! The end of `make run`: a late answer, and a 424 that says which payment it is and ends without a person.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use testkit::{PATIENCE, Request, Response, poll_until};
 
 use crate::command::Started;
 use crate::story::Expected::{Executed, Refused, Replayed};
 use crate::story::{Story, pay};
 
-pub const RULE: &str = "settled";
 const ORDER: &str = "A-1042";
-
-pub fn rule() -> Value {
-    json!({
-        "name": RULE,
-        "match": {"path": {"prefix": "/settled/"}},
-        "execution": "detached",
-        "respond_timeout": "1s",
-        "execute_timeout": "30s",
-        "labels": ["key", "caller", "error", {"name": "order", "from": {"body": "/order"}}],
-    })
-}
 
 pub async fn tell(story: &mut Story, command: &Started) {
     story
