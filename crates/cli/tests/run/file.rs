@@ -216,9 +216,9 @@ fn validate_and_run_find_the_same_mistakes() {
             "run.settle: expected a URL without a user",
         ),
         (
-            "store: a.db, settle: 'http://localhost:10000/'",
+            "store: a.db, settle: 'http://localhost:0/'",
             RULES,
-            "run.settle: http://localhost:10000 is the listener",
+            "run.settle: http://localhost:0 is the listener",
         ),
         ("jwks: keys", claim, "run.jwt_issuer: missing"),
         (&format!("{tokens} 'http://keys.test/'"), claim, "the network could replace the keys"),
