@@ -246,7 +246,7 @@ impl Warning {
                 "requests are refused, because a part of the scope can't tell their callers apart"
             }
             Self::ScopeMissing => {
-                "requests are refused, because a part of the scope is missing: a filter in front of this one has to provide it"
+                "requests are refused, because a part of the scope is missing: the client or an earlier filter has to provide it"
             }
             Self::ControlMalformed => {
                 "a control header is malformed, and was ignored: expected a dictionary (RFC 9651) of at most 1024 bytes, \

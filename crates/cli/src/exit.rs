@@ -12,7 +12,7 @@ pub const HELP: &str = "Exit codes:\n  \
     1  success, with findings: a wrong configuration, a refused request, a failed check or a missing record\n  \
     2  wrong usage: an unknown argument or an unreadable file\n  \
     3  the store or the server can't be reached or didn't respond\n  \
-    4  refused, because the change would be unsafe; nothing was changed\n  \
+    4  refused, because the change would be unsafe; the refused records were not changed\n  \
     5  not confirmed; nothing was changed\n  \
     6  the record has changed since it was shown; nothing was changed";
 

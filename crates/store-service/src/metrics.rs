@@ -49,7 +49,7 @@ impl Metrics {
         };
         let connections = gauge("connections", "Open connections");
         let streams = gauge("streams", "Open streams");
-        let redis_up = gauge("redis_up", "Whether Redis answered the latest probe");
+        let redis_up = gauge("redis_up", "Whether the store answered the latest probe");
         let redis_evicting = gauge("redis_evicting", "Whether Redis evicts records when its memory is full");
         let redis_eviction_unknown =
             gauge("redis_eviction_unknown", "Whether Redis doesn't say if it evicts");

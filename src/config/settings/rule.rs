@@ -203,7 +203,7 @@ settings! {
         max_length: usize [1..=1024] = 255;
         format: KeyFormat = "any";
         syntax: KeySyntax = "lenient";
-        /// Where the key is, in place of `header`, see [Where is the key?](howto/key-sources.md) The first of these that the request
+        /// Where the key is, in place of `header`, see [the guide](howto/key-sources.md). The first of these that the request
         /// has is the key. If it has several, they must be the same, except for a fallback: a later source with just some parts
         /// of an `all`.
         from: Vec<KeySource> [KEY_SOURCES];

@@ -91,7 +91,7 @@ settings! {
         /// With `url` or `urls`: a claim or a result counts only when this many replicas have it. It must cover every replica that
         /// can be promoted.
         min_replicas: u32 [0..=64] = 0;
-        /// How long a command and its retry may take. While Redis answers others, a request waits for its turn
+        /// How long a command and its retry may take. While the store answers others, a request waits for its turn
         /// for up to 8 times as long. After that, `on_store_error` decides.
         /// The `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a rule that waits
         /// at least as long.
@@ -126,7 +126,7 @@ settings! {
 
 settings! {
     /// `cluster` leads to an HTTP gateway in front of Redis, and not to the link, see
-    /// [HTTP gateways](redis.md#http-gateways).
+    /// [HTTP gateways](reference/redis.md#http-gateways).
     GatewaySettings: Any "an object such as {\"dialect\": \"webdis\"}" {
         dialect: Dialect = required;
         /// The host name in requests to the gateway.
