@@ -67,7 +67,8 @@ impl Entry {
         let words = self.idempotency.as_deref()?.split(' ');
         let field =
             |name| words.clone().find_map(|word| word.strip_prefix(name)).filter(|value| *value != "-");
-        let status = self.status.filter(|status| *status != 0);
+        // Envoy keeps the status of its "100 Continue" until there is a response.
+        let status = self.status.filter(|status| !matches!(status, 0 | 100));
         Some(Request {
             time: &self.time,
             method: self.method.as_deref()?,

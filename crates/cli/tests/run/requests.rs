@@ -7,8 +7,11 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::files::project;
 use testkit::{
-    Barrier, Client, Origin, Port, Protocol, Reply, Request, eventually, new_payment, process, refusal,
+    Barrier, Client, H1, Origin, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment, process,
+    refusal,
 };
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpListener;
 
 use super::running::{Running, has_ended, url};
 use crate::records::command::run;
@@ -130,4 +133,31 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     rest.open();
     assert_eq!(streaming.finish().await.unwrap().text(), "beginend");
     assert_eq!((origin.executions_of(&key), origin.executions_of(&hanging_key)), (1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_that_breaks_off_is_reported_without_a_status() {
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let rule = "{name: a, scope: shared, fingerprint: {body: false}, max_request_body_bytes: unlimited}";
+    std::fs::write(&file, format!("rules: [{rule}]")).unwrap();
+    let options = ["--config", file.path().to_str().unwrap(), "--json"];
+    let running = Running::start(&service.local_addr().unwrap().to_string(), &options).await;
+
+    let mut client = H1::connect(running.addr).await.unwrap();
+    let headers = "host: a\r\nidempotency-key: k\r\nexpect: 100-continue\r\ncontent-length: 9";
+    client.write_raw(format!("POST / HTTP/1.1\r\n{headers}\r\n\r\nhalf").as_bytes()).await.unwrap();
+    let arrival = async {
+        // The command's own probe of the service sends nothing.
+        loop {
+            let (mut connection, _) = service.accept().await.unwrap();
+            if connection.read_u8().await.is_ok() {
+                return connection;
+            }
+        }
+    };
+    let _upload = tokio::time::timeout(PATIENCE, arrival).await.unwrap();
+    client.abort();
+    eventually("it is reported", async || !running.events("request").is_empty()).await;
+    assert_eq!(running.events("request")[0]["status"], Value::Null);
 }
