@@ -52,7 +52,7 @@ use crate::probes::Probes;
 use crate::records::Records;
 pub use crate::redis::Redis;
 use crate::settle::PreparedSettle;
-use crate::signals::Signals;
+pub use crate::signals::Signals;
 use crate::supervisor::{Supervisor, Watches};
 
 /// Everything that stays the same while Envoy runs.

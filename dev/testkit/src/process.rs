@@ -9,6 +9,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{LazyLock, mpsc};
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use crate::wait::{PATIENCE, PAUSE};
 
 const LOG_TAIL: usize = 60;
@@ -94,6 +96,12 @@ impl Process {
         self.signal(libc::SIGCONT);
     }
 
+    /// Sends SIGHUP, as a terminal does when it closes.
+    pub fn hang_up(&mut self) {
+        self.told_to_end = true;
+        self.signal(libc::SIGHUP);
+    }
+
     fn signal(&self, signal: i32) {
         // SAFETY: the child has not been reaped, so its pid is still valid.
         assert_eq!(unsafe { libc::kill(self.pid().cast_signed(), signal) }, 0, "{}", self.name);
@@ -117,7 +125,19 @@ impl Process {
 
     /// The last lines of its log.
     pub fn log_tail(&self) -> String {
-        tail(&String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()))
+        tail(&self.output())
+    }
+
+    /// Standard output and standard error.
+    pub fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// The events of this name that a command with `--json` has printed.
+    pub fn events(&self, name: &str) -> Vec<Value> {
+        let output = self.output();
+        let events = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        events.filter(|event| event.get("event").is_some_and(|event| event == name)).collect()
     }
 }
 
@@ -139,6 +159,17 @@ pub(crate) fn tail(log: &str) -> String {
 
 fn name_of(command: &Command) -> String {
     Path::new(command.get_program()).file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Undoes `nohup`, which the command would inherit from the tests.
+pub fn heed_hangups(command: &mut Command) {
+    // SAFETY: `signal` may be called between fork and exec.
+    unsafe {
+        command.pre_exec(|| {
+            libc::signal(libc::SIGHUP, libc::SIG_DFL);
+            Ok(())
+        });
+    }
 }
 
 /// Runs a command and returns its output. Panics with the output on failure.

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use idempotency_runner::ProvidedStore;
+use idempotency_runner::{ProvidedStore, Signals};
 use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
 use idempotency_store_service::serve_probes;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{interval, sleep};
 
 use crate::args::address::parse_local;
 use crate::config_file::ConfigFile;
@@ -23,6 +23,8 @@ use crate::records::source::{self, Wanted};
 
 /// How often the configuration is read again.
 const RELOAD: Duration = Duration::from_secs(2);
+/// How soon a signal is noticed.
+const POLL: Duration = Duration::from_millis(50);
 
 /// Ask the service about each failed record, and store its answer.
 ///
@@ -75,8 +77,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let rules = source.rules.ok_or_else(|| Failure::usage("--config FILE is missing"))?;
     let bytes = std::fs::read(&rules.path).ok();
     let mut file = Watched { path: &rules.path, filter: wanted.filter, provided: rules.provided, bytes };
-    let config = file.load()?;
-    if let Ok(proxy) = ConfigFile::read(file.path, file.filter)?.run.proxy() {
+    let first = ConfigFile::read(file.path, file.filter)?;
+    let config = first.load(file.provided)?.json;
+    if let Ok(proxy) = first.run.proxy() {
         endpoint.check_not(proxy.listen).map_err(wrong_url)?;
     }
 
@@ -84,9 +87,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     let metrics = Arc::new(Metrics::default());
     let admin = args.admin_listen.map(|address| runtime.block_on(listen(address, &metrics))).transpose()?;
-    let signals = runtime.block_on(async { [SignalKind::terminate(), SignalKind::interrupt()].map(signal) });
-    let [terminate, interrupt] = signals.map(|signal| signal.map_err(cannot_start));
-    let (mut terminate, mut interrupt) = (terminate?, interrupt?);
+    let signals = Signals::register()?;
 
     let started = if output.json {
         let (url, admin) = (endpoint.to_string(), admin.map(|address| address.to_string()));
@@ -115,11 +116,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     drop(stdout);
 
     runtime.block_on(async {
+        let mut reload = interval(RELOAD);
         while !settler.has_ended() {
+            if signals.take() {
+                return Ok(());
+            }
             tokio::select! {
-                _ = terminate.recv() => return Ok(()),
-                _ = interrupt.recv() => return Ok(()),
-                () = tokio::time::sleep(RELOAD) => file.pass_change_to(&settler, output),
+                () = sleep(POLL) => {}
+                _ = reload.tick() => file.pass_change_to(&settler, output),
             }
         }
         Err(Failure::findings("its work has ended unexpectedly".to_owned()))

@@ -63,16 +63,12 @@ impl Running {
         running
     }
 
-    /// Standard output and standard error.
     pub fn output(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("output")).unwrap()
+        self.process.output()
     }
 
-    /// The events of this name that `--json` has printed.
     pub fn events(&self, name: &str) -> Vec<Value> {
-        let output = self.output();
-        let events = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        events.filter(|event| event["event"] == name).collect()
+        self.process.events(name)
     }
 
     pub async fn wait_output(&self, text: &str) {

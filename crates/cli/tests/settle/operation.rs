@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::RecordFormat;
 use serde_json::json;
-use testkit::{RawReply, RedisServer, eventually};
+use testkit::process::heed_hangups;
+use testkit::{Process, RawReply, RedisServer, eventually};
 
 use super::service::{SECRET, Service, noticed, paid};
 use super::settling::Settling;
@@ -172,4 +173,15 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
             "{ended:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_terminal_stops_it_in_order() {
+    let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
+    let service = Service::start(|_, _| paid()).await;
+    stock.add([Record::new(1)]);
+    let settling = Settling::start_with(&stock.address(), &config, &service, heed_hangups).await;
+    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    settling.stop_by(Process::hang_up).await;
+    assert_eq!(stock.numbers("completed"), [1]);
 }

@@ -13,7 +13,7 @@ use crate::records::command::{Config, command};
 pub struct Settling {
     process: Process,
     admin: SocketAddr,
-    directory: TempDir,
+    _directory: TempDir,
 }
 
 impl Settling {
@@ -34,7 +34,7 @@ impl Settling {
         change(&mut command);
         let directory = tempfile::tempdir().unwrap();
         let process = Process::start(command, directory.path().join("output"));
-        let mut settling = Self { process, admin: ([127, 0, 0, 1], 0).into(), directory };
+        let mut settling = Self { process, admin: ([127, 0, 0, 1], 0).into(), _directory: directory };
         settling.admin = poll_until(PATIENCE, "it has started", async || {
             assert!(settling.process.exited().is_none(), "{}", settling.output());
             settling.events("settle").first()?["admin_listen"].as_str()?.parse().ok()
@@ -43,15 +43,12 @@ impl Settling {
         settling
     }
 
-    /// Standard output and standard error.
     pub fn output(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("output")).unwrap()
+        self.process.output()
     }
 
     pub fn events(&self, name: &str) -> Vec<Value> {
-        let output = self.output();
-        let events = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        events.filter(|event| event["event"] == name).collect()
+        self.process.events(name)
     }
 
     pub async fn wait_output(&self, text: &str) {
@@ -70,10 +67,14 @@ impl Settling {
         eventually(&format!("{name} is {value}"), async || self.metric(name).await == Some(value)).await;
     }
 
+    pub async fn stop(self) -> String {
+        self.stop_by(Process::terminate).await
+    }
+
     /// Every label, body and token of these tests has the word `secret`.
-    pub async fn stop(mut self) -> String {
+    pub async fn stop_by(mut self, signal: fn(&mut Process)) -> String {
         let metrics = self.metrics().await;
-        self.process.terminate();
+        signal(&mut self.process);
         let status = poll_until(PATIENCE, "it ends", async || self.process.exited()).await;
         let told = self.output() + &metrics;
         assert!(
