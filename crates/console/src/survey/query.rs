@@ -117,7 +117,8 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     if let Some(rest) = marks.iter().find_map(|mark| Some(text.rsplit_once(mark)?.1)) {
         return leading(rest).map(Some).ok_or(none);
     }
-    let is_line = ["rule=", "attempt="].iter().any(|field| text.contains(field));
+    let is_line =
+        text.split([' ', '"']).any(|word| word.starts_with("rule=") || word.starts_with("attempt="));
     let field = [" record=", " key="].iter().find_map(|mark| Some(text.rsplit_once(mark)?.1));
     match field.filter(|_| is_line) {
         Some(rest) => leading(rest).map(Some).ok_or(none),
@@ -167,6 +168,13 @@ mod tests {
             "idem:eb19260d\n",
         ] {
             assert_eq!(parse(pasted), Some((Some("eb19260d".into()), None)), "{pasted}");
+        }
+    }
+
+    #[test]
+    fn a_label_that_ends_like_a_field_makes_no_line_of_a_log() {
+        for text in ["retry_attempt=2 key=k1", "price_rule=summer key=eb19260d"] {
+            assert_eq!(Query::parse(text, "idem:").map(|query| query.clues.len()), Ok(2), "{text}");
         }
     }
 
