@@ -160,4 +160,6 @@ fn init_says_when_settle_could_store_no_answer() {
     let init = ["init", "-", "--upstream", "127.0.0.1:1", "--settle", "http://127.0.0.1:1/settle"];
     assert!(run(&init).expect(0, "").err.contains("its labels lack caller"));
     assert_eq!(run(&[&init[..], &["--labels", "key,caller"]].concat()).expect(0, "").err, "");
+    let said = run(&[&init[..], &["--scope", "cookie:session"]].concat()).expect(0, "").err;
+    assert!(said.contains("never a label") && !said.contains("[key, caller]"), "{said}");
 }

@@ -83,7 +83,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
-            output.warn(&format!("--settle: {gap}. It needs `labels: [key, caller]`: docs/labels.md"));
+            output.warn(&format!("--settle: {gap}: see docs/labels.md"));
         }
     }
     if output.json {
