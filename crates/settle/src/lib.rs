@@ -27,7 +27,7 @@ mod worker;
 
 pub use self::client::Client;
 pub use self::endpoint::Endpoint;
-pub use self::metrics::{Metrics, PROMETHEUS};
+pub use self::metrics::{Census, Metrics, PROMETHEUS};
 pub use self::rules::gaps;
 pub use self::secret::{SECRET, Secret};
 pub use self::settler::{Options, Settler};

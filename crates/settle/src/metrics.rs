@@ -80,7 +80,7 @@ impl Metrics {
     }
 
     /// `None` if the pass has failed.
-    pub(crate) fn end_pass(&self, census: Option<Census>) {
+    pub fn end_pass(&self, census: Option<Census>) {
         let mut values = self.values();
         values.is_store_up = Some(census.is_some());
         values.census = census.map(|census| (census, clock::now())).or(values.census);

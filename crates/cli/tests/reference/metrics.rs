@@ -58,13 +58,10 @@ async fn of_the_store_service() -> Vec<Entry> {
 }
 
 fn of_settle() -> Vec<Entry> {
-    // The gauges are exposed only after a pass over a store, so they come from the source.
-    let source = read("crates/settle/src/metrics.rs");
-    let gauges = source.split(" gauge(").skip(1).map(|call| {
-        let literals: Vec<&str> = call.split('"').skip(1).step_by(2).collect();
-        entry(format!("idempotency_settle_{}", literals[0]), "gauge", &format!("{}.", literals[1]))
-    });
-    gauges.chain(exposed(&idempotency_settle::Metrics::default().text())).collect()
+    let metrics = idempotency_settle::Metrics::default();
+    // The gauges are exposed only after a pass over a store.
+    metrics.end_pass(Some(idempotency_settle::Census::default()));
+    exposed(&metrics.text())
 }
 
 /// Reads the text format of Prometheus, or of OpenMetrics.
