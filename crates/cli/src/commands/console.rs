@@ -89,7 +89,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let console = Listener::bind(args.listen, token, args.allow_host.clone())
         .map_err(|error| Failure::usage(format!("--listen {}: {error}", args.listen)))?;
     if !args.listen.ip().is_loopback() {
-        output.print_error("warning: the console has no TLS, so the network can read its token: use a tunnel, or a proxy with TLS");
+        output.warn(
+            "the console has no TLS, so the network can read its token: use a tunnel, or a proxy with TLS",
+        );
     }
     let url = console.url.clone();
     // Once the address is known, a signal must end the console in order.

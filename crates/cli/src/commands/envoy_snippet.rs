@@ -110,7 +110,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     }
     if args.socket.is_some() {
-        eprintln!("warning: --socket has no effect: the link to Redis listens on no socket");
+        output.warn("--socket has no effect: the link to Redis listens on no socket");
     }
     let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
     let is_native = args.host.map_or(has_url, |host| host == Build::Native);
@@ -132,12 +132,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             name: redis.cluster.clone(),
             nodes: Endpoints::Nodes(Nodes::new([&address])),
         }),
-        (Some(redis), None) => Some(redis_store(args, redis, topology)?),
+        (Some(redis), None) => Some(redis_store(args, redis, topology, output)?),
     };
     if snippet::has_direct_rule(&config) && !args.whole {
-        eprintln!("warning: detached_direct also needs a change of the service's cluster: --whole shows it");
+        output.warn("detached_direct also needs a change of the service's cluster: --whole shows it");
     }
-    warn_of_longer_executions(&config);
+    warn_of_longer_executions(&config, output);
     let upstream = Address::verbatim(&args.upstream, Protocol::Http);
     let upstream = upstream.map_or_else(|| parse_upstream(&args.upstream), Ok)?;
     if config.protects_grpc() && !args.whole {
@@ -165,14 +165,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Names the rules whose requests the one route ends early.
-fn warn_of_longer_executions(config: &Config) {
+fn warn_of_longer_executions(config: &Config, output: &Output) {
     let Some(shortest) = snippet::shortest_execution(config) else { return };
     for rule in config.rules_through_listener().filter(|rule| rule.execute_timeout() > Some(shortest)) {
-        eprintln!(
-            "warning: the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
+        output.warn(&format!(
+            "the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
             shown(shortest),
             rule.name
-        );
+        ));
     }
 }
 
@@ -191,7 +191,12 @@ fn module(name: &str) -> String {
 }
 
 /// The way to Redis or to its HTTP gateway, with the addresses, the password and TLS.
-fn redis_store(args: &Args, redis: &RedisConfig, topology: Topology) -> Result<Store, Failure> {
+fn redis_store(
+    args: &Args,
+    redis: &RedisConfig,
+    topology: Topology,
+    output: &Output,
+) -> Result<Store, Failure> {
     let has_gateway = redis.gateway.is_some();
     let protocol = if has_gateway { Protocol::Http } else { Protocol::Redis };
     let parse = |text: &String| match Address::verbatim(text, protocol) {
@@ -208,7 +213,7 @@ fn redis_store(args: &Args, redis: &RedisConfig, topology: Topology) -> Result<S
     let user = args.user.as_deref().or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
     let login = match &args.password_file {
         Some(file) => {
-            warn_of_line_break(file);
+            warn_of_line_break(file, output);
             Some(Login { user: user.map(Scalar::quoted), password: Password::File(Scalar::quoted(file)) })
         }
         None if user.is_some() => return Err(Failure::usage("--redis has a user: add --password-file")),
@@ -226,15 +231,13 @@ fn redis_store(args: &Args, redis: &RedisConfig, topology: Topology) -> Result<S
 }
 
 /// Envoy sends the whole file as the password, and has no setting to trim it.
-fn warn_of_line_break(file: &str) {
+fn warn_of_line_break(file: &str, output: &Output) {
     if Path::new(file).is_file()
         && manifest::limits::read(file.as_ref()).is_ok_and(|password| password.ends_with(b"\n"))
     {
         let quoted = shlex::try_quote(file).unwrap_or(file.into());
-        eprintln!(
-            "warning: {file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
-             run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"
-        );
+        output.warn(&format!("{file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
+             run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"));
     }
 }
 

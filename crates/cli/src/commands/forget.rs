@@ -27,7 +27,7 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.source.source(args.target.wanted(false), output)?;
-    let keys = args.target.keys(&source)?;
+    let keys = args.target.keys(&source, output)?;
     let job = Job {
         change: Change::Forget { force: args.force },
         refuses: &|_| None,

@@ -124,19 +124,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     })?;
     if denied > 0 {
-        eprintln!(
-            "warning: {denied} may be compact records, which the user needs the right +getrange to read"
-        );
+        output.warn(&format!(
+            "{denied} may be compact records, which the user needs the right +getrange to read"
+        ));
     }
     listing.print(args, &scanned, None, output);
     if args.object {
         return Ok(Exit::Ok);
     }
     if listing.unreadable > 0 {
-        eprintln!("warning: {} unreadable: --state unreadable lists them", listing.unreadable);
+        output.warn(&format!("{} unreadable: --state unreadable lists them", listing.unreadable));
     }
     if scanned.moved > 0 {
-        eprintln!("warning: {} moved to another server meanwhile: run it again", scanned.moved);
+        output.warn(&format!("{} moved to another server meanwhile: run it again", scanned.moved));
     }
     if let (0, Some(digits)) = (listing.listed, &args.digits) {
         return Err(Failure::findings(format!(

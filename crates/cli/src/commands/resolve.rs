@@ -61,7 +61,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let protection = seal::keys(
         settings.as_ref().filter(|_| !args.release).and_then(|settings| settings.protect.as_ref()),
     )?;
-    let keys = args.target.keys(&source)?;
+    let keys = args.target.keys(&source, output)?;
     let mut records = source.open()?;
     if let (None, Some(settings), false) = (&answer, &settings, args.release) {
         answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut *records)?)?);
@@ -76,7 +76,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let question;
     let job = if let Some(answer) = &answer {
         for name in &answer.left_out {
-            eprintln!("warning: {name}: not kept by the rule, left out");
+            output.warn(&format!("{name}: not kept by the rule, left out"));
         }
         let mut more =
             json!({ "status": answer.status, "body_bytes": answer.body_bytes, "left_out": answer.left_out });

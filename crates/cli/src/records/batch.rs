@@ -7,6 +7,7 @@ use idempotency_records::scan::{pasted, shortened};
 use super::scan;
 use super::source::Source;
 use crate::exit::Failure;
+use crate::output::Output;
 
 /// How many digits of a store key the access log shows.
 const LOGGED_DIGITS: usize = 8;
@@ -42,7 +43,7 @@ impl Line {
 }
 
 /// The keys that the lines name. A line that fits no record is kept, and gets its warning when it is read.
-pub fn keys(lines: &str, source: &Source) -> Result<Keys, Failure> {
+pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failure> {
     let key_prefix = source.key_prefix();
     let lines: Vec<Line> = lines.lines().filter_map(|line| Line::parse(line, key_prefix)).collect();
     let beginnings: BTreeSet<&str> = lines.iter().filter_map(|line| line.beginning.as_deref()).collect();
@@ -57,10 +58,10 @@ pub fn keys(lines: &str, source: &Source) -> Result<Keys, Failure> {
             None => keys.push(word.clone()),
             Some([one]) => keys.push(one.clone()),
             Some(all) => {
-                eprintln!(
-                    "warning: {word}: several records' keys begin with these digits: {}",
+                output.warn(&format!(
+                    "{word}: several records' keys begin with these digits: {}",
                     all.join(", ")
-                );
+                ));
                 ambiguous += 1;
             }
         }

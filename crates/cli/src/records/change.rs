@@ -68,7 +68,7 @@ pub fn run(
         match read(args, job, key, records) {
             Ok(found) => wanted.push(found),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
-                eprintln!("warning: {key}: {failure}");
+                output.warn(&format!("{key}: {failure}"));
                 refused += 1;
             }
             Err(failure) => return Err(failure),
@@ -100,7 +100,7 @@ pub fn run(
             Ok(()) => report(args, job, found, several, output),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
                 progress.end();
-                eprintln!("warning: {}: {failure}", found.redis_key);
+                output.warn(&format!("{}: {failure}", found.redis_key));
                 refused += 1;
             }
             Err(failure) => return Err(failure),

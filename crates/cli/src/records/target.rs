@@ -17,6 +17,7 @@ use super::find::HINT;
 use super::scan;
 use super::source::{Rules, Source, Wanted};
 use crate::exit::Failure;
+use crate::output::Output;
 
 /// Options that select a record.
 #[derive(Debug, clap::Args)]
@@ -87,13 +88,13 @@ impl Args {
     }
 
     /// The selected records: one, or those on standard input.
-    pub fn keys(&self, source: &Source) -> Result<Keys, Failure> {
+    pub fn keys(&self, source: &Source, output: &Output) -> Result<Keys, Failure> {
         if !self.reads_stdin() {
             return Ok(Keys { keys: vec![self.key(source)?], from_stdin: false, ambiguous: 0 });
         }
         let lines = String::from_utf8(limits::read("-".as_ref())?);
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
-        batch::keys(&lines, source)
+        batch::keys(&lines, source, output)
     }
 
     /// The selected record. This queries the store only to complete a shortened key.
