@@ -27,7 +27,7 @@ pub struct Args {
     /// Show what would be changed, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Who makes the change [default: the current user].
+    /// Who makes the change [default: the value of USER].
     #[arg(
         long,
         value_name = "NAME",
@@ -68,7 +68,8 @@ pub fn run(
         match read(args, job, key, records) {
             Ok(found) => wanted.push(found),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
-                output.warn(&format!("{key}: {failure}"));
+                let name = format!("{key}: ");
+                output.warn(&format!("{name}{}", failure.message.trim_start_matches(&name)));
                 refused += 1;
             }
             Err(failure) => return Err(failure),
