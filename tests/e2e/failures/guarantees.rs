@@ -229,12 +229,13 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         on(relay.addr(), 0, &origin, &plugin, Pace::STEADY),
         on(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
     );
-    // From here on Redis knows the scripts: a claim is one command.
-    for _ in 0..8 {
-        first_payment(&doomed).await;
+    // A claim is one command once Redis knows the scripts, and the connection's worker knows Redis's clock.
+    let mut clients = all_at_once(Protocol::BOTH.map(|proto| Client::connect(doomed.addr(), proto))).await;
+    for client in &mut clients {
+        eventually("the store works", async || client.send(&new_payment("/pay").1).await.unwrap().ran())
+            .await;
     }
     redis.command("FLUSHDB").await;
-    let clients = all_at_once(Protocol::BOTH.map(|proto| Client::connect(doomed.addr(), proto))).await;
     relay.mute(redis.addr());
     let mut claimed = Vec::new();
     for (client, rule) in clients.into_iter().zip(["takeover", "retain"]) {
