@@ -123,14 +123,18 @@ impl Process {
         }
     }
 
-    /// The last lines of its log.
+    /// The last lines of its log. It can't panic, because a drop calls it when the log's folder may be gone.
     pub fn log_tail(&self) -> String {
-        tail(&self.output())
+        tail(&self.read_log().unwrap_or_default())
     }
 
     /// Standard output and standard error.
     pub fn output(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+        self.read_log().unwrap_or_else(|error| panic!("{}: {error}", self.log.display()))
+    }
+
+    fn read_log(&self) -> io::Result<String> {
+        Ok(String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned())
     }
 
     /// The events of this name that a command with `--json` has printed.

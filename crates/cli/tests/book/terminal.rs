@@ -12,13 +12,13 @@ const LONGEST_COMMAND: Duration = Duration::from_secs(120);
 
 pub struct Terminal {
     shell: Process,
-    screen: NamedTempFile,
+    _log: NamedTempFile,
 }
 
 impl Terminal {
     pub fn open(command: Command) -> Self {
-        let screen = NamedTempFile::new().unwrap();
-        Self { shell: Process::start(command, screen.path()), screen }
+        let log = NamedTempFile::new().unwrap();
+        Self { shell: Process::start(command, log.path()), _log: log }
     }
 
     pub fn wait_until_it_serves(&mut self, port: u16) -> Result<(), String> {
@@ -35,7 +35,7 @@ impl Terminal {
     }
 
     pub fn screen(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.screen.path()).unwrap()).into_owned()
+        self.shell.output()
     }
 
     fn signal(&self, signal: i32) {

@@ -14,6 +14,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
 use super::running::{Running, has_ended, url};
+use crate::configuration::Scratch;
 use crate::records::command::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,10 +139,10 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_that_breaks_off_is_reported_without_a_status() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
+    let scratch = Scratch::new();
     let rule = "{name: a, scope: shared, fingerprint: {body: false}, max_request_body_bytes: unlimited}";
-    std::fs::write(&file, format!("rules: [{rule}]")).unwrap();
-    let options = ["--config", file.path().to_str().unwrap(), "--json"];
+    let file = scratch.put("rules.yaml", &format!("rules: [{rule}]"));
+    let options = ["--config", &file, "--json"];
     let running = Running::start(&service.local_addr().unwrap().to_string(), &options).await;
 
     let mut client = H1::connect(running.addr).await.unwrap();
