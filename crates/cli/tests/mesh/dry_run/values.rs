@@ -8,6 +8,7 @@ use testkit::{deep_merge, documents_of};
 
 use super::ON_POSTGRES;
 use super::helm::{CHART, TARGETS, assert_refused, example, output, render, resources};
+use crate::release::COMMAND;
 
 #[test]
 fn the_chart_has_the_version_of_the_workspace() {
@@ -72,6 +73,31 @@ fn a_warning_fails_the_job_unless_it_is_allowed() {
     assert!(validated(&resources("istio-gateway", &values.to_string())).is_err());
     values["allowWarnings"] = json!(["rule-path"]);
     validated(&resources("istio-gateway", &values.to_string())).unwrap();
+}
+
+#[test]
+fn the_scope_takes_each_part_that_the_filter_knows() {
+    let parts = |schema: &str, parent: &str| -> Vec<String> {
+        let schema: Value = serde_json::from_str(schema).unwrap();
+        let parts = schema.pointer(&format!("{parent}/properties/scope/anyOf/1/items/properties")).unwrap();
+        let mut names: Vec<_> = parts.as_object().unwrap().keys().cloned().collect();
+        // The chart takes none of the filter's settings in camel case.
+        names.retain(|name| !name.contains(char::is_uppercase));
+        names.sort();
+        names
+    };
+    let of_chart = read(format!("{CHART}/values.schema.json"));
+    let of_filter = output(Command::new(COMMAND).arg("schema"), "").unwrap();
+    assert_eq!(parts(&of_chart, ""), parts(&of_filter, "/properties/defaults"));
+}
+
+#[test]
+fn a_session_cookie_can_be_the_scope_on_each_target() {
+    let values = json!({"scope": [{"cookie": "sessionid"}], "allowWarnings": ["scope"]});
+    for target in TARGETS {
+        let filter = validated(&resources(target, &values.to_string())).unwrap();
+        assert_eq!(filter["defaults"]["scope"], values["scope"], "{target}");
+    }
 }
 
 #[test]
@@ -267,6 +293,6 @@ fn validated(resources: &[Value]) -> Result<Value, String> {
     let (_file, arguments) = job["spec"]["containers"][0]["args"].as_array().unwrap().split_last().unwrap();
     let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
     let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
-    output(Command::new(env!("CARGO_BIN_EXE_idempotency")).args(arguments).arg("-"), filter)?;
+    output(Command::new(COMMAND).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
 }
