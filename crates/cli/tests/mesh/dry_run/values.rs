@@ -92,12 +92,25 @@ fn the_scope_takes_each_part_that_the_filter_knows() {
 }
 
 #[test]
-fn a_session_cookie_can_be_the_scope_on_each_target() {
-    let values = json!({"scope": [{"cookie": "sessionid"}], "allowWarnings": ["scope"]});
+fn the_manuals_values_for_a_web_application_work_on_each_target() {
     for target in TARGETS {
-        let filter = validated(&resources(target, &values.to_string())).unwrap();
-        assert_eq!(filter["defaults"]["scope"], values["scope"], "{target}");
+        let filter = validated(&resources(target, &values_in_manual("A web application"))).unwrap();
+        assert_eq!(filter["defaults"]["scope"], json!([{"cookie": "sessionid"}]), "{target}");
     }
+}
+
+#[test]
+fn the_manuals_values_for_webhooks_give_the_recipe_with_a_takeover() {
+    let folder = tempfile::tempdir().unwrap();
+    let arguments = ["init", "--recipe", "stripe", "--inline", "--path", "/hooks/stripe"];
+    output(Command::new(COMMAND).args(arguments).current_dir(&folder), "").unwrap();
+    let file = folder.path().join("idempotency.yaml");
+    let mut recipe = documents_of(file.to_str().unwrap()).remove(0)["rules"][0].take();
+    recipe["on_abandoned"] = json!("takeover");
+
+    let filter = validated(&resources("envoy-gateway", &values_in_manual("Webhooks"))).unwrap();
+    assert_eq!(filter["rules"][0], recipe);
+    assert_eq!(filter["defaults"]["on_abandoned"], "retain");
 }
 
 #[test]
@@ -295,4 +308,11 @@ fn validated(resources: &[Value]) -> Result<Value, String> {
     let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
     output(Command::new(COMMAND).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
+}
+
+fn values_in_manual(heading: &str) -> String {
+    let page = read("docs/reference/chart.md");
+    let (_, section) = page.split_once(&format!("### {heading}\n")).unwrap();
+    let (_, block) = section.split_once("```yaml\n").unwrap();
+    block.split_once("```").unwrap().0.to_owned()
 }
