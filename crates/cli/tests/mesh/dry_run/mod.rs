@@ -3,6 +3,7 @@
 mod api_server;
 mod cluster_checks;
 pub mod helm;
+mod manual;
 mod values;
 
 use std::io::Write;

@@ -92,28 +92,6 @@ fn the_scope_takes_each_part_that_the_filter_knows() {
 }
 
 #[test]
-fn the_manuals_values_for_a_web_application_work_on_each_target() {
-    for target in TARGETS {
-        let filter = validated(&resources(target, &values_in_manual("A web application"))).unwrap();
-        assert_eq!(filter["defaults"]["scope"], json!([{"cookie": "sessionid"}]), "{target}");
-    }
-}
-
-#[test]
-fn the_manuals_values_for_webhooks_give_the_recipe_with_a_takeover() {
-    let folder = tempfile::tempdir().unwrap();
-    let arguments = ["init", "--recipe", "stripe", "--inline", "--path", "/hooks/stripe"];
-    output(Command::new(COMMAND).args(arguments).current_dir(&folder), "").unwrap();
-    let file = folder.path().join("idempotency.yaml");
-    let mut recipe = documents_of(file.to_str().unwrap()).remove(0)["rules"][0].take();
-    recipe["on_abandoned"] = json!("takeover");
-
-    let filter = validated(&resources("envoy-gateway", &values_in_manual("Webhooks"))).unwrap();
-    assert_eq!(filter["rules"][0], recipe);
-    assert_eq!(filter["defaults"]["on_abandoned"], "retain");
-}
-
-#[test]
 fn a_module_with_a_digest_is_pulled_without_a_tag() {
     let values = json!({"module": {"digest": digest()}}).to_string();
     let image = format!("registry.example/envoy-idempotency@{}", digest());
@@ -301,18 +279,11 @@ fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
 }
 
 /// Does what the chart's Job does, and returns the configuration that passed.
-fn validated(resources: &[Value]) -> Result<Value, String> {
+pub fn validated(resources: &[Value]) -> Result<Value, String> {
     let job = pod_of(resources, "Job");
     let (_file, arguments) = job["spec"]["containers"][0]["args"].as_array().unwrap().split_last().unwrap();
     let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
     let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
     output(Command::new(COMMAND).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
-}
-
-fn values_in_manual(heading: &str) -> String {
-    let page = read("docs/reference/chart.md");
-    let (_, section) = page.split_once(&format!("### {heading}\n")).unwrap();
-    let (_, block) = section.split_once("```yaml\n").unwrap();
-    block.split_once("```").unwrap().0.to_owned()
 }

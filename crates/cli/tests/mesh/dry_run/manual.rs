@@ -1,0 +1,51 @@
+//! The values that the chart's page in the manual shows.
+
+use std::process::Command;
+
+use serde_json::json;
+use testkit::files::read;
+use testkit::mesh::Role;
+
+use super::helm::{TARGETS, output, parsed, resources};
+use super::values::validated;
+use crate::release::COMMAND;
+use crate::targets::assert_valid;
+
+#[test]
+fn the_values_for_a_web_application_work_on_each_target() {
+    for target in TARGETS {
+        let filter = validated(&resources(target, &values_in_manual("A web application"))).unwrap();
+        assert_eq!(filter["defaults"]["scope"], json!([{"cookie": "sessionid"}]), "{target}");
+    }
+}
+
+#[test]
+fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
+    let arguments = ["init", "--recipe", "stripe", "--inline", "--path", "/hooks/stripe", "-"];
+    let file = output(Command::new(COMMAND).args(arguments), "").unwrap();
+    let mut recipe = parsed(&file).remove(0)["rules"][0].take();
+    recipe["on_abandoned"] = json!("takeover");
+
+    let filter = validated(&resources("envoy-gateway", &values_in_manual("Webhooks"))).unwrap();
+    assert_eq!(filter["rules"][0], recipe);
+    assert_eq!(filter["defaults"]["on_abandoned"], "retain");
+}
+
+#[test]
+fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
+    for heading in ["A web application", "Webhooks"] {
+        let values = parsed(&values_in_manual(heading)).remove(0);
+        let allowed = values["allowWarnings"].as_array().unwrap().iter();
+        let flags: Vec<_> = allowed.flat_map(|code| ["--allow", code.as_str().unwrap()]).collect();
+        for role in [Role::Gateway, Role::EnvoyGateway] {
+            assert_valid(role, &values, &flags);
+        }
+    }
+}
+
+fn values_in_manual(heading: &str) -> String {
+    let page = read("docs/reference/chart.md");
+    let (_, section) = page.split_once(&format!("### {heading}\n")).unwrap();
+    let (_, block) = section.split_once("```yaml\n").unwrap();
+    block.split_once("```").unwrap().0.to_owned()
+}
