@@ -14,6 +14,8 @@ const EXPECTED: &[(&str, &str, &[&str])] = &[
     ("envoy/rds/routes.yaml", "", &["no-filter"]),
     // The filter always warns that Webdis must be 0.1.20 or newer.
     ("envoy/envoy-gateway/backends.yaml", "", &["config"]),
+    // Values of the chart, which the suite `mesh` renders and then validates.
+    ("docs/reference/chart.md", "name: stripe", &["no-filter"]),
 ];
 
 /// The YAML of a page, and the JSON that is a whole plugin configuration.
