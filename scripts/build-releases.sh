@@ -5,9 +5,10 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
+# build VERSION COMMIT PROFILE_OF_THE_MODULE ARGUMENTS_FOR_THE_COMMAND…
 build() {
-    local version=$1 commit=$2 out="$PWD/target/released/$1"
-    shift 2
+    local version=$1 commit=$2 profile=$3 out="$PWD/target/released/$1"
+    shift 3
     if [ -f "$out/commit" ] && [ "$(cat "$out/commit")" = "$commit" ]; then
         return
     fi
@@ -24,14 +25,15 @@ build() {
         # Cargo would add the flags of today's .cargo/config.toml, which is in a parent folder, to those of the release.
         cd /
         local cargo=(cargo --config "$out/source/.cargo/config.toml" build --locked --manifest-path "$out/source/Cargo.toml")
-        "${cargo[@]}" --release --lib --target wasm32-wasip1
-        "$out/source/scripts/install-wasm.sh" "$out/build/wasm32-wasip1/release/idempotency.wasm" "$out/idempotency.wasm"
+        "${cargo[@]}" --profile "$profile" --lib --target wasm32-wasip1
+        "$out/source/scripts/install-wasm.sh" "$out/build/wasm32-wasip1/$profile/idempotency.wasm" "$out/idempotency.wasm"
         IDEMPOTENCY_MODULE="$out/idempotency.wasm" "${cargo[@]}" --config 'profile.dev.package."*".debug=false' --lib --bins "$@"
     )
     cp "$out/build/debug/idempotency" "$out/idempotency"
     echo "$commit" >"$out/commit"
 }
 
-build 0.1.0 e680f9602931b311be79cf212ce89d52cf73508d --features cli
-build 0.2.0 d6dc9c0b91cafef7f30b96975b71f0324981be50 --package envoy-idempotency --package idempotency-cli
-build 0.3.0 c9d8ab6f44b8fa818f33f63327b0ce090fe42b10 --package envoy-idempotency --package idempotency-cli
+build 0.1.0 e680f9602931b311be79cf212ce89d52cf73508d release --features cli
+build 0.2.0 d6dc9c0b91cafef7f30b96975b71f0324981be50 release --package envoy-idempotency --package idempotency-cli
+build 0.3.0 c9d8ab6f44b8fa818f33f63327b0ce090fe42b10 release --package envoy-idempotency --package idempotency-cli
+build 0.4.0 b8c83e8da398c780b4afead4120d9b95ddc577b7 optimized --package envoy-idempotency --package idempotency-cli

@@ -1,5 +1,6 @@
 //! The files of the repository. Paths are relative to its root.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub fn project(path: impl AsRef<Path>) -> PathBuf {
@@ -9,6 +10,18 @@ pub fn project(path: impl AsRef<Path>) -> PathBuf {
 pub fn read(path: impl AsRef<Path>) -> String {
     let path = project(path);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The targets of the Makefile in `root` and of the files that it includes, each with whether `make help` lists it.
+pub fn make_targets(root: impl AsRef<Path>) -> BTreeMap<String, bool> {
+    let root = root.as_ref();
+    let text: String =
+        files(root.join("make"), "mk").into_iter().chain([root.join("Makefile")]).map(read).collect();
+    let names =
+        text.lines().filter_map(|line| line.strip_prefix(".PHONY: ")).filter(|name| !name.starts_with('$'));
+    let is_listed =
+        |name: &str| text.lines().any(|line| line.starts_with(&format!("{name}:")) && line.contains(" ## "));
+    names.map(|name| (name.to_owned(), is_listed(name))).collect()
 }
 
 /// The files with this extension at or below `path`, in order. Hidden and built ones are left out.

@@ -72,6 +72,20 @@ impl Postgres {
         sql(&self.url(), statements)
     }
 
+    /// What `pg_dump` prints, without the lines that only recent versions of `psql` take.
+    pub fn dump(&self) -> String {
+        let dump = process::run(program("pg_dump", "/".as_ref()).args(["--no-owner", &self.url()]));
+        let is_restriction =
+            |line: &str| line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
+        dump.split_inclusive('\n').filter(|line| !is_restriction(line)).collect()
+    }
+
+    pub fn restore(&self, dump: &str) {
+        let file = self.directory.path().join("dump.sql");
+        std::fs::write(&file, dump).expect("a temporary file");
+        process::run(psql(&self.url()).arg("--file").arg(file));
+    }
+
     /// Changes a setting of the running server, and waits until new connections have it.
     pub fn set(&self, name: &str, value: &str) {
         self.sql(&format!("ALTER SYSTEM SET {name} = '{value}'"));
@@ -223,9 +237,13 @@ impl PgBouncer {
 
 /// The same as [`Postgres::sql`] for any database.
 pub fn sql(url: &str, statements: &str) -> String {
+    process::run(psql(url).args(["--command", statements])).trim_end().to_owned()
+}
+
+fn psql(url: &str) -> Command {
     let mut psql = program("psql", "/".as_ref());
-    psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]);
-    process::run(psql.args([url, "--command", statements])).trim_end().to_owned()
+    psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1", url]);
+    psql
 }
 
 fn serve(directory: &Path, addr: SocketAddr, settings: &[String]) -> Process {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::files::project;
 use testkit::{Envoy, Origin, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key};
 
-pub const VERSIONS: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+pub const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 /// The values of the environment variables that [`sealing`] names.
 pub const SECRETS: [(&str, &str); 2] = [
     ("SEAL_KEY", "1111111111111111111111111111111111111111111111111111111111111111"),
@@ -30,6 +30,12 @@ pub fn released(version: &str, file: &str) -> PathBuf {
 pub fn sealing(mut plugin: Value) -> Value {
     plugin["protect"] =
         json!({"keys": [{"id": "1", "env": "SEAL_KEY"}], "seal_with": "1", "hash_key_env": "HASH_KEY"});
+    plugin
+}
+
+/// Gives each label to the open records of a plugin configuration.
+pub fn labelled(mut plugin: Value) -> Value {
+    plugin["rules"][0]["labels"] = json!(["method", "path", "key", "caller", "error"]);
     plugin
 }
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use testkit::{deep_merge, documents_of};
 
-use crate::build::Build;
+use crate::build::{Build, VERSIONS};
 use crate::fixture::{Facts, assert_kept, fixture};
 
 fn values(build: Build, file: &str) -> Value {
@@ -34,7 +34,9 @@ async fn the_chart_has_every_released_value_with_its_default() {
         add_defaults("", &values(build, "values.yaml"), &mut facts);
         facts
     };
-    assert!(assert_kept("0.3.0", "chart", &[], observe).await > 50);
+    for version in &VERSIONS[2..] {
+        assert!(assert_kept(version, "chart", &[], observe).await > 50);
+    }
 }
 
 #[tokio::test]
@@ -47,9 +49,11 @@ async fn the_chart_has_an_example_for_every_released_target() {
     let record = async |build| {
         targets(build).iter().map(|target| format!("{target} {}\n", with_example(build, target))).collect()
     };
-    let released = fixture("0.3.0", "chart-values", record).await;
-    assert_eq!(released.lines().count(), 4);
-    for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
-        assert_eq!(with_example(Build::Today, target)["target"], target);
+    for version in &VERSIONS[2..] {
+        let released = fixture(version, "chart-values", record).await;
+        assert_eq!(released.lines().count(), 4);
+        for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
+            assert_eq!(with_example(Build::Today, target)["target"], target);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Two modules share a database behind the store service. `make compat` makes one of them that of 0.3.0.
+//! Two modules share a database behind the store service. `make compat` makes one of them that of a release.
 
 use std::process::Command;
 
@@ -36,10 +36,10 @@ async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Orig
         .await
 }
 
-async fn assert_each_key_runs_once(store: &str) {
+async fn assert_each_key_runs_once(build: Build, store: &str) {
     let (service, origin) = tokio::join!(serve(store), Origin::start());
     let (one, other) = tokio::join!(
-        envoy(ON_A_DATABASE, "compact", &service, &origin),
+        envoy(build, "compact", &service, &origin),
         envoy(Build::Today, "hash", &service, &origin)
     );
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(700_000))).respond("/fail", Reply::status(500));
@@ -78,16 +78,20 @@ async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = Location::parse("records.db", folder.path()).unwrap();
-    file.serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
-    assert_each_key_runs_once(&file.to_string()).await;
+    for build in ON_A_DATABASE {
+        let folder = tempfile::tempdir().unwrap();
+        let file = Location::parse("records.db", folder.path()).unwrap();
+        file.serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
+        assert_each_key_runs_once(build, &file.to_string()).await;
+    }
 }
 
 mod postgres {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn sealed_and_large_responses_races_and_quotas_work() {
-        let server = testkit::Postgres::start();
-        super::assert_each_key_runs_once(&server.url()).await;
+        for build in crate::ON_A_DATABASE {
+            let server = testkit::Postgres::start();
+            super::assert_each_key_runs_once(build, &server.url()).await;
+        }
     }
 }

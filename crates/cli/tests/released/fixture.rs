@@ -15,13 +15,22 @@ pub type Facts = BTreeSet<String>;
 /// Describes a member that is null, and that a later version may give a value.
 const PRESENT: &str = "present";
 
-/// Reads a fixture. Under `make released-fixtures`, `record` first produces it with the release.
-pub async fn fixture(version: &'static str, name: &str, record: impl AsyncFnOnce(Build) -> String) -> String {
-    let path = project(format!("crates/cli/tests/released/{version}/{name}.txt"));
-    if std::env::var_os("RECORD_RELEASED").is_some() {
+/// The path of a fixture. If it is missing under `make released-fixtures`, `record` first produces it with the release.
+pub async fn fixture_file(
+    version: &'static str,
+    file: &str,
+    record: impl AsyncFnOnce(Build) -> Vec<u8>,
+) -> PathBuf {
+    let path = project(format!("crates/cli/tests/released/{version}/{file}"));
+    if std::env::var_os("RECORD_RELEASED").is_some() && !path.exists() {
         std::fs::write(&path, record(Build::Released(version)).await).unwrap();
     }
-    read(path)
+    path
+}
+
+/// The text of a [`fixture_file`].
+pub async fn fixture(version: &'static str, name: &str, record: impl AsyncFnOnce(Build) -> String) -> String {
+    read(fixture_file(version, &format!("{name}.txt"), async |build| record(build).await.into_bytes()).await)
 }
 
 /// Asserts that each fact that `observe` found in a release holds today. Returns their number.

@@ -71,8 +71,10 @@ async fn each_version_replays_the_responses_of_the_other() {
         assert_each_replays_the_other(version, &default_plugin()).await;
     }
     assert_each_replays_the_other("0.2.0", &sealing(default_plugin())).await;
-    assert_each_replays_the_other("0.3.0", &compact(default_plugin())).await;
-    assert_each_replays_the_other("0.3.0", &compact(sealing(default_plugin()))).await;
+    for version in &VERSIONS[2..] {
+        assert_each_replays_the_other(version, &compact(default_plugin())).await;
+        assert_each_replays_the_other(version, &compact(sealing(default_plugin()))).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
 
 use serde_json::{Value, json};
-use testkit::files::{files, project, read};
+use testkit::files::{files, make_targets, project, read};
 use testkit::{Origin, Pace, Redis, deep_merge, default_plugin, first_payment};
 
 use crate::build::{Build, VERSIONS};
@@ -147,10 +147,10 @@ async fn the_filter_has_every_released_metric() {
 async fn every_released_make_target_and_shipped_path_exists() {
     let observe = async |build| {
         let root = Build::source(build);
-        let makefile = read(root.join("Makefile"));
-        let targets = makefile.lines().filter_map(|line| line.strip_prefix(".PHONY: "));
-        let mut facts: Facts =
-            targets.filter(|it| !it.starts_with('$')).map(|target| format!("make {target}")).collect();
+        // Of 0.4.0 and later releases, only the targets that `make help` lists are stable.
+        let has_inner_ones = !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
+        let targets = make_targets(&root).into_iter().filter(|(_, is_listed)| *is_listed || has_inner_ones);
+        let mut facts: Facts = targets.map(|(target, _)| format!("make {target}")).collect();
         for folder in ["envoy", "deploy", "observability"] {
             let paths = ["yaml", "json", "service", "py"].map(|kind| files(root.join(folder), kind)).concat();
             facts.extend(paths.iter().map(|path| path.strip_prefix(&root).unwrap().display().to_string()));

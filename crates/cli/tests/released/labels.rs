@@ -3,17 +3,16 @@
 use serde_json::json;
 use testkit::*;
 
-use crate::build::Build;
+use crate::build::{Build, VERSIONS, labelled};
 
 const H1: Protocol = Protocol::Http1;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release() {
-    for (format, versions) in [("hash", &["0.1.0", "0.2.0", "0.3.0"][..]), ("compact", &["0.3.0"])] {
+    for (format, versions) in [("hash", &VERSIONS[..]), ("compact", &VERSIONS[2..])] {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
         origin.respond("/fail", Reply::status(500).chunk(b"no ledger".to_vec()));
-        let labels = json!({"labels": ["method", "path", "key", "caller", "error"]});
-        let mut plugin = on_redis(plugin_with(labels), Pace::PATIENT);
+        let mut plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
         plugin["store"]["redis"]["format"] = json!(format);
         let builder = Envoy::builder().native(false).origin_addr(origin.addr()).plugin(plugin);
         let today = linked(builder, redis.addr(), Pace::PATIENT).start().await;

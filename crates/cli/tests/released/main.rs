@@ -1,6 +1,6 @@
 //! What the releases stored, accepted and printed still holds for today's code.
 //!
-//! The folder of each version has fixtures that its own code produced. `make released-fixtures` produces them again.
+//! The folder of each version has fixtures that its own code produced. `make released-fixtures` produces those that are missing.
 
 #![allow(
     clippy::unwrap_used,
@@ -22,7 +22,9 @@ mod memory;
 mod program;
 mod records;
 mod responses;
+mod serving;
+mod sql_records;
 mod subcommands;
 
-/// The module that shares a database with today's.
-const ON_A_DATABASE: build::Build = build::Build::Today;
+/// The modules that share a database with today's.
+const ON_A_DATABASE: [build::Build; 1] = [build::Build::Today];

@@ -89,7 +89,16 @@ async fn the_table_and_the_outbox_of_0_2_0_open_whole() {
 
 #[tokio::test]
 async fn the_table_and_the_outbox_of_0_3_0_open_whole_with_their_trailers() {
-    let mut table = open_whole("0.3.0").await;
+    open_whole_with_trailers("0.3.0").await;
+}
+
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_4_0_open_whole_with_their_trailers() {
+    open_whole_with_trailers("0.4.0").await;
+}
+
+async fn open_whole_with_trailers(version: &'static str) {
+    let mut table = open_whole(version).await;
     for number in [6, 18, 30] {
         let ClaimReply::Completed { response, .. } = claim(&mut table, number, 1) else { panic!("{number}") };
         assert_eq!(StoredResponse::decode(&response).unwrap().trailers, [(&b"x-sum"[..], &b"7"[..])]);

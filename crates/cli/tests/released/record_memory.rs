@@ -49,15 +49,21 @@ fn end(number: u8) -> Option<Write> {
     let status = Reason::Status;
     #[cfg(not(release = "0.1.0"))]
     let status = Reason::Status(502);
+    let fail = |reason| Write::Fail {
+        reason,
+        failed_ttl: DAY,
+        #[cfg(not(any(release = "0.1.0", release = "0.2.0", release = "0.3.0")))]
+        error: None,
+    };
     Some(match number % 6 {
-        #[cfg(release = "0.3.0")]
+        #[cfg(not(any(release = "0.1.0", release = "0.2.0")))]
         0 if number % 12 == 6 => {
             complete(encoder.finish_with_trailers([(&b"x-sum"[..], &b"7"[..])]).unwrap())
         }
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
-        2 => Write::Fail { reason: status, failed_ttl: DAY, error: None },
-        3 => Write::Fail { reason: Reason::Timeout, failed_ttl: DAY, error: None },
+        2 => fail(status),
+        3 => fail(Reason::Timeout),
         4 => Write::Release,
         _ => return None,
     })

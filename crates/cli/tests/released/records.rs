@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::*;
 
-use crate::build::{Build, compact, linked, sealing};
+use crate::build::{Build, compact, labelled, linked, sealing};
 use crate::dump;
 use crate::fixture::{Facts, assert_kept, command, describe, fixture};
 
@@ -25,7 +25,7 @@ const CASES: [&str; 10] = [
     "abandoned",
 ];
 /// The members of the command's output whose values don't depend on the time.
-pub const EXACT: [&str; 19] = [
+pub const EXACT: [&str; 20] = [
     "state",
     "attempt",
     "reason",
@@ -45,6 +45,7 @@ pub const EXACT: [&str; 19] = [
     "trailers",
     "name",
     "message",
+    "labels",
 ];
 
 fn request(case: &str) -> Request {
@@ -251,4 +252,24 @@ async fn the_compact_records_of_0_3_0_are_read_as_it_read_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_compact_records_of_0_3_0_are_read_as_it_read_them() {
     assert_records_open("0.3.0", "compact-sealed", |plugin| compact(sealing(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_0_4_0_are_read_with_their_labels() {
+    assert_records_open("0.4.0", "records", labelled).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_records_of_0_4_0_are_read_with_their_labels() {
+    assert_records_open("0.4.0", "sealed", |plugin| sealing(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_compact_records_of_0_4_0_are_read_with_their_labels() {
+    assert_records_open("0.4.0", "compact", |plugin| compact(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_compact_records_of_0_4_0_are_read_with_their_labels() {
+    assert_records_open("0.4.0", "compact-sealed", |plugin| compact(sealing(labelled(plugin)))).await;
 }

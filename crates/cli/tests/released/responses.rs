@@ -65,24 +65,39 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
     facts
 }
 
-async fn assert_responses_open(name: &str, change: fn(Value) -> Value) {
+async fn assert_responses_open(version: &'static str, name: &str, change: fn(Value) -> Value) {
     let setup = Setup::new(&change(plugin_with(json!({"grpc": "protect"})))).await;
-    let records = fixture("0.3.0", name, async |build| record(&setup, build).await).await;
+    let records = fixture(version, name, async |build| record(&setup, build).await).await;
     let observe = async |build| observe(&setup, build, &records).await;
-    assert!(assert_kept("0.3.0", &format!("{name}-read"), &[], observe).await > 100);
+    assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 100);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_trailers_in_hashes_of_0_3_0_are_read_as_it_read_them() {
-    assert_responses_open("trailers", identity).await;
+    assert_responses_open("0.3.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_trailers_in_compact_records_of_0_3_0_are_read_as_it_read_them() {
-    assert_responses_open("trailers-compact", compact).await;
+    assert_responses_open("0.3.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_trailers_of_0_3_0_are_read_as_it_read_them() {
-    assert_responses_open("trailers-sealed", |plugin| compact(sealing(plugin))).await;
+    assert_responses_open("0.3.0", "trailers-sealed", |plugin| compact(sealing(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_trailers_in_hashes_of_0_4_0_are_read_as_it_read_them() {
+    assert_responses_open("0.4.0", "trailers", identity).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_trailers_in_compact_records_of_0_4_0_are_read_as_it_read_them() {
+    assert_responses_open("0.4.0", "trailers-compact", compact).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sealed_trailers_of_0_4_0_are_read_as_it_read_them() {
+    assert_responses_open("0.4.0", "trailers-sealed", |plugin| compact(sealing(plugin))).await;
 }

@@ -1,13 +1,12 @@
-//! The JSON members, exit codes, codes of findings and metrics that 0.3.0 added to the command.
+//! The JSON members, exit codes, codes of findings and metrics that the command has had since 0.3.0.
 
-use std::path::{Path, PathBuf};
-
-use serde_json::{Value, json};
+use serde_json::json;
 use testkit::files::read;
 use testkit::*;
 
-use crate::build::Build;
+use crate::build::{Build, VERSIONS, labelled};
 use crate::fixture::{Facts, assert_kept, command, describe, fixture, prepared};
+use crate::serving::Serving;
 
 const RULES: &str = "\
 store: { redis: { timeout: 8s } }
@@ -16,48 +15,6 @@ rules:
 - { name: calls, match: { path: { prefix: /shop. } }, grpc: protect }
 - { name: pay, match: { path: { prefix: /pay } } }
 ";
-
-/// A subcommand that serves, and prints one object per line.
-struct Serving {
-    process: Process,
-    log: PathBuf,
-}
-
-impl Serving {
-    fn start(build: Build, folder: &Path, line: &str) -> Self {
-        let (mut command, log) =
-            (prepared(build, folder, &format!("--json {line}")), folder.join(unique_key()));
-        command.envs(line.starts_with("run ").then(|| ("ENVOY_PATH", envoy::binary())));
-        Self { process: Process::start(command, &log), log }
-    }
-
-    fn objects(&self) -> Vec<Value> {
-        read(&self.log).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
-    }
-
-    async fn wait(&self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-        poll_until(PATIENCE, what, async || self.objects().into_iter().find(&is_it)).await
-    }
-
-    async fn event(&self, name: &str) -> Value {
-        self.wait(name, |object| object["event"] == name).await
-    }
-
-    /// Stops it, and adds its exit code and the members of what it has printed.
-    async fn describe(mut self, case: &str, facts: &mut Facts) {
-        self.process.terminate();
-        let status = poll_until(PATIENCE, "the command ends", async || self.process.exited()).await;
-        facts.insert(format!("{case}: exit code {}", status.code().unwrap()));
-        for object in self.objects() {
-            describe(
-                &format!("{case}: {}", object["event"].as_str().unwrap_or_default()),
-                &object,
-                &[],
-                facts,
-            );
-        }
-    }
-}
 
 #[tokio::test]
 async fn the_subcommands_on_files_print_the_released_members() {
@@ -89,19 +46,25 @@ async fn the_subcommands_on_files_print_the_released_members() {
         }
         facts
     };
-    assert!(assert_kept("0.3.0", "output-files", &[], observe).await > 100);
+    for version in &VERSIONS[2..] {
+        assert!(assert_kept(version, "output-files", &[], observe).await > 100);
+    }
+}
+
+/// The codes in a release's source, one a line.
+fn codes(build: Build) -> String {
+    let (file, before, after) = match build {
+        Build::Released("0.3.0") => ("crates/cli/src/validate/codes.rs", "    \"", "\","),
+        Build::Released(_) | Build::Today => ("crates/lint/src/codes.rs", " = \"", "\" {"),
+    };
+    let table = read(build.source().join(file));
+    let codes = table.lines().filter_map(|line| line.split_once(before)?.1.strip_suffix(after));
+    // A finding of this code is allowed by the name of its setting.
+    codes.filter(|code| *code != "config").map(|code| format!("{code}\n")).collect()
 }
 
 #[tokio::test]
 async fn every_released_code_of_a_finding_can_be_allowed() {
-    let record = async |build: Build| {
-        let table = read(build.source().join("crates/cli/src/validate/codes.rs"));
-        let codes = table.lines().filter_map(|line| line.strip_prefix("    \"")?.strip_suffix("\","));
-        // A finding of this code is allowed by the name of its setting.
-        codes.filter(|code| *code != "config").map(|code| format!("{code}\n")).collect()
-    };
-    let codes = fixture("0.3.0", "codes", record).await;
-    assert!(codes.lines().count() > 90);
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("plugin.json"), default_plugin().to_string()).unwrap();
     let allowing = |codes: &str| {
@@ -110,7 +73,11 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
             .values()
             .remove(0)
     };
-    assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
+    for version in &VERSIONS[2..] {
+        let codes = fixture(version, "codes", async |build| codes(build)).await;
+        assert!(codes.lines().count() > 90);
+        assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
+    }
     assert_ne!(allowing("no-such-code")["allow_mistakes"], json!([]));
 }
 
@@ -175,7 +142,9 @@ async fn run_verify_and_the_console_print_the_released_members() {
         unreachable.describe("run without Redis", &mut facts).await;
         facts
     };
-    assert!(assert_kept("0.3.0", "output-run", &[], observe).await > 50);
+    for version in &VERSIONS[2..] {
+        assert!(assert_kept(version, "output-run", &[], observe).await > 50);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,12 +161,43 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
         for path in ["/healthz", "/readyz"] {
             eventually(path, async || get(path).await.status == 200).await;
         }
-        let metrics = get("/metrics").await.text();
-        let series = metrics.lines().filter(|line| !line.starts_with('#') && !line.contains("_bucket{"));
-        facts.extend(series.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()));
-        facts.extend(metrics.lines().filter(|line| line.starts_with("# TYPE ")).map(str::to_owned));
+        describe_metrics(&get("/metrics").await.text(), &mut facts);
         service.describe("serve-store", &mut facts).await;
         facts
     };
-    assert!(assert_kept("0.3.0", "store-service", &[], observe).await > 15);
+    for version in &VERSIONS[2..] {
+        assert!(assert_kept(version, "store-service", &[], observe).await > 15);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settle_has_the_released_members_and_metrics() {
+    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let observe = async |build| {
+        let folder = tempfile::tempdir().unwrap();
+        let plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
+        std::fs::write(folder.path().join("plugin.json"), plugin.to_string()).unwrap();
+        let places = format!("--store redis://{} --url http://{}/settle", redis.addr(), origin.addr());
+        let line = format!("settle {places} --config plugin.json --admin-listen 127.0.0.1:0");
+        let settle = Serving::start(build, folder.path(), &line);
+        let admin = settle.event("settle").await["admin_listen"].as_str().unwrap().parse().unwrap();
+        // Some gauges have no value before the first pass has ended.
+        let metrics = testkit::poll_until(testkit::PATIENCE, "the first pass ends", async || {
+            let metrics = send_once(admin, Protocol::Http1, &Request::get("/metrics")).await.unwrap().text();
+            metrics.contains("# TYPE idempotency_settle_open_records ").then_some(metrics)
+        })
+        .await;
+        let mut facts =
+            metrics.lines().filter(|line| line.starts_with("# TYPE ")).map(str::to_owned).collect();
+        settle.describe("settle", &mut facts).await;
+        facts
+    };
+    assert!(assert_kept("0.4.0", "settle", &[], observe).await > 5);
+}
+
+/// Adds the name and the labels of each series, and the type of each metric.
+fn describe_metrics(metrics: &str, facts: &mut Facts) {
+    let series = metrics.lines().filter(|line| !line.starts_with('#') && !line.contains("_bucket{"));
+    facts.extend(series.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()));
+    facts.extend(metrics.lines().filter(|line| line.starts_with("# TYPE ")).map(str::to_owned));
 }

@@ -33,6 +33,11 @@ async fn the_embedded_table_of_0_3_0_survives_the_swap() {
     assert_table_survives_the_swap("0.3.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_embedded_table_of_0_4_0_survives_the_swap() {
+    assert_table_survives_the_swap("0.4.0").await;
+}
+
 async fn assert_table_survives_the_swap(version: &'static str) {
     let (mut envoy, origin) = with_module_of(version).drain_time_s(30).with_origin().await;
     origin
@@ -142,6 +147,9 @@ async fn todays_module_runs_in_the_released_files() {
         ("0.3.0", "envoy/embedded.yaml"),
         ("0.3.0", "envoy/least-privilege.yaml"),
         ("0.3.0", "envoy/detached.yaml"),
+        ("0.4.0", "envoy/embedded.yaml"),
+        ("0.4.0", "envoy/least-privilege.yaml"),
+        ("0.4.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
         let envoy = Envoy::shipped(bootstrap(version, file)).native(false).start().await;

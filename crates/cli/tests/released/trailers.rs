@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::*;
 
 use crate::BEFORE_0_3_0;
-use crate::build::{Build, sealing, start_linked, with_http2};
+use crate::build::{Build, VERSIONS, sealing, start_linked, with_http2};
 
 const H2: Protocol = Protocol::Http2;
 
@@ -92,10 +92,13 @@ async fn a_release_writes_a_spilled_response_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
-    for plugin in [default_plugin(), sealing(default_plugin())] {
+    let plugins = [default_plugin(), sealing(default_plugin())];
+    for (version, plugin) in
+        VERSIONS[2..].iter().flat_map(|version| plugins.iter().map(move |plugin| (version, plugin)))
+    {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let start = |build| start_linked(with_http2(build, &origin), &plugin, Pace::PATIENT, redis.addr());
-        let (released, today) = tokio::join!(start(Build::Released("0.3.0")), start(Build::Today));
+        let start = |build| start_linked(with_http2(build, &origin), plugin, Pace::PATIENT, redis.addr());
+        let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
         origin.respond("/pay", summed());
         for (first, other) in [(&released, &today), (&today, &released)] {
             let (key, request) = new_payment("/pay");

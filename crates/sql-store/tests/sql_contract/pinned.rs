@@ -1,6 +1,6 @@
 //! What a release has stored opens today. `released/VERSION/` has a dump of each database: never edit one.
 //!
-//! `RECORD_DATABASES=1` writes the dumps of [`NEWEST`], which must not be released yet.
+//! `RECORD_DATABASES=1` writes the dumps of [`NEWEST`], unless it is released.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -132,6 +132,8 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
     };
     store_each_state(today);
     if std::env::var_os("RECORD_DATABASES").is_some() {
+        let pin = testkit::files::project(format!("crates/cli/tests/released/{NEWEST}"));
+        assert!(!pin.exists(), "{NEWEST} is released: add the next version to VERSIONS");
         std::fs::write(path(NEWEST), dump(today)).unwrap();
     }
     let rows = |database: &Database| {

@@ -26,10 +26,19 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
     }
 }
 
-/// Each line has a target, and all values of the release with the example of that target.
 #[test]
 fn the_values_of_0_3_0_give_a_valid_filter_with_the_same_rules() {
-    let lines = read("crates/cli/tests/released/0.3.0/chart-values.txt");
+    assert_released_values_hold("0.3.0");
+}
+
+#[test]
+fn the_values_of_0_4_0_give_a_valid_filter_with_the_same_rules() {
+    assert_released_values_hold("0.4.0");
+}
+
+/// Each line of the fixture has a target, and all values of the release with the example of that target.
+fn assert_released_values_hold(version: &str) {
+    let lines = read(format!("crates/cli/tests/released/{version}/chart-values.txt"));
     let cases: Vec<_> = lines.lines().map(|line| line.split_once(' ').unwrap()).collect();
     assert_eq!(Vec::from_iter(cases.iter().map(|(target, _)| *target)), TARGETS);
     for (target, values) in cases {

@@ -1,0 +1,177 @@
+//! The SQLite file and the PostgreSQL database that a released `idempotency run` left give the same responses, and the same output
+//! of the command. The configuration is the one that the release's `init` wrote.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use testkit::files::read;
+use testkit::*;
+
+use crate::build::Build;
+use crate::fixture::{Facts, assert_kept, command, fixture_file};
+use crate::records::EXACT;
+use crate::serving::Serving;
+
+const VERSION: &str = "0.4.0";
+/// Each is the path and the key of a request, and says what its record holds.
+const CASES: [&str; 6] = ["completed", "large", "status", "resolved", "released", "abandoned"];
+
+fn request(case: &str) -> Request {
+    Request::post(&format!("/{case}")).key(case).body("amount=1")
+}
+
+/// It takes several parts, and can't be compressed.
+fn large_body() -> Vec<u8> {
+    Rng::new(1).bytes(70_000)
+}
+
+async fn send(addr: SocketAddr, request: &Request) -> Response {
+    send_once(addr, Protocol::Http1, request).await.unwrap()
+}
+
+/// A folder with the configuration of the release.
+struct Site {
+    folder: tempfile::TempDir,
+    store: String,
+}
+
+impl Site {
+    async fn new(store: &str) -> Self {
+        let init = async |build| {
+            let line = "init --upstream http://127.0.0.1:3000 --labels method,path,key,caller,error -";
+            command(build, Path::new("/"), line).text.into_bytes()
+        };
+        let config = read(fixture_file(VERSION, "idempotency.yaml", init).await);
+        let folder = tempfile::tempdir().unwrap();
+        let with_short_lease = config.replace("\ndefaults:\n", "\ndefaults:\n  lock_ttl: 4s\n");
+        std::fs::write(folder.path().join("idempotency.yaml"), with_short_lease).unwrap();
+        Self { folder, store: store.to_owned() }
+    }
+
+    async fn run(&self, build: Build, origin: &Origin) -> (Serving, SocketAddr) {
+        let line =
+            format!("run --upstream http://{} --listen 127.0.0.1:0 --store {}", origin.addr(), self.store);
+        let run = Serving::start(build, self.folder.path(), &line);
+        let listening = run.event("listening").await;
+        (run, listening["url"].as_str().unwrap().trim_start_matches("http://").parse().unwrap())
+    }
+
+    fn command(&self, build: Build, line: &str) -> crate::fixture::Output {
+        let scope = if line.contains("--key ") { "--scope x-account-id=alice" } else { "" };
+        command(build, self.folder.path(), &format!("{line} {scope} --json --store {}", self.store))
+    }
+
+    /// Sends each request to a release, which is killed during the last one.
+    async fn record(&self, build: Build) {
+        let origin = Origin::start().await;
+        origin.respond("/completed", Reply::status(201).header("location", "/pay/7").chunk("paid"));
+        origin.respond("/large", Reply::ok(large_body())).respond("/released", Reply::status(503));
+        origin
+            .respond("/status", Reply::status(500).chunk("no ledger"))
+            .respond("/resolved", Reply::status(500));
+        let (mut run, addr) = self.run(build, &origin).await;
+        for case in &CASES[..5] {
+            send(addr, &request(case)).await;
+        }
+        assert!(send(addr, &request("large")).await.is_replay());
+        assert_eq!(
+            self.command(build, "resolve --key resolved --status 201 --note paid --by ada --yes").code,
+            0
+        );
+        let barrier = origin.hold("/abandoned");
+        let _pending =
+            Client::connect(addr, Protocol::Http1).await.start(&request("abandoned")).await.unwrap();
+        barrier.wait_arrived(1, PATIENCE).await;
+        run.process.kill();
+
+        // An orderly stop moves SQLite's log into the file.
+        let (run, addr) = self.run(build, &origin).await;
+        eventually("the lease ends", async || send(addr, &request("abandoned")).await.status == 424).await;
+        run.describe("run", &mut Facts::new()).await;
+    }
+
+    async fn observe(&self, build: Build) -> Facts {
+        let origin = Origin::start().await;
+        let (run, addr) = self.run(build, &origin).await;
+        let mut facts = Facts::new();
+        for case in CASES {
+            let retry = poll_until(PATIENCE, "an answer but in-flight", async || {
+                Some(send(addr, &request(case)).await).filter(|retry| retry.status != 409)
+            })
+            .await;
+            let other = send(addr, &request(case).body("amount=2")).await;
+            assert_eq!(origin.executions_of(case), usize::from(case == "released"), "{case}: {retry:?}");
+            facts.insert(format!(
+                "{case}: a retry gets {:?}, and another request {:?}",
+                retry.kind(),
+                other.kind()
+            ));
+            match case {
+                "completed" => {
+                    assert_eq!((&*retry.text(), retry.header("location")), ("paid", Some("/pay/7")))
+                }
+                "large" => assert!(retry.body == large_body()),
+                _ => {}
+            }
+        }
+        for line in [
+            "inspect --key completed --show-body --reveal",
+            "inspect --key resolved",
+            "inspect --find key=status",
+            "inspect --find key=abandoned",
+            "list --state failed",
+            "list --find caller=alice --state abandoned",
+            "list --summary",
+            "resolve --key status --status 201 --yes",
+            "forget --key abandoned --yes",
+        ] {
+            self.command(build, line).describe(line, &EXACT, &mut facts);
+        }
+        run.describe("run", &mut facts).await;
+        facts
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_file_of_0_4_0_is_read_as_it_read_it() {
+    const FILE: &str = "records.db";
+    let record = async |build| {
+        let site = Site::new(FILE).await;
+        site.record(build).await;
+        std::fs::read(site.folder.path().join(FILE)).unwrap()
+    };
+    let released = fixture_file(VERSION, "records.sqlite", record).await;
+    let observe = async |build| {
+        let site = Site::new(FILE).await;
+        let copy = site.folder.path().join(FILE);
+        std::fs::copy(&released, &copy).unwrap();
+        // On the machine that has recorded it, too, no time has passed in the file.
+        rusqlite::Connection::open(copy).unwrap().execute_batch("UPDATE clock SET boot = 'another'").unwrap();
+        site.observe(build).await
+    };
+    assert!(assert_kept(VERSION, "sqlite-read", &[], observe).await > 100);
+}
+
+mod postgres {
+    use super::*;
+
+    /// Moves the lives of the records to the present.
+    const REVIVE: &str = "UPDATE idempotency_v1.records SET expires = extract(epoch FROM now() + '1h') * 1000 WHERE head <> ''";
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_dump_of_0_4_0_is_read_as_it_read_it() {
+        let record = async |build| {
+            let server = Postgres::start();
+            Site::new(&server.url()).await.record(build).await;
+            server.dump().into_bytes()
+        };
+        let dump = read(fixture_file(VERSION, "postgres.sql", record).await);
+        let observe = async |build| {
+            let server = Postgres::start();
+            server.restore(&dump);
+            server.sql(REVIVE);
+            Site::new(&server.url()).await.observe(build).await
+        };
+        assert!(assert_kept(VERSION, "postgres-read", &[], observe).await > 100);
+    }
+}
