@@ -9,46 +9,31 @@
 )]
 
 pub mod client;
-pub mod config_cases;
-pub mod console;
-pub mod deployment;
+mod command;
 pub mod envoy;
-pub mod execution;
 pub mod files;
-pub mod findings;
-pub mod frames;
-pub mod gateway;
-pub mod grpc;
-pub mod link;
-pub mod manifests;
 pub mod merge;
 pub mod mesh;
-pub mod mesh_site;
-pub mod native;
-pub mod operator;
-pub mod origin;
-pub mod port;
-pub mod postgres;
+mod net;
 pub mod process;
 pub mod prometheus;
-pub mod raw_origin;
-pub mod record;
-pub mod redis;
-pub mod redis_cluster;
 pub mod redis_store;
-pub mod relay;
-pub mod replicated;
-pub mod scratch;
-pub mod service_stream;
-pub mod shipped;
-pub mod store_service;
-pub mod tls;
-pub mod verify;
+mod stores;
+mod upstream;
 pub mod wait;
-pub mod wire;
 
 use serde_json::{Value, json};
 use uuid::Uuid;
+
+pub use self::client::grpc;
+pub use self::command::{config_cases, console, findings, manifests, operator, scratch, verify};
+pub use self::envoy::{deployment, execution, link, native, shipped};
+pub use self::mesh::mesh_site;
+pub use self::net::{port, relay, tls, wire};
+pub use self::stores::{
+    gateway, postgres, record, redis, redis_cluster, replicated, service_stream, store_service,
+};
+pub use self::upstream::{frames, origin, raw_origin};
 
 pub use client::{
     Client, ClientError, H1, H2, H2Stream, Pending, Protocol, Request, Response, burst, refusal, send_once,
@@ -58,6 +43,7 @@ pub use deployment::{
     Deployment, Running, Store, ask, ask_until_decided, assert_replayed, assert_runs_once, begin,
     first_payment, linked, new_payment, on_redis,
 };
+pub use envoy::shipped::{documents_of, move_cluster, replace_text, shipped};
 pub use envoy::{BodyWay, Envoy, FilterSpec, ListenerSpec, Wasm};
 pub use envoy_configuration as configuration;
 pub use execution::{
@@ -77,7 +63,6 @@ pub use redis::{Redis, RedisServer};
 pub use redis_cluster::RedisCluster;
 pub use relay::{Damage, Relay};
 pub use service_stream::ServiceStream;
-pub use shipped::{documents_of, move_cluster, replace_text, shipped};
 pub use simulation::{Rng, fake_cas, reference};
 pub use store_service::StoreService;
 pub use tls::Tls;

@@ -1,5 +1,6 @@
 //! The tests' HTTP clients: one `Request` and `Response` over raw HTTP/1.1 and over HTTP/2.
 
+pub mod grpc;
 pub mod h1;
 pub mod h2;
 pub mod message;

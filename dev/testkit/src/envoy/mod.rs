@@ -4,9 +4,14 @@ mod admin;
 mod binary;
 mod builder;
 pub mod config;
+pub mod deployment;
+pub mod execution;
 mod files;
+pub mod link;
 mod logs;
+pub mod native;
 mod reload;
+pub mod shipped;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -8,6 +8,7 @@ mod envoy_gateway;
 mod fields;
 mod istio;
 mod kubernetes;
+pub mod mesh_site;
 mod proxy;
 mod workload;
 mod xds;

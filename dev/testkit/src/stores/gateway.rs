@@ -13,13 +13,13 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::envoy::Builder;
-use super::envoy::config::cluster;
-use super::port::Port;
-use super::process::{Process, blocking};
-use super::redis::exchange;
-use super::wait::PATIENCE;
 use crate::Server;
+use crate::envoy::Builder;
+use crate::envoy::config::cluster;
+use crate::port::Port;
+use crate::process::{Process, blocking};
+use crate::redis::exchange;
+use crate::wait::PATIENCE;
 
 /// The cluster `redis-gateway` at this address.
 pub fn with_gateway(builder: Builder, gateway: SocketAddr) -> Builder {

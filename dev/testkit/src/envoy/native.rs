@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::configuration::blocks::{Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar};
-use super::envoy::config::{grpc_lua, repository};
-use super::merge::value_of;
+use crate::configuration::blocks::{Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar};
+use crate::envoy::config::{grpc_lua, repository};
+use crate::merge::value_of;
 
 /// The type of an HTTP filter in Wasm.
 const WASM: &str = "type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm";

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::envoy::{Builder, Envoy};
-use super::link::Pace;
-use super::native;
-use super::{
+use crate::envoy::{Builder, Envoy};
+use crate::link::Pace;
+use crate::native;
+use crate::wait::eventually;
+use crate::{
     Barrier, Behaviour, Client, Origin, PATIENCE, Pending, Protocol, Redis, Request, Response, poll_until,
     send_once, unique_key, with_link,
 };
-use crate::wait::eventually;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {

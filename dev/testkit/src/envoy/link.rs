@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::configuration::blocks::{Link, Nodes, Platform, Topology};
-use super::envoy::Builder;
-use super::merge::{deep_merge, value_of};
+use crate::configuration::blocks::{Link, Nodes, Platform, Topology};
+use crate::envoy::Builder;
+use crate::merge::{deep_merge, value_of};
 
 /// The store's total timeout and `redis_proxy`'s per-command timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

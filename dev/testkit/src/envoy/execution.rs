@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::configuration::blocks::{Execution, Service, Socket};
-use super::envoy::Builder;
-use super::merge::value_of;
+use crate::configuration::blocks::{Execution, Service, Socket};
+use crate::envoy::Builder;
+use crate::merge::value_of;
 
 /// The route table that the tests' listeners have by default.
 pub fn default_routes() -> Vec<Value> {

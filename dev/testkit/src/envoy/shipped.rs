@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use super::envoy::config::repository;
+use crate::envoy::config::repository;
 
 /// The YAML documents of a file of the project.
 pub fn documents_of(path: &str) -> Vec<Value> {

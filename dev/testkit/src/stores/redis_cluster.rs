@@ -9,10 +9,10 @@ use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::{ScopeValues, resolve_scope};
 use serde_json::Value;
 
-use super::port::Port;
-use super::record::NoAttributes;
-use super::wait::{PATIENCE, eventually, poll_until};
-use super::{Redis, all_at_once, unique_key};
+use crate::port::Port;
+use crate::record::NoAttributes;
+use crate::wait::{PATIENCE, eventually, poll_until};
+use crate::{Redis, all_at_once, unique_key};
 
 pub const SHARDS: usize = 3;
 pub const SLOTS: usize = 16_384;

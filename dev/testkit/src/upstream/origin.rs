@@ -18,10 +18,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
-use super::wait::poll_until;
 use crate::Server;
 use crate::client::h2::{header_lines, header_map};
 use crate::client::message::{HeaderLine, first_value, lines_of};
+use crate::wait::poll_until;
 
 /// Numbers the executions of all origins in this process, so that no two answers look alike.
 static EXECUTION: AtomicU64 = AtomicU64::new(1);

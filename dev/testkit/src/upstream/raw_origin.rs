@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpStream;
 
-use super::client::h1::{H1, push_line};
-use super::origin::{Recorder, Seen};
+use crate::client::h1::{H1, push_line};
+use crate::origin::{Recorder, Seen};
 use crate::{Port, Server};
 
 /// What happens to the connection after the bytes.

@@ -1,0 +1,10 @@
+//! Real servers that keep records, and the ways to them.
+
+pub mod gateway;
+pub mod postgres;
+pub mod record;
+pub mod redis;
+pub mod redis_cluster;
+pub mod replicated;
+pub mod service_stream;
+pub mod store_service;
