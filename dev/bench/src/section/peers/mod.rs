@@ -3,7 +3,6 @@
 
 mod cost;
 mod entrants;
-mod goal;
 mod trial;
 
 use std::collections::BTreeMap;
@@ -49,15 +48,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         field.entrants.iter().filter_map(|entrant| Cost::of(entrant, &loaded, &paced)).collect();
     costs.sort_by(|one, other| one.cpu_with_redis.total_cmp(&other.cpu_with_redis));
     print!("\n{}", cost::table(&costs));
-    let goals = goal::judge(&costs);
     for (name, reason) in &not_measured {
-        println!("Not measured, and so in no verdict: {name}: {reason}");
+        println!("Not measured: {name}: {reason}");
     }
     let is_recorded = std::env::var_os("CHECK").is_none() && text("SUBJECTS").is_none();
     let folder = repository().join(if is_recorded { "docs/images" } else { "target" });
     fs::write(folder.join("peers.svg"), cost::picture(&costs))?;
     Ok(json!({
-        "peers": costs.iter().map(Cost::json).collect::<Vec<_>>(), "not_measured": not_measured, "goals": goals,
+        "peers": costs.iter().map(Cost::json).collect::<Vec<_>>(), "not_measured": not_measured,
         "settings": [loaded.json(), paced.json()],
     }))
 }
