@@ -34,6 +34,22 @@ else
 fi
 cargo build --quiet --locked --release --manifest-path fuzz/Cargo.toml --target-dir fuzz/target --target "$triple" ${only:+--bin "$only"}
 
+# Copies a corpus. libFuzzer wants a file for each input, and a `.hex` file has one in each line.
+unpack() {
+    local packed line number=0
+    rm -rf "$2"
+    mkdir -p "$2"
+    cp "$1"/* "$2"
+    for packed in "$2"/*.hex; do
+        [ -f "$packed" ] || continue
+        while read -r line; do
+            number=$((number + 1))
+            basenc --base16 --decode <<<"${line^^}" >"$2/packed-$number"
+        done <"$packed"
+        rm "$packed"
+    done
+}
+
 failed=()
 printf '%-16s %10s %20s %16s\n' target runs coverage corpus
 for target in $targets; do
@@ -41,10 +57,12 @@ for target in $targets; do
     log=fuzz/target/$target.log
     artifacts=fuzz/artifacts/$target/
     mkdir -p "$found" "$artifacts"
+    seeds=fuzz/target/seeds/$target
+    unpack "fuzz/corpus/$target" "$seeds"
     dictionary=fuzz/dictionaries/$target.dict
     arguments=("${effort[@]}" -timeout=10 -rss_limit_mb=2048 -artifact_prefix="$artifacts")
     [ ! -f "$dictionary" ] || arguments+=(-dict="$dictionary")
-    if ! "fuzz/target/$triple/release/$target" "${arguments[@]}" "$found" "fuzz/corpus/$target" >"$log" 2>&1; then
+    if ! "fuzz/target/$triple/release/$target" "${arguments[@]}" "$found" "$seeds" >"$log" 2>&1; then
         failed+=("$target")
         grep -E "panicked at|ERROR: libFuzzer|Test unit written" -A 3 "$log" | head -n 30 >&2 || true
     fi
@@ -53,7 +71,7 @@ for target in $targets; do
     last=$(grep -E 'cov: ' "$log" | tail -n 1)
     printf '%-16s %10s %20s %16s\n' "$target" "$(sed -n 's/^#\([0-9]*\).*/\1/p' <<<"$last")" \
         "$(edges INITED) -> $(sed -n 's/.*cov: \([0-9]*\).*/\1/p' <<<"$last")" \
-        "$(find "fuzz/corpus/$target" -type f | wc -l) -> $(sed -n 's/.*corp: \([0-9]*\).*/\1/p' <<<"$last")"
+        "$(find "$seeds" -type f | wc -l) -> $(sed -n 's/.*corp: \([0-9]*\).*/\1/p' <<<"$last")"
 done
 if [ ${#failed[@]} -gt 0 ]; then
     echo "fuzz: FAILED: ${failed[*]} (inputs in fuzz/artifacts/, logs in fuzz/target/)" >&2

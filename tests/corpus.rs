@@ -22,9 +22,18 @@ fn names(folder: &Path) -> BTreeSet<String> {
     fs::read_dir(folder).unwrap().map(|entry| stem(entry.unwrap().path())).collect()
 }
 
+/// Each file is an input, except that a `.hex` file has one in each line.
 fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let files = fs::read_dir(project("fuzz/corpus").join(target)).unwrap();
-    files.map(|file| file.unwrap().path()).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    let mut inputs = Vec::new();
+    for file in fs::read_dir(project("fuzz/corpus").join(target)).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "hex") {
+            inputs.extend(read(&path).lines().map(|line| (path.clone(), hex::decode(line).unwrap())));
+        } else {
+            inputs.push((path.clone(), fs::read(path).unwrap()));
+        }
+    }
+    inputs
 }
 
 #[test]
