@@ -17,6 +17,7 @@ pub mod mesh;
 mod net;
 pub mod process;
 pub mod prometheus;
+pub mod provided;
 pub mod redis_store;
 mod stores;
 mod upstream;

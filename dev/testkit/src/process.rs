@@ -189,10 +189,8 @@ pub fn run(command: &mut Command) -> String {
 
 /// Runs `scripts/tool.sh NAME`, and returns the path that it prints.
 pub async fn installed(name: &str) -> String {
-    let mut install = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tool.sh"));
-    install.arg(name);
-    let output = blocking(move || run(&mut install)).await;
-    output.lines().next().expect("a path").to_owned()
+    let name = name.to_owned();
+    blocking(move || crate::provided::tool(&name).display().to_string()).await
 }
 
 /// Returns a process's CPU time, including exited threads.

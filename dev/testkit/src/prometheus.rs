@@ -18,8 +18,7 @@ use super::wait::{PATIENCE, poll_until};
 
 /// The folder with `prometheus` and `promtool`.
 pub fn tools() -> PathBuf {
-    let script = repository().join("scripts/tool.sh");
-    PathBuf::from(run(Command::new(script).arg("prometheus")).trim())
+    crate::provided::tool("prometheus")
 }
 
 /// Scrapes of `/stats/prometheus` at times that the test chooses, so that rates come out exact.

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
 use crate::configuration::blocks::{Plugin, Vm, WasmFilter};
 use crate::merge::deep_merge;
 use crate::merge::value_of;
+use crate::provided::built;
 
 pub const DEFAULT_ACCESS_LOG: &str =
     "%RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %FILTER_STATE(wasm.idempotency:PLAIN)% %REQ(:PATH)%";
@@ -24,18 +26,19 @@ pub enum Wasm {
 }
 
 impl Wasm {
-    /// Returns the module's path. Panics with the build command if it is missing.
+    /// Returns the module's path.
     pub fn path(&self) -> PathBuf {
-        let (variable, default) = match self {
-            Wasm::Dist => ("IDEMPOTENCY_WASM", "dist/idempotency.wasm"),
-            Wasm::TestHooks => ("IDEMPOTENCY_TEST_WASM", "target/test-hooks/idempotency.wasm"),
+        static DIST: LazyLock<PathBuf> =
+            LazyLock::new(|| built("IDEMPOTENCY_WASM", "build", "dist/idempotency.wasm"));
+        static TEST_HOOKS: LazyLock<PathBuf> = LazyLock::new(|| {
+            built("IDEMPOTENCY_TEST_WASM", "build-test-hooks", "target/test-hooks/idempotency.wasm")
+        });
+        let path: &Path = match self {
+            Wasm::Dist => &DIST,
+            Wasm::TestHooks => &TEST_HOOKS,
             Wasm::File(path) => return path.clone(),
         };
-        let path = match std::env::var_os(variable) {
-            Some(path) => PathBuf::from(path),
-            None => repository().join(default),
-        };
-        assert!(path.is_file(), "no wasm module at {} ({variable}): run `make build`", path.display());
+        assert!(path.is_file(), "no Wasm module at {}", path.display());
         path.canonicalize().expect("the module's path")
     }
 }

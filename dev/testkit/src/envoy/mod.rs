@@ -25,7 +25,6 @@ pub use self::builder::Builder;
 use self::config::repository;
 pub use self::config::{BodyWay, FilterSpec, ListenerSpec, Wasm};
 use self::reload::ListenerStats;
-use crate::native;
 use crate::port::Port;
 use crate::process::{Process, resident_bytes, tail};
 use crate::wait::{PATIENCE, poll_until};
@@ -112,6 +111,12 @@ impl Envoy {
         }
     }
 
+    fn loads_native_module(&self) -> bool {
+        let names_it =
+            |bootstrap: &serde_json::Value| bootstrap.to_string().contains("dynamic_module_config");
+        self.options.is_native || self.options.shipped.as_ref().is_some_and(names_it)
+    }
+
     async fn boot(&mut self) -> Result<(), String> {
         let admin_file = self.dir.path().join("admin-address");
         // A restart must not read the previous admin address.
@@ -131,8 +136,12 @@ impl Envoy {
             .args(["--file-flush-interval-msec", "20"])
             .args(["--drain-time-s", &self.options.drain_time_s.to_string()])
             .args(["--drain-strategy", "immediate"])
-            .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", native::folder())
+            .envs(self.loads_native_module().then(|| (native::SEARCH_PATH, native::folder())))
             .envs(self.options.env.iter().cloned());
+        if self.options.shipped.is_some() {
+            // These files name the module by its path in `dist/`, so it must be built.
+            Wasm::Dist.path();
+        }
         if let (true, Some(filter)) = (self.options.is_native, &self.options.main.filter) {
             command.envs(&filter.vm_env);
         }

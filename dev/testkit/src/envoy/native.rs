@@ -1,13 +1,17 @@
 //! Converts an Envoy configuration from the Wasm module to the native one, so that every test, demo and shipped file runs on both.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
 use crate::configuration::blocks::{Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar};
-use crate::envoy::config::{grpc_lua, repository};
+use crate::envoy::config::grpc_lua;
 use crate::merge::value_of;
+use crate::provided::built;
 
+/// The variable by which Envoy finds a native module.
+pub const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";
 /// The type of an HTTP filter in Wasm.
 const WASM: &str = "type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm";
 
@@ -21,10 +25,11 @@ pub fn is_asked_for(number: usize) -> bool {
     }
 }
 
-/// Returns the module's folder, `dist/` by default.
+/// Returns the module's folder. Unless make names another, it is the build with fault injection.
 pub fn folder() -> PathBuf {
-    std::env::var_os("ENVOY_DYNAMIC_MODULES_SEARCH_PATH")
-        .map_or_else(|| repository().join("dist"), PathBuf::from)
+    static FOLDER: LazyLock<PathBuf> =
+        LazyLock::new(|| built(SEARCH_PATH, "build-native-hooks", "target/test-hooks"));
+    FOLDER.clone()
 }
 
 /// Converts a bootstrap, a listener or a cluster. `redis`: the URL of the Redis at the end of the link. `socket`: where the execution

@@ -104,8 +104,12 @@ impl Driver {
         };
         let mut command = Command::new(program);
         command.arg(repository().join(FOLDER).join(script)).env(variable, process::installed(package).await);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let outcomes = BufReader::new(child.stdout.take().unwrap()).lines();
         Driver { child, outcomes }
     }

@@ -3,6 +3,7 @@
 use std::io::{Seek, Write};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use serde_json::Value;
 use testkit::documents_of;
@@ -41,8 +42,8 @@ pub fn example(target: &str) -> PathBuf {
 
 /// One of the programs of `scripts/tool.sh kubernetes`, without the variables that could lead it to a user's cluster.
 pub fn tool(name: &str) -> Command {
-    let folder = std::env::var_os("KUBERNETES_TOOLS").expect("KUBERNETES_TOOLS, which `make test-mesh` sets");
-    let mut command = Command::new(PathBuf::from(folder).join(name));
+    static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| testkit::provided::tool("kubernetes"));
+    let mut command = Command::new(FOLDER.join(name));
     command.env_clear();
     command
 }
