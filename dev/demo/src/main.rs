@@ -1,4 +1,4 @@
-//! `make run`, `make run-redis` and `make run-cluster`: real Envoys with the filter in front of a demo payments service, and a
+//! `make demo`, `make run-redis` and `make run-cluster`: real Envoys with the filter in front of a demo payments service, and a
 //! story for each store. Every response and execution count is checked; the exit status is 1 if one differs.
 //! `make run UPSTREAM=HOST:PORT` puts the filter in front of a service of the user's. `make console` shows the console.
 #![allow(
@@ -132,7 +132,7 @@ fn listener_at(upstream: &str) -> SocketAddr {
 async fn in_front_of(upstream: &str) -> Running {
     let (service, addresses) = (listener_at(upstream), addresses());
     let mut command = command::in_front_of(&format!("http://{service}"), addresses);
-    command.args(["--scope", "header:x-account-id"]);
+    command.args(["--scope", "header:x-account-id", "--on-abandoned", "retain"]);
     if !is_once() {
         if ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"].into_iter().all(|name| setting(name).is_none())
         {

@@ -1,4 +1,4 @@
-//! `make run`: one Envoy, and each situation that the filter handles.
+//! `make demo`: one Envoy, and each situation that the filter handles.
 
 use testkit::PATIENCE;
 
