@@ -1,18 +1,21 @@
-"""The sample service of the guides, on port 3000. It has no protection of its own: each POST makes a payment.
+"""The sample service of the guides, on port 3000 or that of its argument. It has no protection of its own: each POST makes a payment.
 
     POST /any/path              answers 201 with the payment's id
     POST /any/path?delay=5      makes the payment, and answers after 5 seconds
     POST /any/path?status=500   makes the payment, and answers with this status
-    GET /count                  tells how often a POST has run
+    POST /any/path?busy=1       answers 503 without a payment, once for each Idempotency-Key
+    GET /count                  tells how many payments were made
 """
 
 import json
+import sys
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, urlsplit
 
 lock = threading.Lock()
+turned_away: set[str] = set()
 
 
 class Service(BaseHTTPRequestHandler):
@@ -21,10 +24,15 @@ class Service(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         self.skip_body()
+        query = dict(parse_qsl(urlsplit(self.path).query))
+        key = self.headers.get("idempotency-key", "")
+        if "busy" in query and key not in turned_away:
+            turned_away.add(key)
+            self.answer(503, {"error": "busy"})
+            return
         with lock:
             Service.runs += 1
             payment = f"pay-{Service.runs}"
-        query = dict(parse_qsl(urlsplit(self.path).query))
         time.sleep(float(query.get("delay", 0)))
         status = int(query.get("status", 201))
         self.answer(status, {"id": payment} if status < 400 else {"error": f"failed after {payment}"})
@@ -50,8 +58,8 @@ class Service(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    server = ThreadingHTTPServer(("127.0.0.1", 3000), Service)
-    print("listening on http://127.0.0.1:3000")
+    server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1]) if sys.argv[1:] else 3000), Service)
+    print(f"listening on http://127.0.0.1:{server.server_port}")
     try:
         server.serve_forever()
     except KeyboardInterrupt:

@@ -15,6 +15,7 @@ set -euo pipefail
 TOOLS='
 actionlint     conda   actionlint actionlint==1.7.12
 cargo-deny     conda   cargo-deny cargo-deny==0.19.0
+cargo-nextest  conda   cargo-nextest cargo-nextest==0.9.132
 certifi        pypi    certifi==2026.10.19.post1
 cyclonedx      pypi    cyclonedx-python-lib==11.12.0 jsonschema==4.26.0
 django         pypi    django==5.2.20

@@ -19,12 +19,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [dist dist-test, install-test, compat, e2e-matrix, fuzz, native-miri, native-asan, clients, chaos]
+        parts: [dist dist-test, install-test, compat, test-repeats, e2e-matrix, fuzz, native-miri, native-asan, clients, chaos]
     steps:
       - uses: actions/checkout@v4
         with:
           # `compat` builds the released commits.
           fetch-depth: 0
+      # In a container, the checkout belongs to another user.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # `dist` installs cargo-deny with it.
       - uses: mamba-org/setup-micromamba@v2
         with:

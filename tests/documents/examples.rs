@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use idempotency::config;
 use saphyr::{LoadableYamlNode, Yaml};
 use serde_json::Value;
-use testkit::files::{project, read};
+use testkit::files::{make_targets, project, read};
 
 use crate::names::is_path;
 use crate::page::pages;
@@ -13,7 +13,7 @@ use crate::page::pages;
 /// Everything that the `sh` blocks refer to must exist.
 #[test]
 fn every_command_that_is_shown_exists() {
-    let makefile = read("Makefile");
+    let targets = make_targets("");
     let command = subcommands();
     let mut count = 0;
     for (page, text) in blocks("sh") {
@@ -23,8 +23,7 @@ fn every_command_that_is_shown_exists() {
             let words: Vec<&str> = line.split_whitespace().collect();
             for pair in words.windows(2) {
                 if pair[0] == "make" && !pair[1].contains('=') {
-                    let target = format!("{}:", pair[1]);
-                    assert!(makefile.lines().any(|line| line.starts_with(&target)), "{here}: no target");
+                    assert!(targets.contains_key(pair[1]), "{here}: no target");
                     count += 1;
                 }
                 let program = pair[0].rsplit('/').next().unwrap();
@@ -119,7 +118,8 @@ fn every_python_that_is_shown_parses() {
     let program = "import ast, json, sys, textwrap\n\
         for name, text in json.loads(sys.argv[1]): ast.parse(textwrap.dedent(text), name)";
     let blocks = serde_json::to_string(&blocks).unwrap();
-    let output = std::process::Command::new("python3").args(["-c", program, &blocks]).output().unwrap();
+    let output =
+        std::process::Command::new("python3").args(["-c", program, &blocks]).output().expect("python3");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

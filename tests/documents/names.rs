@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use testkit::files::{files, project, read};
+use testkit::files::{files, make_targets, project, read};
 
 const FOLDERS: [&str; 9] =
     ["crates/", "deploy/", "dev/", "docs/", "envoy/", "observability/", "scripts/", "src/", "tests/"];
@@ -26,26 +26,29 @@ fn every_file_that_is_named_exists() {
 
 #[test]
 fn every_make_target_that_is_named_exists() {
-    let makefile = read("Makefile");
+    let targets = make_targets("");
     for (path, text) in documents() {
         for command in text.split("`make ").skip(1).filter_map(|rest| rest.split('`').next()) {
             let target = command.split_whitespace().next().unwrap();
-            let defined = makefile.lines().any(|line| line.starts_with(&format!("{target}:")));
-            assert!(defined, "{}: make {command}", path.display());
+            assert!(targets.contains_key(target), "{}: make {command}", path.display());
         }
     }
 }
 
 #[test]
 fn the_workflows_only_call_make_targets() {
-    let makefile = read("Makefile");
-    let workflows: String = files(".github/workflows", "yml").iter().map(read).collect();
-    let commands: Vec<&str> =
-        workflows.lines().filter_map(|line| Some(line.split_once(" run:")?.1)).collect();
-    assert!(commands.len() >= 3, "{commands:?}");
-    for command in commands {
-        let target = command.strip_prefix(" make ").and_then(|rest| rest.split(' ').next());
-        assert!(target.is_some_and(|target| makefile.contains(&format!("\n{target}:"))), "{command}");
+    // In a container the checkout belongs to another user, and git refuses to read it.
+    const TRUST_CHECKOUT: &str = r#" git config --global --add safe.directory "$GITHUB_WORKSPACE""#;
+    let (targets, workflows) = (make_targets(""), files(".github/workflows", "yml"));
+    assert!(workflows.len() >= 2, "{workflows:?}");
+    for path in workflows {
+        let text = read(&path);
+        let commands: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once(" run:")?.1)).collect();
+        assert!(commands.len() >= 2 && commands[0] == TRUST_CHECKOUT, "{}: {commands:?}", path.display());
+        for command in commands.into_iter().filter(|command| *command != TRUST_CHECKOUT) {
+            let target = command.strip_prefix(" make ").and_then(|rest| rest.split(' ').next());
+            assert!(target.is_some_and(|target| targets.contains_key(target)), "{command}");
+        }
     }
 }
 

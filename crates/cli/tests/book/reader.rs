@@ -116,7 +116,11 @@ impl Reader {
             Step::Needs(_) => {}
             Step::Save { file, text } => self.save(file, text),
             Step::Shows { file, text } => {
-                if !read(file).contains(text) {
+                let indented = |depth| -> String {
+                    text.split_inclusive('\n').map(|line| " ".repeat(depth) + line).collect()
+                };
+                let content = read(file);
+                if !(0..20).any(|depth| content.contains(&indented(depth))) {
                     return Err(format!("{file} doesn't have this text"));
                 }
             }

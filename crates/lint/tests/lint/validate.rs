@@ -27,7 +27,8 @@ fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
     paths.retain(|path| path.parent().unwrap().ends_with("envoy"));
     assert!(paths.len() >= 10, "{paths:?}");
     for path in paths {
-        let rules = if path.ends_with("grpc.yaml") { ": ok, rule payments" } else { ": ok, rules atomic" };
+        let has_one_rule = ["grpc.yaml", "minimal.yaml"].iter().any(|name| path.ends_with(name));
+        let rules = if has_one_rule { ": ok, rule payments" } else { ": ok, rules atomic" };
         Check::new([path]).strict().run().expect(0, rules);
     }
     Check::new(["envoy"]).run().expect(0, "envoy/rds/routes.yaml: ok");

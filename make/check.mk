@@ -1,0 +1,100 @@
+# Linters, and the other checks that are no tests of Cargo.
+
+# These are older than the check with shellcheck, which every other script gets.
+EXEMPT_SCRIPTS := .ci/run $(addprefix scripts/,check-profile.sh install-envoy.sh install-prometheus.sh setup-rust.sh test-dist.sh)
+
+# `make check-config rules.json` and `make check-config FILE=rules.json` are the same.
+ifeq (check-config,$(firstword $(MAKECMDGOALS)))
+CHECKED := $(wordlist 2,$(words $(MAKECMDGOALS)),$(MAKECMDGOALS))
+FILE ?= $(CHECKED)
+export FILE
+ifneq (,$(CHECKED))
+.PHONY: $(CHECKED)
+$(CHECKED):
+	@:
+endif
+endif
+
+# Clippy never runs the module in the command, so it doesn't wait for a new one.
+EMPTY_MODULE := $(CURDIR)/target/empty.wasm
+ANY_MODULE = IDEMPOTENCY_MODULE="$(or $(wildcard $(IDEMPOTENCY_MODULE)),$(EMPTY_MODULE))"
+
+##@ Check
+
+.PHONY: check-config
+check-config: ## check a plugin configuration, or a whole Envoy file: make check-config FILE.json
+	@[ -n "$$FILE" ] || { echo 'usage: make check-config FILE.json (or FILE="a path with spaces.json")' >&2; exit 2; }
+	@$(MAKE) --silent build >&2
+	@cargo run --locked --package idempotency-cli -- validate "$$FILE"
+
+.PHONY: lint
+lint: clippy lint-rest ## run clippy, rustdoc, shellcheck, ruff, mypy and eslint
+
+.PHONY: licences
+licences: ## check the licences of the crates that ship against deny.toml
+	@scripts/dist.py check-licences
+
+# The parts of other targets, which `make help` leaves out.
+
+# What `make test-rest` checks besides its tests. None of it depends on a clock.
+.PHONY: checks
+checks: fmt-check lint-rest lint-workflows licences book clippy planted
+
+# Check the formatting.
+.PHONY: fmt-check
+fmt-check:
+	cargo fmt --check
+	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	rustfmt --check crates/cli/tests/released/record_memory.rs
+
+# With the tests' selection, it shares their build scripts and procedural macros.
+.PHONY: clippy
+clippy: any-module
+	$(ANY_MODULE) cargo clippy $(WORKSPACE) --all-targets -- -D warnings
+	$(ANY_MODULE) cargo clippy $(WORKSPACE) --test '*' -- -D warnings
+
+.PHONY: any-module
+any-module:
+	@scripts/setup-rust.sh
+	@mkdir -p target; [ -f "$(EMPTY_MODULE)" ] || printf '\0asm\1\0\0\0' >"$(EMPTY_MODULE)"
+
+.PHONY: lint-rest
+# A folder of its own, so that it can run beside a build of the tests.
+lint-rest: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
+lint-rest:
+	@scripts/require.sh shellcheck python3 pip node npm
+	@scripts/setup-rust.sh
+	cargo clippy --locked --lib --target wasm32-wasip1 -- -D warnings
+	cargo clippy --locked --lib --target wasm32-wasip1 --features test-hooks -- -D warnings
+	cargo clippy --locked --package idempotency-native -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
+	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
+	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard scripts/*.sh tests/*.sh crates/cli/tests/install/stand-ins/*))
+	shellcheck --shell bash examples/clients/*.sh
+	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/run.py examples/service.py examples/payments/*.py
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --cache-dir /dev/null \
+	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
+	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples scripts tests
+
+.PHONY: lint-workflows
+lint-workflows:
+	"$$(scripts/tool.sh actionlint)/actionlint" .github/workflows/*.yml
+
+# Check that Envoy accepts the configurations in envoy/ and deploy/.
+.PHONY: validate
+validate: setup build
+	@envoy=$$(scripts/tool.sh envoy); \
+	for config in $(filter-out envoy/native.yaml,$(wildcard envoy/*.yaml envoy/recipes/*.yaml)) deploy/envoy.yaml; do \
+	    said=$$(REDIS_PASSWORD=unused "$$envoy" --mode validate -c "$$config" -l warning 2>&1) || { echo "$$said" >&2; exit 1; }; \
+	    echo "$$config is valid"; \
+	done
+
+.PHONY: validate-native
+validate-native: setup build-tests
+	@$(WITH_NATIVE_HOOKS) "$$(scripts/tool.sh envoy)" --mode validate -c envoy/native.yaml -l warning
+
+# Check that each planted bug fails the tests.
+.PHONY: planted
+planted:
+	@tests/planted-bugs.sh

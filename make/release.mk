@@ -1,0 +1,36 @@
+# The files of a release, and their checks: see docs/dev/release.md.
+
+PARTS ?= dist dist-test install-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
+
+##@ Release
+
+.PHONY: dist
+dist: licences build ## pack a release into dist/; RUNBOOKS=https://…
+	@commands=$$(scripts/build-commands.sh); native=$$(scripts/build-commands.sh --native); run="$$commands/idempotency-linux-x86_64"; \
+	"$$run" module - | cmp - dist/idempotency.wasm; \
+	add="$(TARGET_DIR)/release-files"; rm -rf "$$add"; mkdir -p "$$add/man" "$$add/completions"; \
+	"$$run" schema > "$$add/idempotency.schema.json"; \
+	"$$run" man "$$add/man"; \
+	for shell in bash zsh fish; do "$$run" completions $$shell > "$$add/completions/idempotency.$$shell"; done; \
+	certifi=$$(scripts/tool.sh certifi); \
+	scripts/dist.py pack --wasm dist/idempotency.wasm --out dist --commands "$$commands" --certifi "$$certifi" --native "$$native" --add "$$add" $(if $(RUNBOOKS),--runbooks "$(RUNBOOKS)")
+
+.PHONY: images
+images: image-tools build ## build the chart and its two images for this machine into dist/images/
+	@commands=$$(MACHINES=$$(uname -m) scripts/build-commands.sh); certifi=$$(scripts/tool.sh certifi); \
+	scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands "$$commands" --certifi "$$certifi"
+
+.PHONY: install-test
+install-test: setup build ## install the command from the last commit with Cargo, and protect a service with it
+	@$(CARGO_TEST) --test installed -- cargo_install
+
+.PHONY: dist-test
+dist-test: setup ## check that dist/ is reproducible, and that its archive, image and commands work (as root on Debian)
+	@[ -f dist/SHA256SUMS ] || { echo 'make: dist/ has no release: make dist' >&2; exit 1; }
+	@$(CARGO_TEST) --test installed -- the_archive
+	@scripts/test-dist.sh
+
+.PHONY: release-check
+release-check: ## build a release and run the long checks; PARTS='fuzz clients'
+	@failed=; for part in $(PARTS); do $(MAKE) "$$part" || failed+=" $$part"; done; \
+	[ -z "$$failed" ] || { echo "make: these parts failed:$$failed" >&2; exit 1; }

@@ -1,0 +1,190 @@
+# Which tests each target runs: see docs/dev/testing.md.
+
+# With one selection of packages and features, Cargo compiles each dependency once for all tests.
+WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
+CARGO_TEST := cargo test $(WORKSPACE)
+
+# The test targets that need neither Envoy nor the command, and those of `make test`.
+LIBRARY_TESTS := complexity config corpus deploy documents layers observability project redis_store store_contract worker \
+    lint manifest verify table redis replicas service sql_contract
+FIRST_TESTS := $(LIBRARY_TESTS) guarantees released
+# Their tests with this in the name wait for `make test-rest`: they need another program, or have a large size.
+WITH_OTHER_PROGRAM := postgres:: systemd::
+LARGE := model::random model::late model::search model::mistakes a_caller_that_fills_the no_storm_runs \
+    neighbours_of_the_corpus bounds::a_table_without_room bounds::a_flood_of_keys bounds::max_records_live bounds::bytes_stay
+LATER := $(WITH_OTHER_PROGRAM) $(LARGE)
+LIBRARY_TEST := $(CARGO_TEST) --quiet --no-fail-fast --lib $(addprefix --test ,$(LIBRARY_TESTS))
+
+# Without these, each test program would call make to bring the modules up to date.
+export IDEMPOTENCY_WASM ?= $(IDEMPOTENCY_MODULE)
+export IDEMPOTENCY_TEST_WASM ?= $(CURDIR)/target/test-hooks/idempotency.wasm
+WITH_NATIVE := ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$${ENVOY_DYNAMIC_MODULES_SEARCH_PATH:-$(CURDIR)/dist}"
+WITH_NATIVE_HOOKS := ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-hooks"
+WITH_LIFTOFF := ENVOY_PATH=$$(scripts/liftoff-envoy.sh)
+# Tests that wait for processes leave cores idle, so one more of them runs at a time.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) + 1)))
+
+# The end-to-end tests that need one of the two builds.
+SKIP_WASM_ONLY = $(shell sed -n 's/^[a-z]/--skip &/p' tests/e2e/wasm-only.txt)
+NATIVE_ONLY := the_native_module_protects redis::replicas::
+
+##@ Test a part
+
+.PHONY: unit
+unit: setup-redis ## run the tests of the libraries, also the large sizes, with Cargo and Redis alone
+	@$(LIBRARY_TEST) --test flood -- $(addprefix --skip ,$(WITH_OTHER_PROGRAM))
+
+.PHONY: e2e
+e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(NATIVE_IF_ASKED) ## run the tests on a real Envoy; ARGS='name --nocapture' HOST=native
+	@$(WITH_NATIVE) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(SKIP_WASM_ONLY),$(addprefix --skip ,$(NATIVE_ONLY)))
+
+.PHONY: e2e-reader
+e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind a body reader, in one VM and in two
+	IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: exchanges::bad_input::random execution::direct::
+	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storm_on_redis
+
+.PHONY: cli-test
+cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, its libraries, and the fixtures of the releases; ARGS=… as for e2e
+	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --no-fail-fast --lib --bin idempotency $(addprefix --test ,guarantees lint main manifest reference released verify) \
+	    -- $(or $(ARGS),--skip postgres:: --skip history::)
+	@$(if $(ARGS),,$(CARGO_TEST) --test main -- history:: --test-threads 1)
+
+.PHONY: native-test
+native-test: setup setup-redis build build-test-hooks validate-native ## test the native module, alone and on one Redis with the Wasm module
+	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) $(addprefix --test ,connections envoy flood redis replicas table)
+	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e -- $(NATIVE_ONLY)
+	@$(MAKE) repeat-on-native
+
+.PHONY: test-mesh
+test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kubernetes API server and Envoy; MESH_CRDS=FOLDER ARGS=… as for e2e
+	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test mesh -- $(ARGS)
+
+.PHONY: browser-test
+browser-test: setup setup-redis setup-chromium build ## test the console in Chromium; SCREENSHOTS=1 ARGS=… as for e2e
+	@$(CARGO_TEST) --test browser -- $(ARGS)
+
+.PHONY: book-test
+book-test: setup build ## follow the examples of the manual; ARGS=… as for e2e
+	@scripts/require.sh curl nginx postgres redis-server
+	@$(CARGO_TEST) --test book -- $(ARGS)
+
+.PHONY: overload
+overload: setup setup-redis build build-tests ## run the overload tests on both builds, one at a time; ARGS=… as for e2e
+	@for host in wasm native; do \
+	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host $(CARGO_TEST) --test e2e -- $(or $(ARGS),overload::) --test-threads 1; \
+	done
+
+.PHONY: compat
+compat: setup setup-redis build ## run the released versions beside today's module, and swap them for it
+	@scripts/require.sh postgres
+	@scripts/build-releases.sh
+	@$(CARGO_TEST) --test compat -- $(ARGS)
+
+##@ Test for longer
+
+.PHONY: chaos
+chaos: setup setup-redis build build-test-hooks build-tests ## break and overload real processes; MINUTES=10 SEED=…
+	CHAOS_MINUTES=$(or $(MINUTES),10) CHAOS_SEED=$(SEED) $(CARGO_TEST) --test e2e -- chaos::storm redis_cluster::storm --nocapture --test-threads 1
+	for host in wasm native; do \
+	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host OVERLOAD_MINUTES=$(or $(MINUTES),10) OVERLOAD_SEED=$(SEED) \
+	        $(CARGO_TEST) --test e2e -- overload::storm --nocapture; \
+	done
+	HISTORY_MINUTES=$(or $(MINUTES),10) HISTORY_SEED=$(SEED) $(CARGO_TEST) --test main -- history:: --nocapture --test-threads 1
+
+.PHONY: model
+model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=…
+	MODEL_RUNS=$(or $(RUNS),50000) MODEL_STEPS=$(or $(STEPS),160) MODEL_SEED=$(or $(SEED),$$(date +%s)) \
+	    cargo test --locked --release --test worker -- model::random model::late --nocapture
+
+.PHONY: fuzz
+fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
+	@nice scripts/fuzz.sh "$(or $(SECONDS),$(SECONDS_PER_TARGET),20)" "$(TARGET)"
+
+# One of each minor version that is maintained or was lately; 1.38.3 of the Python package has no V8.
+VERSIONS ?= 1.36.4 1.37.0 1.38.2 1.39.3 1.40.0
+
+.PHONY: e2e-matrix
+e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on several versions of Envoy; VERSIONS=…
+	@$(WITH_NATIVE) scripts/e2e-matrix.sh $(VERSIONS) -- $(addprefix --skip ,overload:: $(NATIVE_ONLY)) $(ARGS)
+
+.PHONY: clients
+clients: setup setup-node build build-test-hooks ## run the client guide's code, also in Go and Java (installs what is missing)
+	@scripts/require.sh javac
+	GO_PATH=$$(scripts/tool.sh go) JAVAC_PATH=$$(command -v javac) $(CARGO_TEST) --test e2e client_guide
+
+# The clock's thread never ends.
+.PHONY: native-miri
+native-miri: ## run Miri over the native module's `unsafe` code, with rustup's nightly; ARGS=… as for e2e
+	@rustup run nightly cargo --version >/dev/null 2>&1 || rustup toolchain install nightly --profile minimal
+	rustup component add --toolchain nightly miri rust-src
+	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --lib -- $(ARGS)
+
+.PHONY: native-asan
+native-asan: setup setup-redis setup-prometheus setup-node build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
+	@ENVOY_PATH=$$(scripts/tool.sh envoy) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(SKIP_WASM_ONLY)
+
+# The parts of other targets, which `make help` leaves out.
+
+.PHONY: small-tests
+small-tests:
+	@$(LIBRARY_TEST) -- $(addprefix --skip ,$(LATER))
+
+.PHONY: test-rest
+test-rest: full-tools checks other-tests
+
+# cargo-nextest runs each test in a process of its own, and those of all test programs side by side.
+NEXTEST = "$$(scripts/tool.sh cargo-nextest)/cargo-nextest" nextest run $(WORKSPACE) --lib --bin idempotency --test '*' --test-threads $(RUST_TEST_THREADS)
+NOT_FIRST = not (kind(lib) | kind(cdylib) $(foreach name,$(FIRST_TESTS),| binary(=$(name)))) $(foreach name,$(LATER),| test($(name)))
+
+# Each test that `make test` leaves out, once.
+.PHONY: other-tests
+other-tests: setup setup-prometheus build-test-hooks build-tests validate validate-native story
+	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY))'
+	$(WITH_NATIVE_HOOKS) $(NEXTEST) -E '$(ON_UNCHANGED_ENVOY)'
+
+# Where V8's compiler matters, or a test shows what users start.
+ON_UNCHANGED_ENVOY := binary(=mesh) \
+    | (binary(=e2e) & test(/^(overload|exchanges::requests|failures::(outcomes|guarantees)|deployment::shipped_configurations)::|of_racing_duplicates_on/)) \
+    | (binary(=main) & test(/^(run|install|settle)::|under_run/) - test(postgres::))
+
+# Some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
+.PHONY: test-repeats
+test-repeats: e2e-reader repeat-on-native
+	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
+	$(CARGO_TEST) --test released
+
+.PHONY: repeat-on-native
+repeat-on-native: setup setup-redis build-test-hooks build-tests
+	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
+	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached grpc:: recipes::apis:: \
+	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: hosts::a_refused hosts::an_update guarantees::a_listener guarantees::a_push
+	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
+	    of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record records::envoy::
+
+.PHONY: cli-and-native-test
+cli-and-native-test: cli-test native-test
+
+# Build target/test-hooks/idempotency.wasm: the filter with fault injection. Few tests load it, so the time to compile counts.
+.PHONY: build-test-hooks
+build-test-hooks:
+	@scripts/setup-rust.sh
+	CARGO_PROFILE_OPTIMIZED_LTO=off CARGO_PROFILE_OPTIMIZED_OPT_LEVEL=1 CARGO_PROFILE_OPTIMIZED_CODEGEN_UNITS=16 \
+	    $(WASM_BUILD) --features test-hooks --target-dir target/hooks-build
+	@scripts/install-wasm.sh target/hooks-build/wasm32-wasip1/optimized/idempotency.wasm target/test-hooks/idempotency.wasm
+
+# Build all tests, and target/test-hooks/libidempotency.so: the native module with fault injection.
+.PHONY: build-tests
+build-tests: build
+	cargo build $(WORKSPACE) --lib --tests --bin demo
+	@install -C -D -m 0644 "$(TARGET_DIR)/debug/libidempotency_native.so" target/test-hooks/libidempotency.so
+
+# Build only that module, for a plain `cargo test`.
+.PHONY: build-native-hooks
+build-native-hooks:
+	cargo build --locked --package idempotency-native --features test-hooks --target-dir target/hooks-build
+	@install -C -D -m 0644 target/hooks-build/debug/libidempotency_native.so target/test-hooks/libidempotency.so
+
+# Check the dashboard's queries. Grafana draws observability/dashboard.json.
+.PHONY: dashboard-image
+dashboard-image:
+	@$(MAKE) e2e ARGS=every_query_of_the_dashboard

@@ -1,0 +1,66 @@
+//! The systemd unit.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use testkit::files::read;
+
+/// `key=value` lines by section.
+fn unit_lines(text: &str) -> Vec<(String, String, String)> {
+    let (mut section, mut lines) = (String::new(), vec![]);
+    for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
+        if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            name.clone_into(&mut section);
+            continue;
+        }
+        let (key, value) = line.split_once('=').unwrap_or_else(|| panic!("no assignment: {line}"));
+        assert!(key.chars().all(|c| c.is_ascii_alphanumeric()) && !section.is_empty(), "{line}");
+        lines.push((section.clone(), key.to_owned(), value.to_owned()));
+    }
+    lines
+}
+
+#[test]
+fn the_systemd_unit_is_valid_and_hardened() {
+    let text = read("deploy/envoy-idempotency.service");
+    let lines = unit_lines(&text);
+    let service = |key: &str| -> Vec<&str> {
+        lines.iter().filter(|line| line.0 == "Service" && line.1 == key).map(|line| line.2.as_str()).collect()
+    };
+    assert_eq!(
+        lines.iter().map(|line| line.0.as_str()).collect::<BTreeSet<_>>(),
+        ["Install", "Service", "Unit"].into()
+    );
+    for (key, value) in [
+        ("DynamicUser", "yes"),
+        ("NoNewPrivileges", "yes"),
+        ("ProtectSystem", "strict"),
+        ("CapabilityBoundingSet", ""),
+        ("SystemCallFilter", "@system-service"),
+        // This option would prevent V8 from compiling the filter.
+        ("MemoryDenyWriteExecute", "no"),
+    ] {
+        assert_eq!(service(key), [value], "{key}");
+    }
+    // A bad configuration never replaces a running one, and a misspelt field is an error.
+    assert!(service("ExecStartPre")[0].contains("--mode validate"));
+    assert!(service("ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
+    assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly"));
+
+    // systemd checks the binaries, and Envoy may be elsewhere here.
+    let folder = tempfile::tempdir().unwrap();
+    let copy = folder.path().join("envoy-idempotency.service");
+    let verify = |text: &str| {
+        let text = text.replace("/usr/bin/envoy", "/bin/sh").replace("/usr/bin/curl", "/bin/sh");
+        std::fs::write(&copy, text).unwrap();
+        let output = Command::new("systemd-analyze")
+            .args(["verify", "--man=no"])
+            .arg(&copy)
+            .output()
+            .expect("systemd-analyze");
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    assert_eq!(verify(&text), (true, String::new()));
+    let (_, complaint) = verify(&text.replace("ProtectSystem=strict", "ProtectSystme=strict"));
+    assert!(complaint.contains("ProtectSystme"), "{complaint}");
+}
