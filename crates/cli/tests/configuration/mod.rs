@@ -18,6 +18,7 @@ mod schema;
 mod sets;
 mod snippet;
 mod spellings;
+mod store_choice;
 mod usage;
 mod validate;
 
