@@ -44,8 +44,8 @@ pub fn load(filter: &Filter, judgement: Option<&Judgement>, report: &mut Report)
         }
         Err(errors) => {
             for error in errors.0 {
-                let span = plugin.message_span(&error.path, &error.message);
-                let advice = plugin.advice(&error.message);
+                let span = plugin.error_span(&error);
+                let advice = plugin.advice(&error);
                 report.error(Code::Config, (&setting_path(filter, &error.path), span), error.message, advice);
             }
             None

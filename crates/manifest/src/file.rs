@@ -113,8 +113,8 @@ impl File {
     /// The loader's messages about a configuration in this file, each with its line.
     pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
         let line = |error: &config::ConfigError| {
-            let line = plugin.message_span(&error.path, &error.message).line;
-            let advice = plugin.advice(&error.message);
+            let line = plugin.error_span(error).line;
+            let advice = plugin.advice(error);
             let between = if advice.is_empty() { "" } else { ": " };
             format!("{}: line {line}: {error}{between}{advice}", self.name)
         };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
-use idempotency::config::camel_case;
+use idempotency::config::{ConfigError, camel_case};
 
 use crate::node::{Node, Value};
 use crate::span::Span;
@@ -27,6 +27,8 @@ pub struct Plugin {
 }
 
 const RUN: &str = "run";
+/// The path of an error about the configuration as a whole.
+const WHOLE: &str = "configuration";
 /// A map with more members is not searched from its beginning.
 const WIDE: usize = 64;
 
@@ -95,19 +97,31 @@ impl Plugin {
         found
     }
 
-    /// What to change after a message of the loader; empty if the message says it all.
-    pub fn advice(&self, message: &str) -> &'static str {
-        if message.starts_with("not UTF-8") {
-            return "save the file as UTF-8";
-        }
-        if !message.starts_with("not valid JSON") {
+    /// What to change if the loader can't parse the configuration; empty if its message says it all.
+    pub fn advice(&self, error: &ConfigError) -> &'static str {
+        if error.path != WHOLE {
             return "";
         }
-        let text = String::from_utf8_lossy(&self.json);
-        if !syntax::begins_as_json(&text, true) && self.yaml_as_json().is_some() {
+        let Ok(text) = str::from_utf8(&self.json) else {
+            // The loader names UTF-16 itself.
+            return if matches!(*self.json, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+                ""
+            } else {
+                "save the file as UTF-8"
+            };
+        };
+        let Some((json, place)) = self.json_error() else { return "" };
+        if !syntax::begins_as_json(text, true) && self.yaml_as_json().is_some() {
             return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
         }
-        syntax::json_cause(text.trim_start_matches('\u{feff}'), message).unwrap_or_default()
+        syntax::json_cause(json, place).unwrap_or_default()
+    }
+
+    /// The text that the loader parses, and the place at which it stops being JSON.
+    fn json_error(&self) -> Option<(&str, (usize, usize))> {
+        let text = str::from_utf8(&self.json).ok()?;
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        Some((text, syntax::json_error(text)?))
     }
 
     pub(super) fn text(node: &Node) -> Self {
@@ -135,26 +149,18 @@ impl Plugin {
         Self::new(json, node.cloned(), start.file, start.line.saturating_sub(1), usize::MAX)
     }
 
-    /// Returns the span that a loader message refers to.
-    pub fn message_span(&self, path: &str, message: &str) -> Span {
-        Span { file: self.file, line: self.message_line(path, message) }
+    /// Returns the span that an error of the loader refers to.
+    pub fn error_span(&self, error: &ConfigError) -> Span {
+        match self.json_error().filter(|_| error.path == WHOLE) {
+            Some((text, place)) => {
+                let line = syntax::trailing_comma(text, place).unwrap_or(place.0);
+                Span { file: self.file, line: self.lines_before.saturating_add(line).min(self.last_line) }
+            }
+            None => self.span_at(&error.path),
+        }
     }
 
-    fn message_line(&self, path: &str, message: &str) -> usize {
-        if let Some((line, column)) = syntax::place_in(message) {
-            // The parser reports a trailing comma at the next token, often lines later.
-            let text = String::from_utf8_lossy(&self.json);
-            let mut read: Vec<&str> = text.lines().take(line).collect();
-            if let Some(last) = read.last_mut() {
-                *last = last.get(..column.saturating_sub(1)).unwrap_or(last);
-            }
-            let has_comma = |line: &&str| line.trim_end().ends_with(',');
-            let comma = read.iter().rposition(has_comma).filter(|_| message.contains("trailing comma"));
-            return self
-                .lines_before
-                .saturating_add(comma.map_or(line, |index| index + 1))
-                .min(self.last_line);
-        }
+    fn line_at(&self, path: &str) -> usize {
         let Some(tree) = &self.tree else {
             return syntax::invalid_utf8_line(&self.json).unwrap_or(self.lines_before.saturating_add(1));
         };
@@ -196,7 +202,7 @@ impl Plugin {
 
     /// The span of a member, or of its closest ancestor that exists.
     pub fn span_at(&self, path: &str) -> Span {
-        self.message_span(path, "")
+        Span { file: self.file, line: self.line_at(path) }
     }
 }
 

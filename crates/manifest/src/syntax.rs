@@ -85,20 +85,38 @@ pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {
     }
 }
 
-/// The line and the column at the end of a message about JSON.
-pub fn place_in(message: &str) -> Option<(usize, usize)> {
-    let (line, column) = message.rsplit_once(" at line ")?.1.split_once(" column ")?;
-    Some((line.parse().ok()?, column.parse().ok()?))
+/// The line and the column at which the text stops being JSON.
+pub fn json_error(text: &str) -> Option<(usize, usize)> {
+    let error =
+        serde_json::from_str::<serde_json::Value>(text).err().filter(|_| !text.trim_ascii().is_empty())?;
+    Some((error.line(), error.column()))
 }
 
-/// The cause of the loader's message about the syntax of `text`.
-pub fn json_cause(text: &str, message: &str) -> Option<&'static str> {
+/// The text up to this place of [`json_error`], and from there on.
+fn split_at_error(text: &str, (line, column): (usize, usize)) -> Option<(&str, &str)> {
+    let start: usize = text.split_inclusive('\n').take(line.checked_sub(1)?).map(str::len).sum();
+    text.split_at_checked(start + column.checked_sub(1)?)
+}
+
+/// The line of the comma, if that is the mistake. The parser reports it at the next token, often lines later.
+pub fn trailing_comma(text: &str, place: (usize, usize)) -> Option<usize> {
+    let (before, here) = split_at_error(text, place)?;
+    let before = before.trim_ascii_end();
+    (before.ends_with(',') && here.starts_with(['}', ']'])).then(|| before.lines().count())
+}
+
+/// The cause of the [`json_error`] at this place.
+pub fn json_cause(text: &str, place: (usize, usize)) -> Option<&'static str> {
     const WORDS: [&str; 6] = ["True", "False", "None", "TRUE", "FALSE", "NULL"];
-    let (line, column) = place_in(message)?;
-    let here = text.lines().nth(line.checked_sub(1)?)?.get(column.checked_sub(1)?..)?;
+    let (before, here) = split_at_error(text, place)?;
+    // A name belongs here if the text can go on with one.
+    let expects_name = || {
+        serde_json::from_str::<serde_json::Value>(&format!("{before}\"\":"))
+            .is_err_and(|error| error.is_eof())
+    };
     Some(match here.chars().next()? {
         '/' | '#' => "JSON has no comments: remove it, or write the configuration as YAML",
-        _ if message.contains("trailing comma") => "remove the comma before the closing bracket",
+        _ if trailing_comma(text, place).is_some() => "remove the comma before the closing bracket",
         '\'' => "JSON has double quotes only",
         '“' | '”' | '„' | '‘' | '’' => "a typographic quote: JSON has straight double quotes only",
         c if is_invisible(c) => INVISIBLE,
@@ -106,7 +124,9 @@ pub fn json_cause(text: &str, message: &str) -> Option<&'static str> {
             "JSON writes true, false and null in lower case"
         }
         _ if here.starts_with("NaN") || here.starts_with("Infinity") => "JSON has only finite numbers",
-        _ if message.contains("key must be a string") => "JSON has double quotes around each name",
+        _ if before.trim_ascii_end().ends_with(['{', ',']) && expects_name() => {
+            "JSON has double quotes around each name"
+        }
         _ => return None,
     })
 }
