@@ -17,8 +17,9 @@ const REQUEST_ID: &str = "request_id";
 #[derive(Debug, Clone, Default)]
 pub struct Search {
     clues: Vec<Clue>,
+    readings: Vec<Readings>,
     /// Store keys that follow from some clues, each with the other clues.
-    computed: BTreeMap<String, Vec<Clue>>,
+    computed: BTreeMap<String, Vec<Readings>>,
     is_direct: bool,
     /// The labels that a clue may be about.
     names: BTreeSet<String>,
@@ -43,6 +44,14 @@ pub enum Clue {
     RequestId(String),
 }
 
+/// A text with spaces may be one value, or a clue in each word.
+#[derive(Debug, Clone)]
+struct Readings {
+    whole: Clue,
+    /// Empty without a space.
+    words: Vec<Clue>,
+}
+
 /// What a record says to some clues, from the most to the least certain that it is the one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
@@ -56,7 +65,7 @@ pub enum Fit {
 
 /// Whether the record fits all clues. [Reveal](crate::seal::reveal_labels) its labels first.
 pub fn fit(found: &Found, clues: &[Clue]) -> Fit {
-    clues.iter().map(|clue| clue.fit(found)).max().unwrap_or(Fit::Yes)
+    clues.iter().map(|clue| Readings::new(clue).fit(found)).max().unwrap_or(Fit::Yes)
 }
 
 impl Search {
@@ -72,12 +81,18 @@ impl Search {
             names.extend(rules.iter().flat_map(|rule| &rule.labels.values).map(|value| value.name.clone()));
         }
         let computed = rules.iter().flat_map(|rule| compute(&clues, rule, key_prefix)).collect();
-        Self { clues, computed, is_direct, names, ..Self::default() }
+        let readings = clues.iter().map(Readings::new).collect();
+        Self { clues, readings, computed, is_direct, names, ..Self::default() }
     }
 
     /// Where the record is if one clue is its key and others are its caller. It needs no labels, and may be completed.
     pub fn store_keys(&self) -> Vec<String> {
         self.computed.keys().cloned().collect()
+    }
+
+    /// Whether one clue is named as the key, and another as a caller.
+    pub fn has_key_and_caller(&self) -> bool {
+        [KEY, CALLER].iter().all(|name| self.clues.iter().any(|clue| clue.name() == Some(name)))
     }
 
     /// Whether the rules can have a fitting record elsewhere than under [`Self::store_keys`].
@@ -87,12 +102,12 @@ impl Search {
 
     /// Whether the record fits. If it can't tell, it notes why. [Reveal](crate::seal::reveal_labels) the labels first.
     pub fn take(&mut self, found: &Found) -> bool {
-        let clues = self.computed.get(&found.redis_key).unwrap_or(&self.clues);
-        if fit(found, clues) == Fit::Yes {
+        let clues = self.computed.get(&found.redis_key).unwrap_or(&self.readings);
+        if clues.iter().all(|clue| clue.fit(found) == Fit::Yes) {
             return true;
         }
         // A clue without a name excludes nothing: it may be the value of a label that the record lacks.
-        let is_excluded = clues.iter().any(|clue| clue.name().is_some() && clue.fit(found) == Fit::No);
+        let is_excluded = clues.iter().any(|clue| clue.whole.name().is_some() && clue.fit(found) == Fit::No);
         if found.is_denied() {
             self.denied += 1;
         } else if matches!(found.state, State::Unreadable { .. }) {
@@ -149,7 +164,7 @@ impl Search {
 }
 
 /// Tries each clue that may be a key. Its caller is in the clues of that name, or else in those without a name, in their order.
-fn compute(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Clue>)> {
+fn compute(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Readings>)> {
     let role = |name| clues.iter().any(|clue| clue.name() == Some(name)).then_some(name);
     let mut computed = Vec::new();
     for key in clues.iter().filter(|clue| clue.name() == role(KEY)) {
@@ -158,13 +173,27 @@ fn compute(clues: &[Clue], rule: &Rule, key_prefix: &str) -> Vec<(String, Vec<Cl
             if clue.name() == role(CALLER) && caller.len() < caller_parts(rule).len() {
                 caller.push(clue.value());
             } else {
-                rest.push(clue.clone());
+                rest.push(Readings::new(clue));
             }
         }
         let keys = store_keys(rule, key_prefix, key.value(), &caller);
         computed.extend(keys.into_iter().map(|key| (key, rest.clone())));
     }
     computed
+}
+
+impl Readings {
+    fn new(clue: &Clue) -> Self {
+        let text =
+            clue.name().map_or_else(|| clue.value().to_owned(), |name| format!("{name}={}", clue.value()));
+        let words = text.split(' ').filter_map(Clue::parse).filter(|_| clue.value().contains(' '));
+        Self { whole: clue.clone(), words: words.collect() }
+    }
+
+    fn fit(&self, found: &Found) -> Fit {
+        let whole = self.whole.fit(found);
+        self.words.iter().map(|word| word.fit(found)).max().map_or(whole, |words| words.min(whole))
+    }
 }
 
 impl Clue {
@@ -197,19 +226,7 @@ impl Clue {
         value
     }
 
-    /// A text with spaces may be one value, or a clue in each word.
     fn fit(&self, found: &Found) -> Fit {
-        let whole = self.fit_whole(found);
-        if !self.value().contains(' ') {
-            return whole;
-        }
-        let text =
-            self.name().map_or_else(|| self.value().to_owned(), |name| format!("{name}={}", self.value()));
-        let words = text.split(' ').filter_map(Self::parse).map(|word| word.fit_whole(found));
-        words.max().map_or(whole, |words| words.min(whole))
-    }
-
-    fn fit_whole(&self, found: &Found) -> Fit {
         let (labels, value) = (&found.labels, self.value());
         // A header has its key in quotes, and so has JSON.
         let bare = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);

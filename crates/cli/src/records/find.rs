@@ -75,6 +75,12 @@ impl Args {
         scanned.records += read;
         let advice = match (needs_scan, &source.rules) {
             (false, _) => "Check the spelling of key and caller; or the record has expired or was released",
+            (true, Some(_)) if search.has_key_and_caller() => {
+                "Check the spelling of key and caller, and give a --find caller=… for each part of the scope"
+            }
+            (true, None) if search.has_key_and_caller() => {
+                "With --config, this search needs no labels, and finds completed records too"
+            }
             (true, Some(_)) => {
                 "--find key=KEY --find caller=CALLER, with a caller for each part of the scope, needs no labels, and finds completed records too"
             }
