@@ -66,10 +66,14 @@ pub fn run(
     let (mut wanted, mut refused) = (Vec::new(), keys.ambiguous);
     for key in &keys.keys {
         match read(args, job, key, records) {
-            Ok(found) => wanted.push(found),
+            Ok(Some(found)) => wanted.push(found),
+            Ok(None) if several => {
+                output.warn(&format!("{key}: no record"));
+                refused += 1;
+            }
+            Ok(None) => return Err(Failure::findings(format!("{key}: no record"))),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
-                let name = format!("{key}: ");
-                output.warn(&format!("{name}{}", failure.message.trim_start_matches(&name)));
+                output.warn(&format!("{key}: {failure}"));
                 refused += 1;
             }
             Err(failure) => return Err(failure),
@@ -116,10 +120,8 @@ pub fn run(
 }
 
 /// Reads a record and checks that it can be changed.
-fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Result<Found, Failure> {
-    let Some(mut found) = records.read(key)? else {
-        return Err(Failure::findings(format!("{key}: no record")));
-    };
+fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Result<Option<Found>, Failure> {
+    let Some(mut found) = records.read(key)? else { return Ok(None) };
     if !found.is_denied() && args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {
         return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
     }
@@ -127,7 +129,7 @@ fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Res
     reveal_labels(&mut found, &job.label_keys);
     match (job.refuses)(&found) {
         Some(why) => Err(Failure::refused(why)),
-        None => Ok(found),
+        None => Ok(Some(found)),
     }
 }
 
