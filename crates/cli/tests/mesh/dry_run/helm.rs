@@ -19,12 +19,8 @@ pub fn render(target: &str, values: &str) -> Result<String, String> {
 
 /// What [`render`] prints, parsed.
 pub fn resources(target: &str, values: &str) -> Vec<Value> {
-    parsed(&render(target, values).unwrap())
-}
-
-pub fn parsed(yaml: &str) -> Vec<Value> {
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, yaml).unwrap();
+    std::fs::write(&file, render(target, values).unwrap()).unwrap();
     documents_of(file.path().to_str().unwrap())
 }
 

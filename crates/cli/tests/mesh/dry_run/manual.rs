@@ -4,9 +4,10 @@ use std::process::Command;
 
 use serde_json::json;
 use testkit::files::read;
+use testkit::merge::value_of;
 use testkit::mesh::Role;
 
-use super::helm::{TARGETS, output, parsed, resources};
+use super::helm::{TARGETS, output, resources};
 use super::values::validated;
 use crate::release::COMMAND;
 use crate::targets::assert_valid;
@@ -23,7 +24,7 @@ fn the_values_for_a_web_application_work_on_each_target() {
 fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
     let arguments = ["init", "--recipe", "stripe", "--inline", "--path", "/hooks/stripe", "-"];
     let file = output(Command::new(COMMAND).args(arguments), "").unwrap();
-    let mut recipe = parsed(&file).remove(0)["rules"][0].take();
+    let mut recipe = value_of(&file)["rules"][0].take();
     recipe["on_abandoned"] = json!("takeover");
 
     let filter = validated(&resources("envoy-gateway", &values_in_manual("Webhooks"))).unwrap();
@@ -34,7 +35,7 @@ fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
 #[test]
 fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
     for heading in ["A web application", "Webhooks"] {
-        let values = parsed(&values_in_manual(heading)).remove(0);
+        let values = value_of(&values_in_manual(heading));
         let allowed = values["allowWarnings"].as_array().unwrap().iter();
         let flags: Vec<_> = allowed.flat_map(|code| ["--allow", code.as_str().unwrap()]).collect();
         for role in [Role::Gateway, Role::EnvoyGateway] {
