@@ -53,7 +53,7 @@ pub use template::RefusalValues;
 #[doc(hidden)]
 pub use self::{
     capacity::LEAST_BYTES_PER_RECORD,
-    check::LEAST_EXECUTION_BYTES,
+    check::{LEAST_EXECUTION_BYTES, longest_store_timeout},
     load::load_with_warnings,
     reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,
@@ -61,6 +61,7 @@ pub use self::{
     reader::text::in_any_case,
     reader::value::{Kind, Members, Setting, shown},
     settings::{DEFAULT_KEY_PREFIX, settings},
+    warnings::buffer_warning,
 };
 #[doc(hidden)]
 pub use crate::http::protocol::SAFE_METHODS;

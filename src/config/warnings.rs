@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::fingerprint::BodyPart;
 use super::key_source::KeyPart;
 use super::reader::field::Field;
-use super::reader::problem::Problems;
+use super::reader::problem::{ConfigWarning, Problems};
 use super::reader::value::{SizeLimit, shown};
 use super::scope::{CertificateField, Scope, ScopePart};
 use super::settings::{
@@ -25,19 +25,30 @@ const MATTERS: [&[u8]; 6] = [b"amount", b"currency", b"total", b"quantity", b"to
 /// Many clients time out if a request waits longer than this for the store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The warning about a `max_request_body_bytes` at `path` that needs a setting of Envoy.
+#[must_use]
+pub fn buffer_warning(path: &str) -> ConfigWarning {
+    let message = "Envoy holds 1 MiB of a request by default: raise per_connection_buffer_limit_bytes, \
+                   or request_body_buffer_limit of the route, above this value";
+    ConfigWarning { path: path.to_owned(), message: message.to_owned() }
+}
+
 pub(super) fn warn_about_redis(
     store: &StoreSettings,
     on_store_error: &Field<OnStoreError>,
     problems: &mut Problems,
 ) {
     let Some(redis) = store.redis.get() else { return };
+    let name = if redis.service.given().is_some() { "the store" } else { "Redis" };
     if let Some((timeout, at)) = redis.timeout.given()
         && *timeout > LONG_TIMEOUT
     {
         problems.warn(
             at,
-            "above \"2s\": while Redis doesn't answer, each covered request waits that long, \
-             and so does the end of each response",
+            format_args!(
+                "above \"2s\": while {name} doesn't answer, each covered request waits that long, \
+                 and so does the end of each response"
+            ),
         );
     }
     if let Some((gateway, at)) = redis.gateway.given()
@@ -52,7 +63,9 @@ pub(super) fn warn_about_redis(
     if let Some((OnStoreError::Allow, at)) = on_store_error.given() {
         problems.warn(
             at,
-            "\"allow\" forwards requests unprotected while Redis is down, and a retry then runs again",
+            format_args!(
+                "\"allow\" forwards requests unprotected while {name} is down, and a retry then runs again"
+            ),
         );
     }
 }
@@ -129,11 +142,7 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     if let Some((SizeLimit::Bytes(bytes), at)) = rule.max_request_body_bytes.given()
         && *bytes > ENVOYS_BUFFER
     {
-        problems.warn(
-            at,
-            "Envoy holds 1 MiB of a request by default: raise per_connection_buffer_limit_bytes, \
-             or request_body_buffer_limit of the route, above this value",
-        );
+        problems.warn(at, buffer_warning(at).message);
     }
     warn_about_statuses(rule, problems);
     warn_about_last_event(rule, problems);

@@ -89,6 +89,6 @@ impl Hold {
 
 fn check(result: Result<(), HostError>) {
     if let Err(HostError(status)) = result {
-        log::error!("request_end_hold: Envoy refuses a change to the stream to Redis (status {status})");
+        log::error!("request_end_hold: Envoy refuses a change to the stream to the store (status {status})");
     }
 }

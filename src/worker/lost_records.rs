@@ -13,7 +13,7 @@ use crate::store::{StoreError, WriteReply};
 /// The least time between two checks.
 const PAUSE: Duration = Duration::from_secs(2);
 
-pub const LOST: &str = "Redis: it has lost a record that it had accepted, and the keys of lost records run again: has it \
+pub const LOST: &str = "it has lost a record that it had accepted, and the keys of lost records run again: has it \
     restarted, failed over or evicted, or was the record deleted?";
 
 /// A completed record.

@@ -80,17 +80,18 @@ impl<H: Host> Worker<H> {
     fn report(&mut self, now: Timestamp) {
         let Some(link) = &mut self.link else { return };
         let risks = link.risks();
+        let store = self.shared.store_name;
         for finding in link.take_findings() {
             match finding {
-                Finding::Fault(fault) => self.shared.warn(fault, &format!("Redis: {fault}"), now),
+                Finding::Fault(fault) => self.shared.warn(fault, &format!("{store}: {fault}"), now),
                 Finding::Eviction(found @ (Eviction::Drops { .. } | Eviction::Unknown)) => {
-                    self.shared.host.warn(&format!("Redis: {found}"));
+                    self.shared.host.warn(&format!("{store}: {found}"));
                 }
-                Finding::Eviction(found @ Eviction::Keeps) => log::info!("Redis: {found}"),
+                Finding::Eviction(found @ Eviction::Keeps) => log::info!("{store}: {found}"),
             }
         }
         for cause in link.take_causes() {
-            self.shared.warn(cause, &format!("Redis: operations failed: {cause}"), now);
+            self.shared.warn(cause, &format!("{store}: operations failed: {cause}"), now);
         }
         self.show_risks(risks);
     }

@@ -41,6 +41,8 @@ pub struct Services<H: Host> {
     /// Exchanges whose staged reply waits for a resume, oldest first.
     pub paused_replies: VecDeque<ExchangeId>,
     warnings: Warnings,
+    /// What the log calls a store outside Envoy. The store service may have a database behind it.
+    pub store_name: &'static str,
     log_fields: bool,
     owners: Vec<[u8; 16]>,
     detached: Rc<Budget>,
@@ -66,6 +68,11 @@ impl<H: Host> Services<H> {
             is_flush_due: false,
             paused_replies: VecDeque::new(),
             warnings: Warnings::default(),
+            store_name: if env.config.redis().is_some_and(|redis| redis.service.is_some()) {
+                "the store"
+            } else {
+                "Redis"
+            },
             log_fields: env.config.log_fields,
             owners: Vec::new(),
             detached: Rc::clone(&env.detached),
@@ -162,7 +169,7 @@ impl<H: Host> Services<H> {
             By::Sample => {
                 if remote.lost_records.on_answer(write_answer(answer), now) {
                     host.count(Counter::RedisLosses, 1);
-                    self.warn(LOST, LOST, now);
+                    self.warn(LOST, &format!("{}: {LOST}", self.store_name), now);
                 }
                 None
             }

@@ -94,7 +94,7 @@ impl From<idempotency_records::Error> for Failure {
             ErrorKind::Refused => Exit::Refused,
             ErrorKind::Changed => Exit::Changed,
         };
-        Self { exit, message: error.message }
+        Self { exit, message: error.to_string() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Prints text or JSON, and decides whether to use colours.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 
 use anstream::{AutoStream, ColorChoice};
@@ -22,6 +23,16 @@ pub const WARNING: Style = AnsiColor::Yellow.on_default().bold();
 pub const GOOD: Style = AnsiColor::Green.on_default().bold();
 pub const STRONG: Style = Style::new().bold();
 pub const DIM: Style = Style::new().dimmed();
+
+pub const WARNING_LABEL: &str = "warning:";
+
+pub fn warning_line(text: impl Display) -> String {
+    format!("{WARNING}{WARNING_LABEL}{WARNING:#} {text}")
+}
+
+pub fn error_line(text: impl Display) -> String {
+    format!("{ERROR}error:{ERROR:#} {text}")
+}
 
 /// The output options of a subcommand.
 #[derive(Debug, Clone)]
@@ -72,7 +83,11 @@ impl Output {
     }
 
     pub fn warn(&self, text: &str) {
-        self.print_error(&format!("{WARNING}warning:{WARNING:#} {text}"));
+        self.print_error(&warning_line(text));
+    }
+
+    pub fn warn_of(&self, warnings: impl IntoIterator<Item = impl Display>) {
+        warnings.into_iter().for_each(|warning| self.warn(&warning.to_string()));
     }
 
     /// Reports a failure and returns its exit code.
@@ -80,7 +95,7 @@ impl Output {
         if self.json {
             self.print_json(&serde_json::json!({ "error": failure.message }));
         } else {
-            self.print_error(&format!("{ERROR}error:{ERROR:#} {failure}"));
+            self.print_error(&error_line(failure));
         }
         failure.exit
     }

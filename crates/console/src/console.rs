@@ -1,9 +1,9 @@
 //! What a console is started with, and what its pages share.
 
-use std::io;
 use std::sync::Arc;
 
 use idempotency::config::Config;
+use idempotency_records::audit::WriteAudit;
 use idempotency_records::store::Store;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -16,8 +16,6 @@ pub const TRACE_ID: &str = "{trace_id}";
 
 /// Returns the filter's configuration as it is now, or a message for the operator.
 pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
-/// Writes the line about one change.
-pub type WriteAudit = Box<dyn Fn(&serde_json::Value) -> io::Result<()> + Send + Sync>;
 
 pub struct Options {
     pub store: Store,

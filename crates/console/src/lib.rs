@@ -6,8 +6,6 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod audit;
-mod clock;
 mod console;
 mod decisions;
 mod fence;
@@ -23,11 +21,9 @@ use std::sync::Arc;
 use axum::middleware::from_fn_with_state;
 
 pub use self::access::{Access, Token};
-pub use self::audit::line as audit_line;
 use self::console::Console;
-pub use self::console::{LoadConfig, Options, TRACE_ID, WriteAudit};
+pub use self::console::{LoadConfig, Options, TRACE_ID};
 pub use self::listener::{Listener, reachable};
-pub use self::survey::{Pace, Priority};
 pub use self::traffic::ReadStats;
 
 /// The most pages that wait for the store at the same time.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::clock;
+use idempotency_records::clock;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time that the chart shows grows from the first to the second.

@@ -20,6 +20,7 @@ pub mod blocks;
 pub mod defaults;
 mod limits;
 pub mod recipe;
+pub mod recipe_rule;
 pub mod run;
 mod shipped;
 pub mod snippet;

@@ -54,6 +54,8 @@ pub struct Options {
     pub allow: Vec<String>,
     pub separately: bool,
     pub require_module: bool,
+    /// Whether `--store` or `--redis` replaces the store under `run`, in the old files and in the new ones.
+    pub is_store_given: bool,
 }
 
 /// The files that were checked, and their findings.
@@ -104,7 +106,7 @@ pub fn validate_with(options: &Options, judge: &Judge<'_>) -> Result<Validation,
         presence::check_duplicates(&set, &mut reports);
     }
     if let Some(old) = &old {
-        against::check(&set, old, &mut reports);
+        against::check(&set, old, options.is_store_given, &mut reports);
     }
     let outcome = Outcome::new(&set, reports, &options.allow);
     Ok(Validation { set, outcome, is_strict: options.strict })

@@ -13,7 +13,12 @@ const SEPARATORS: usize = 1_000_000;
 
 /// Reads a file that is within the limit of size; `-` is standard input.
 pub fn read(path: &Path) -> Result<Vec<u8>, InputError> {
-    let wrong = |why: &dyn std::fmt::Display| InputError(format!("{}: {why}", path.display()));
+    read_as(&path.display().to_string(), path)
+}
+
+/// The same, with this name in an error.
+pub fn read_as(name: &str, path: &Path) -> Result<Vec<u8>, InputError> {
+    let wrong = |why: &dyn std::fmt::Display| InputError(format!("{name}: {why}"));
     let (mut bytes, enough) = (Vec::new(), BYTES as u64 + 1);
     let read = if path.as_os_str() == "-" {
         std::io::stdin().take(enough).read_to_end(&mut bytes)

@@ -12,9 +12,6 @@ use crate::record::{DENIED, Found, State};
 use crate::time::span;
 use crate::{Error, seal};
 
-/// The end of the message about a write that has failed.
-pub const UNCONFIRMED: &str = "; the change may have been made: inspect the record again";
-
 #[derive(Clone, Copy)]
 pub enum Change<'a> {
     /// Stores the response of an execution whose outcome was unknown.

@@ -2,11 +2,15 @@
 
 /// A message for the operator, and its kind.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{message}")]
+#[error("{message}{}", if *is_unconfirmed { UNCONFIRMED } else { "" })]
 pub struct Error {
     pub kind: ErrorKind,
     pub message: String,
+    /// Whether the change that has failed may have been made. The error then says so behind its message.
+    pub is_unconfirmed: bool,
 }
+
+const UNCONFIRMED: &str = "; the change may have been made: inspect the record again";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -23,19 +27,23 @@ pub enum ErrorKind {
 }
 
 impl Error {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), is_unconfirmed: false }
+    }
+
     pub fn invalid(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Invalid, message: message.into() }
+        Self::new(ErrorKind::Invalid, message)
     }
 
     pub fn store(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Store, message: message.into() }
+        Self::new(ErrorKind::Store, message)
     }
 
     pub fn refused(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Refused, message: message.into() }
+        Self::new(ErrorKind::Refused, message)
     }
 
     pub fn changed(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Changed, message: message.into() }
+        Self::new(ErrorKind::Changed, message)
     }
 }

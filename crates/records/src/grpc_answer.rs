@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use idempotency::config::{Rule, StatusMeaning};
 use idempotency::http::grpc::{Code, STATUS, encode_message};
 use idempotency::request::grpc::unary_message;
+use idempotency_grpc as grpc;
 
-use crate::grpc;
 use crate::response::{Labels, Response};
 
 pub fn parse_code(text: &str) -> Result<Code, String> {

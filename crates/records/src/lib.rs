@@ -6,15 +6,17 @@
 #![forbid(unsafe_code)]
 
 pub mod answer;
+pub mod audit;
 pub mod blind_spot;
 pub mod change;
+pub mod clock;
 mod connection;
 mod error;
-pub mod grpc;
 pub mod grpc_answer;
 mod kind;
 pub mod labels;
 pub mod locate;
+pub mod pace;
 pub mod plain;
 pub mod record;
 mod redis_store;

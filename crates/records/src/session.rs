@@ -279,7 +279,7 @@ impl Peer {
     };
         let is_denied = matches!(code, "READONLY" | "OOM") || lacks_right(&what);
         let kind = if is_denied { crate::ErrorKind::Denied } else { crate::ErrorKind::Store };
-        Error { kind, message: format!("Redis at {}: {what}", self.name) }
+        Error::new(kind, format!("Redis at {}: {what}", self.name))
     }
 }
 

@@ -7,9 +7,8 @@ use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
 use idempotency::request::grpc::Message;
 use idempotency::request::key::hex;
+use idempotency_grpc::{self as grpc, Status};
 use serde_json::{Map, Value, json};
-
-use crate::grpc::{self, Status};
 
 /// How many sizes of messages the text lists.
 const MOST_SIZES: usize = 8;

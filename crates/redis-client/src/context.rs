@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use crate::access::Access;
 use crate::endpoint::endpoint_of;
 use crate::lookup::Resolver;
-use crate::password::password_in_file;
 use crate::tls::Tls;
 use crate::wait_limit::WaitLimit;
 use crate::warnings::Warnings;
@@ -51,8 +50,7 @@ impl Context {
 
     /// What the password file has now. `None` for a pipe, which can be read only once, and for a file that is being replaced.
     pub fn current_password(&self) -> Option<String> {
-        let text =
-            std::fs::read_to_string(self.password_file.as_ref().filter(|path| path.is_file())?).ok()?;
-        Some(password_in_file(&text).to_owned()).filter(|password| !password.is_empty())
+        let file = self.password_file.as_ref().filter(|path| path.is_file())?;
+        idempotency_transport::read_password(file).ok().filter(|password| !password.is_empty())
     }
 }

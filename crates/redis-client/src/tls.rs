@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use idempotency_transport::tls::{provider, read_certificates, read_private_key};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -36,15 +36,13 @@ impl Certificates {
 
     fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
         let roots = self.authorities.as_deref().map_or_else(|| load_system_roots(warnings), load_roots)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_root_certificates(roots);
         let Some((certificate, key)) = &self.client else { return Ok(config.with_no_client_auth()) };
-        let chain = load_certificates(certificate)?;
-        // The parser's errors can quote the key.
-        let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
-            .map_err(|_| wrong(key, "no private key in PEM format"))?;
+        let chain = read_certificates(certificate).map_err(io::Error::other)?;
+        let secret = read_private_key(key).map_err(io::Error::other)?;
         config.with_client_auth_cert(chain, secret).map_err(|error| wrong(key, error))
     }
 }
@@ -102,18 +100,9 @@ fn wrong(file: &Path, why: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {why}", file.display()))
 }
 
-fn read(file: &Path) -> io::Result<Vec<u8>> {
-    std::fs::read(file).map_err(|error| wrong(file, error))
-}
-
-fn load_certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(file)?).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| wrong(file, "no certificate in PEM format"))
-}
-
 fn load_roots(file: &Path) -> io::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
-    for certificate in load_certificates(file)? {
+    for certificate in read_certificates(file).map_err(io::Error::other)? {
         roots.add(certificate).map_err(|error| wrong(file, error))?;
     }
     Ok(roots)

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 use envoy_configuration::buffer_limit;
 use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
-
-use crate::completion::metadata_key;
+use idempotency_settings::metadata_key;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
 #[derive(Default)]

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 
 use idempotency::config;
-use idempotency_console::{Listener, Options, WriteAudit};
+use idempotency_console::{Listener, Options};
+use idempotency_records::audit::WriteAudit;
 use tokio::sync::oneshot;
 
 use crate::admin::Admin;

@@ -7,7 +7,6 @@ use idempotency_sql_store::{Engine, Location, Opened, Purpose};
 use idempotency_store_service::Local;
 
 use crate::error::Error;
-use crate::options::DatabaseOptions;
 
 /// All that was acknowledged is safe without an orderly end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,7 +24,7 @@ pub struct Database {
 }
 
 impl Database {
-    pub(crate) fn open(options: &DatabaseOptions) -> Result<Self, Error> {
+    pub(crate) fn open(options: &idempotency_settings::Database) -> Result<Self, Error> {
         let (location, size_limit) = (options.location.clone(), options.size_limit);
         let Opened { engine, is_new, risks } = location.serve(Purpose::Run, size_limit)?;
         Ok(Self { location, is_new, size_limit, risks, engine: Some(engine) })

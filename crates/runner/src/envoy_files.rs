@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use envoy_configuration::run::{self, Jwt, Paths, Run};
 use idempotency_records::session::PASSWORD;
+use idempotency_settings::metadata_key;
 use tempfile::TempDir;
 
 use crate::Setup;
-use crate::completion::metadata_key;
 use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use idempotency::config::Config;
-use idempotency_console::WriteAudit;
-use idempotency_settle::Endpoint;
+use idempotency_records::audit::WriteAudit;
+use idempotency_settings::Endpoint;
 
 use crate::access_log::{Contact, Request};
 use crate::database::Database;

@@ -4,7 +4,7 @@
 //! For `run --upstream http://127.0.0.1:8080 --config idempotency.yaml --redis redis://127.0.0.1`, [`run`] does this:
 //!
 //! 1. `redis` checks that the filter can work with that Redis. For a file or PostgreSQL, `database` is the store service.
-//! 2. `completion` adds to the user's file what the runner provides, such as the store.
+//! 2. `plugin` loads the user's file with what the settings add to it, such as the store.
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
 //! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a signal.
@@ -14,9 +14,7 @@
 mod access_log;
 mod admin;
 mod change;
-mod completion;
 mod console;
-mod credentials;
 mod database;
 mod envoy;
 mod envoy_binary;
@@ -36,17 +34,17 @@ mod signals;
 mod supervisor;
 mod watch;
 
+use idempotency_settings::{Settings, Store};
+
 pub use crate::access_log::{Contact, Request};
 pub use crate::admin::Admin;
-pub use crate::completion::{Completed, Provided, ProvidedStore};
 use crate::console::ReservedConsole;
-pub use crate::credentials::check_files;
 pub use crate::database::Database;
 use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::event::{Event, Reporter, Started, Work};
-pub use crate::options::{DatabaseOptions, Options, Proxy, RedisOptions, StoreOptions, Tokens};
+pub use crate::options::Options;
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 use crate::records::Records;
@@ -58,6 +56,8 @@ use crate::supervisor::{Supervisor, Watches};
 /// Everything that stays the same while Envoy runs.
 struct Setup<'a> {
     options: &'a Options,
+    /// Those of the options, with what Redis has said about itself.
+    settings: Settings,
     redis: Option<Redis>,
     database: Option<Database>,
     probes: Option<Probes>,
@@ -66,9 +66,13 @@ struct Setup<'a> {
 /// Returns when Envoy has ended. Call it on the main thread, which Envoy never outlives.
 pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let proxy = &options.proxy;
-    let redis = options.redis().map(Redis::connect).transpose()?;
-    let mut setup =
-        Setup { options, redis, database: None, probes: proxy.probes.map(Probes::start).transpose()? };
+    let mut settings = options.settings.clone();
+    let mut redis = None;
+    if let Store::Redis(store) = &mut settings.store {
+        store.is_cluster = redis.insert(Redis::connect(store.login()?)?).is_cluster;
+    }
+    let probes = proxy.probes.map(Probes::start).transpose()?;
+    let mut setup = Setup { options, settings, redis, database: None, probes };
     // Before Envoy reads the files, so that no change is missed.
     let watches = Watches::new(options);
     let redis = setup.redis.as_ref();

@@ -1,10 +1,11 @@
 //! Checks the addresses on which Envoy listens, and whether the service can be reached.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use envoy_configuration::address::Address;
+use tokio::net::TcpSocket;
 
 use crate::error::Error;
 
@@ -12,8 +13,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails unless Envoy can listen on both addresses at once.
 pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), Error> {
-    let _held = bind("--listen", listen)?;
-    admin.map_or(Ok(()), |admin| bind("--admin", admin).map(drop))
+    check_bind("--listen", listen)?;
+    let Some(admin) = admin else { return Ok(()) };
+    let overlaps = admin.ip() == listen.ip() || admin.ip().is_unspecified() || listen.ip().is_unspecified();
+    if overlaps && admin.port() == listen.port() && admin.port() != 0 {
+        return Err(unavailable("--admin", admin, &ErrorKind::AddrInUse.into()));
+    }
+    check_bind("--admin", admin)
 }
 
 /// Opens a connection to the service, and sends nothing.
@@ -50,6 +56,9 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
     })
 }
 
-fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, Error> {
-    TcpListener::bind(address).map_err(|error| unavailable(option, address, &error))
+/// It doesn't listen, or a client that waits for the port would get a connection that ends at once.
+fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    let bound = socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address)));
+    bound.map_err(|error| unavailable(option, address, &error))
 }

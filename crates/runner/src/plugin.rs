@@ -7,9 +7,9 @@ use envoy_configuration::defaults::TIMEOUT;
 use idempotency::config::{Config, ConfigWarning, InFlight};
 use idempotency_lint::allowed_warnings;
 use idempotency_manifest::{File, Node};
+use idempotency_settings::Completed;
 
 use crate::Setup;
-use crate::completion::{Completed, Provided, ProvidedStore};
 use crate::error::Error;
 
 /// A configuration that the filter accepts, and the time limits that Envoy needs for it.
@@ -29,14 +29,7 @@ pub struct Plugin {
 impl Plugin {
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
-        let store = match &setup.redis {
-            None => setup.options.database().map_or(ProvidedStore::None, |database| {
-                ProvidedStore::Database { size_limit: database.size_limit }
-            }),
-            Some(redis) if redis.is_cluster => ProvidedStore::RedisCluster,
-            Some(_) => ProvidedStore::Redis,
-        };
-        let completed = Provided::new(&setup.options.proxy, store).judge(&source);
+        let completed = setup.settings.judge(&source);
         let Completed { json, config, warnings } =
             completed.map_err(|errors| match (&setup.options.config_path, errors.first()) {
                 // Without a file, a line and a setting would mean nothing to the user.
@@ -60,7 +53,7 @@ impl Plugin {
             _ => warning.to_string(),
         };
         let mut warnings: Vec<String> =
-            warnings.iter().map(shown).filter(|it| !allowed.contains(it)).collect();
+            warnings.iter().filter(|warning| !allowed.contains(warning)).map(shown).collect();
         warnings.dedup();
         let execute_timeout = config.longest_execute_timeout();
         let of_rules =

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use idempotency_records::store::Store;
+use idempotency_settings::Database;
 
 use crate::error::Error;
-use crate::options::DatabaseOptions;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
 
@@ -23,7 +23,7 @@ impl Records {
     pub fn find(
         option: &str,
         redis: Option<&Redis>,
-        database: Option<&DatabaseOptions>,
+        database: Option<&Database>,
         plugin: &Plugin,
     ) -> Result<Self, Error> {
         let in_redis = redis.map(|redis| Store::Redis(Box::new(redis.store.clone())));

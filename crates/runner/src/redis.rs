@@ -9,9 +9,9 @@ use idempotency::store::redis::version::{TOO_OLD, ignores_min_replicas};
 use idempotency_records::session::{Node, Session, Store};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 use idempotency_redis_client::{Certificates, Role};
+use idempotency_settings::RedisLogin;
 
 use crate::error::Error;
-use crate::options::RedisOptions;
 
 /// A Redis that has accepted the credentials.
 pub struct Redis {
@@ -32,8 +32,7 @@ struct Info(String);
 
 impl Redis {
     /// Checks that the filter can work with Redis.
-    pub(crate) fn connect(options: &RedisOptions) -> Result<Self, Error> {
-        let (address, mut store) = (options.address.clone(), options.store.clone());
+    pub(crate) fn connect(RedisLogin { address, session: mut store }: RedisLogin) -> Result<Self, Error> {
         let mut session = Session::open_seed(store.clone())?;
         let seed = session.seed();
         check_scripts(seed)?;

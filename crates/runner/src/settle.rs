@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use idempotency_console::WriteAudit;
+use idempotency_records::audit::WriteAudit;
 use idempotency_records::store::Store;
-use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
+use idempotency_settings::Endpoint;
+use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
 
 use crate::error::Error;
 use crate::plugin::Plugin;

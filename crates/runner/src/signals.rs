@@ -12,19 +12,29 @@ pub struct Signals(Arc<AtomicBool>);
 impl Signals {
     pub fn register() -> Result<Self, Error> {
         let flag = Arc::new(AtomicBool::new(false));
-        // Under `nohup`, a closed terminal must not stop the command.
-        let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
-        for signal in [SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup) {
+        for signal in stop_signals() {
             signal_hook::flag::register(signal, Arc::clone(&flag))
                 .map_err(|error| Error::usage(format!("can't handle signals: {error}")))?;
         }
         Ok(Self(flag))
     }
 
+    /// Lets the next signal end the process at once, with this exit code.
+    pub fn exit_at_next(code: libc::c_int) {
+        for signal in stop_signals() {
+            let _ = signal_hook::flag::register_conditional_shutdown(signal, code, Arc::new(true.into()));
+        }
+    }
+
     /// Whether a signal has arrived since the last call.
     pub fn take(&self) -> bool {
         self.0.swap(false, Ordering::SeqCst)
     }
+}
+
+/// Under `nohup`, a closed terminal must not stop the command.
+fn stop_signals() -> impl Iterator<Item = libc::c_int> {
+    [SIGINT, SIGQUIT, SIGTERM].into_iter().chain((!is_ignored(SIGHUP)).then_some(SIGHUP))
 }
 
 fn is_ignored(signal: libc::c_int) -> bool {

@@ -180,8 +180,9 @@ impl Queue {
 mod tests {
     use std::collections::HashSet;
 
+    use idempotency_records::clock;
+
     use super::*;
-    use crate::clock;
 
     fn item(caller: Caller, number: usize) -> Item {
         Item {

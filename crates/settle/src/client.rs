@@ -1,15 +1,15 @@
 //! Sends a question, and reads its reply within a time and a size.
 
-use std::error::Error;
 use std::time::Duration;
 
 use idempotency::config::StatusMeaning;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::control::{Directives, Malformed};
+use idempotency_settings::Endpoint;
+use idempotency_transport::{innermost_cause, tls};
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};
 
-use crate::endpoint::Endpoint;
 use crate::question::Question;
 use crate::secret::Secret;
 
@@ -42,8 +42,7 @@ pub enum Body {
 
 impl Client {
     pub fn new(endpoint: Endpoint, secret: Secret) -> Result<Self, String> {
-        // An error means that it is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        tls::install_provider();
         let mut http = reqwest::Client::builder()
             .redirect(redirect::Policy::none())
             .retry(retry::never())
@@ -109,7 +108,5 @@ fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("it took longer than {} s", TIME_LIMIT.as_secs());
     }
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn Error), |cause| (*cause).source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
+    innermost_cause(&error.without_url())
 }

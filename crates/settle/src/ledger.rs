@@ -1,14 +1,15 @@
 //! Reads and completes single records, over a connection that it renews after a failure.
 
 use idempotency::record::encryption::Protection;
-use idempotency_console::{Pace, WriteAudit, audit_line};
 use idempotency_records::answer::Answer;
+use idempotency_records::audit::{self, WriteAudit};
 use idempotency_records::change::{Change, Signature};
+use idempotency_records::clock;
+use idempotency_records::pace::Pace;
 use idempotency_records::record::Found;
 use idempotency_records::store::{Records, Store};
 use idempotency_records::{Error, ErrorKind};
 
-use crate::clock;
 use crate::question::subject;
 use crate::warnings::Warnings;
 
@@ -61,7 +62,7 @@ impl Ledger {
             Err(ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Changed) => false,
         };
         if may_be_made {
-            let line = audit_line(&self.store, &change, asked, SIGNATURE, applied.is_ok());
+            let line = audit::line(&self.store, &change, asked, SIGNATURE, applied.is_ok());
             if let Err(error) = (self.audit)(&line) {
                 warnings.always(&format!("the audit line could not be written ({error}): {line}"));
             }

@@ -12,8 +12,6 @@
 
 mod agenda;
 mod client;
-mod clock;
-mod endpoint;
 mod ledger;
 mod metrics;
 mod pass;
@@ -26,7 +24,6 @@ mod warnings;
 mod worker;
 
 pub use self::client::Client;
-pub use self::endpoint::Endpoint;
 pub use self::metrics::{Census, Metrics, PROMETHEUS};
 pub use self::rules::gaps;
 pub use self::secret::{SECRET, Secret};

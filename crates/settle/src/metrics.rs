@@ -5,9 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use idempotency_records::clock;
 use idempotency_store_service::Probed;
-
-use crate::clock;
 
 pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_console::{Pace, Priority};
 use idempotency_records::Error;
+use idempotency_records::clock;
+use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, Scan, Selection};
 use idempotency_records::store::Store;
 
-use crate::clock;
 use crate::metrics::Census;
 
 /// The least time between two passes.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 
-use idempotency_console::WriteAudit;
+use idempotency_records::audit::WriteAudit;
 use idempotency_records::store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use idempotency::config::{Rule, StatusMeaning};
 use idempotency::http::grpc::{Code, STATUS as GRPC_STATUS};
 use idempotency::http::headers::HeaderBlock;
+use idempotency_grpc as grpc;
 use idempotency_records::answer::{Answer, Draft};
-use idempotency_records::grpc;
 use idempotency_records::record::Found;
 use idempotency_records::response::Labels;
 

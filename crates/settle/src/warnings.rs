@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::clock;
+use idempotency_records::clock;
 
 /// The same warning comes at most once in this time, and so do `MOST` different ones.
 const QUIET: Duration = Duration::from_secs(60);

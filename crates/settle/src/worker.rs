@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
+use idempotency_records::clock;
 use idempotency_records::record::{DENIED, Found};
 use idempotency_records::{Error, ErrorKind, seal};
 use tokio::runtime::Handle;
 
 use crate::agenda::{Agenda, Item};
 use crate::client::{Client, Reply};
-use crate::clock;
 use crate::ledger::Ledger;
 use crate::metrics::{Metrics, Outcome};
 use crate::pass::{PAUSE, Pass};
@@ -178,7 +178,7 @@ impl Worker {
                     Ok(()) => (Outcome::Completed, None),
                     // An operator, a second instance or the execution itself came first.
                     Err(error) if error.kind == ErrorKind::Changed => (Outcome::NotStored, None),
-                    Err(error) => (Outcome::NotStored, Some(error.message)),
+                    Err(error) => (Outcome::NotStored, Some(error.to_string())),
                 }
             }
             Ok(Verdict::Open) => (Outcome::Open, None),

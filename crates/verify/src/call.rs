@@ -2,7 +2,7 @@
 
 use idempotency::http::grpc::Code;
 use idempotency::request::grpc::unary_message;
-use idempotency_records::grpc::{self, Status};
+use idempotency_grpc::{self as grpc, Status};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue, TE};
 

@@ -1,17 +1,16 @@
 //! HTTP clients that send a request once, on a connection of its own, and only where they are told to.
 
-use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use idempotency_transport::{innermost_cause, tls};
 use reqwest::{Certificate, Client, Identity, Proxy, Url, redirect, retry};
 
 use crate::curl::{Protocol, Transfer};
 
 /// A client for the host of `url`.
 pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Client, String> {
-    // An error means that it is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    tls::install_provider();
     let mut builder = Client::builder()
         .redirect(redirect::Policy::none())
         .retry(retry::never())
@@ -54,7 +53,7 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
 
 /// The error leaves out the name, since curl lets a password follow it.
 fn read(option: &str, file: &str) -> Result<Vec<u8>, String> {
-    idempotency_manifest::limits::read(file.as_ref()).map_err(|error| error.0.replacen(file, option, 1))
+    idempotency_manifest::limits::read_as(option, file.as_ref()).map_err(|error| error.0)
 }
 
 fn resolution(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
@@ -71,9 +70,7 @@ pub fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "no response within --timeout".to_owned();
     }
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn Error), |cause| (*cause).source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
+    innermost_cause(&error.without_url())
 }
 
 /// Parses the value of `--also` or `--count`.

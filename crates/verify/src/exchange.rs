@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flate2::read::MultiGzDecoder;
 use hyper::body::{Body as _, Bytes};
-use idempotency_records::grpc::Status;
+use idempotency_grpc::Status;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap};
 use reqwest::{StatusCode, Version};
 use tokio::sync::{Barrier, watch};

@@ -68,7 +68,7 @@ impl Format {
 
     fn fill(&self, pattern: &str) -> Result<String, String> {
         let mut random = vec![0; pattern.len()];
-        let source = rustls::crypto::ring::default_provider().secure_random;
+        let source = idempotency_transport::tls::provider().secure_random;
         source.fill(&mut random).map_err(|_| "the system gives no random numbers")?;
         let digits = pattern.chars().zip(random).map(|(form, byte)| match form {
             'x' => format!("{:x}", byte % 16),

@@ -8,6 +8,7 @@ mod rule;
 mod store;
 
 pub use self::execution::LEAST_EXECUTION_BYTES;
+pub use self::store::longest_store_timeout;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -116,13 +116,27 @@ fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mu
     }
 }
 
+/// A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter lets the retry finish before the
+/// lease expires.
+const TIMEOUTS_IN_LEASE: u32 = 4;
+
+/// The longest `store.redis.timeout` that the rules allow.
+#[must_use]
+pub fn longest_store_timeout(config: &crate::config::checked::Config) -> Duration {
+    let limits = config.rules.iter().flat_map(|rule| {
+        [
+            Some(rule.lock_ttl / TIMEOUTS_IN_LEASE),
+            (rule.in_flight == InFlight::Wait).then_some(rule.wait_timeout),
+        ]
+    });
+    limits.flatten().min().unwrap_or(Duration::MAX)
+}
+
 fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &mut Problems) {
-    // A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter lets the retry
-    // finish before the lease expires.
     refuse_short(
         &rule.lock_ttl,
         &redis.timeout,
-        4,
+        TIMEOUTS_IN_LEASE,
         ["four times the", "a quarter of the lock_ttl"],
         problems,
     );

@@ -87,6 +87,26 @@ pub(super) fn hold_namespace<C: Cas>(
     Err(OpenError::Host)
 }
 
+/// The name of the table of a plugin that names none. The length in front makes it unambiguous.
+#[must_use]
+pub fn default_namespace(plugin_name: &[u8], root_id: &[u8]) -> String {
+    format!(
+        "{}:{}/{}",
+        plugin_name.len(),
+        String::from_utf8_lossy(plugin_name),
+        String::from_utf8_lossy(root_id)
+    )
+}
+
+/// What the filter logs if the namespace [has other rules](has_other_rules).
+#[must_use]
+pub fn other_rules_warning(namespace: &str) -> String {
+    format!(
+        "store.shared_data: the table \"{namespace}\" was opened by a configuration with other rules. Unless this one \
+         replaces it, give each a `namespace` of its own, or they share their keys"
+    )
+}
+
 /// Records the identifiers of the namespace's rules, and returns whether they changed.
 pub fn has_other_rules<'a>(cas: &impl Cas, namespace: &str, rules: impl Iterator<Item = &'a str>) -> bool {
     let name = Names::rules(namespace);

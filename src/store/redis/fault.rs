@@ -130,6 +130,8 @@ impl Cause {
             "unknown_script: the store service is older than this module: update the service first"
         } else if matches!(self, Self::WrongPrefix) {
             "wrong_prefix: store.redis.key_prefix must begin with the store service's --key-prefix"
+        } else if matches!(self, Self::OutOfMemory) {
+            "out_of_memory: the store has no room"
         } else if matches!(self, Self::ReadOnly) {
             "read_only: if this lasts, the address leads to a replica, or the link lacks max_buffer_size_before_flush: see docs/redis.md"
         } else {

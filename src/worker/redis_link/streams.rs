@@ -16,6 +16,8 @@ use crate::worker::host::{CalloutError, Host, PipeId, PipeTarget};
 /// each, and may not know yet that one is gone.
 const PROMPT_REOPENS: u8 = 6;
 
+const NO_STREAM_TO_SERVICE: &str =
+    "the stream to the store service can't be opened: store.redis.cluster has no healthy endpoint";
 const NO_STREAM: &str = "the stream to Redis can't be opened: store.redis.cluster has no healthy endpoint";
 
 #[derive(Debug)]
@@ -270,6 +272,7 @@ impl Stream {
                 self.reopen_at = now.after(route.reopen_pause);
                 session.report(match error {
                     CalloutError::UnknownCluster => UNKNOWN_CLUSTER,
+                    CalloutError::Unreachable if route.peer.is_service() => NO_STREAM_TO_SERVICE,
                     CalloutError::Unreachable => NO_STREAM,
                 });
             }

@@ -3,15 +3,12 @@
 use std::time::Duration;
 
 use envoy_configuration::starter::{Caller, Head, LabelList, Starter, label_name};
-use envoy_configuration::timeouts::{LONGEST, Timeouts};
-use idempotency::config::{LabelWord, parse_size, shown};
+use envoy_configuration::timeouts::Timeouts;
+use idempotency::config::{LabelWord, parse_size};
+use idempotency_settings::Handling;
 
-use crate::args::duration::parse_duration;
-use crate::args::member::Mistake;
 use crate::exit::Failure;
 
-/// The range of `execute_timeout`.
-const TIMEOUTS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=LONGEST;
 /// The limit of `max_request_body_bytes`.
 const LONGEST_BODY: u64 = 16 << 20;
 const REQUESTS: &str = "Covered requests";
@@ -29,13 +26,8 @@ pub struct RuleArgs {
     /// Let a request without a key pass unprotected, in place of 400.
     #[arg(long, display_order = 3)]
     pub optional_key: bool,
-    /// How long a client waits for the service, before it gets 504 [default: 30s].
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
-    pub timeout: Option<Duration>,
-    /// How long a request may run in all. One that ends after its client's 504 is stored, and the retry gets its response
-    /// [default: --timeout; with init --upstream twice that, and at least 2m].
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
-    pub execute_timeout: Option<Duration>,
+    #[command(flatten)]
+    pub handling: Handling,
     /// What a record says about its request until that has completed, separated by commas: method, path, key, caller, error
     /// [default: none; method,path,key with init --upstream].
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
@@ -86,7 +78,7 @@ impl RuleArgs {
     }
 
     pub const fn timeouts(&self) -> Timeouts {
-        Timeouts { client: self.timeout, execution: self.execute_timeout }
+        self.handling.timeouts()
     }
 
     /// The labels that are given, each once. Without any, a file with the member `run` has the `usual` ones.
@@ -121,26 +113,6 @@ impl OnAbandoned {
             Self::Takeover => "takeover",
             Self::Retain => "retain",
         }
-    }
-}
-
-pub fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = parse_duration(text)?;
-    if TIMEOUTS.contains(&timeout) { Ok(timeout) } else { Err("expected 100ms to 1h".to_owned()) }
-}
-
-/// Refuses an execution that would end while its client still has time.
-pub fn check_timeouts(timeouts: Timeouts) -> Result<(), Mistake> {
-    match timeouts.client.zip(timeouts.execution) {
-        Some((client, execution)) if execution < client => Err(Mistake::new(
-            "execute_timeout",
-            format!(
-                "got {}, expected at least the timeout of {}, for which a client waits",
-                shown(execution),
-                shown(client)
-            ),
-        )),
-        _ => Ok(()),
     }
 }
 

@@ -4,22 +4,19 @@ use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use idempotency::config::Config;
-use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token, WriteAudit};
+use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token};
 use idempotency_manifest::limits;
-use idempotency_runner::{Admin, ProvidedStore};
+use idempotency_records::audit::WriteAudit;
+use idempotency_runner::{Admin, Signals};
+use idempotency_settings::{ConfigFile, Settings, parse_local};
 use serde_json::json;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::flag::register_conditional_shutdown;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
-use crate::args::address::parse_local;
-use crate::config_file::ConfigFile;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, STRONG};
+use crate::output::{Output, STRONG, error_line};
 use crate::records::source::{self, Rules, Wanted};
 
 /// Serve pages on which to find, resolve, release and forget records.
@@ -77,9 +74,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let options = Options {
         store: source.store,
         key_prefix,
-        config: source.rules.map(|Rules { path, provided, .. }| {
+        config: source.rules.map(|Rules { path, .. }| {
             let filter = args.filter.clone();
-            Box::new(move || load(&path, filter.as_deref(), provided).map_err(|failure| failure.message)) as _
+            Box::new(move || {
+                load(&path, filter.as_deref(), &source.settings).map_err(|failure| failure.message)
+            }) as _
         }),
         stats,
         trace_url: args.trace_url.clone(),
@@ -99,7 +98,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] =
             [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal)
         else {
-            return output.print_error("error: the console can't wait for signals");
+            return output.print_error(&error_line("the console can't wait for signals"));
         };
         if output.json {
             output.print_json_line(&json!({ "event": "console", "url": url }));
@@ -112,16 +111,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             _ = hangup.recv() => {}
         }
         // The wait for an audit line has no end if the reader of the output stalls.
-        for second in [SIGINT, SIGTERM] {
-            let _ = register_conditional_shutdown(second, Exit::Findings as i32, Arc::new(true.into()));
-        }
+        Signals::exit_at_next(Exit::Findings as i32);
     };
     console.serve(options, stop).map_err(|error| Failure::usage(format!("can't start: {error}")))?;
     Ok(Exit::Ok)
 }
 
-fn load(path: &Path, filter: Option<&str>, provided: ProvidedStore) -> Result<Config, Failure> {
-    Ok(Rules::new(path.to_owned(), &ConfigFile::read(path, filter)?, provided)?.config)
+fn load(path: &Path, filter: Option<&str>, settings: &Settings) -> Result<Config, Failure> {
+    Ok(Rules::new(path.to_owned(), &ConfigFile::read(path, filter)?, settings)?.config)
 }
 
 fn read_token(file: &Path) -> Result<Token, Failure> {

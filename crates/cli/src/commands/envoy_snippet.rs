@@ -8,13 +8,15 @@ use envoy_configuration::snippet::{self, Snippet};
 use idempotency::config::{Config, RedisConfig, StoreConfig, shown};
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::{self as manifest, Loaded};
-use idempotency_runner::ProvidedStore;
+use idempotency_settings::{
+    self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions, envoy_address,
+};
 
-use crate::args::address::parse_upstream;
-use crate::args::redis::envoy_address;
-use crate::config_file::ConfigFile;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+
+const DEFAULT_REDIS: &str = "127.0.0.1:6379";
+const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Print the Envoy configuration that a plugin configuration needs.
 ///
@@ -36,8 +38,9 @@ pub struct Args {
     /// The kind of store; by default that of the configuration.
     #[arg(long, value_enum)]
     topology: Option<Topology>,
-    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
+    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster. It replaces a store in memory, and that of
+    /// the member `run` [default: 127.0.0.1:6379, for a configuration with store.redis].
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     redis: Vec<String>,
     /// The address of `idempotency serve-store`, for a configuration with store.redis.service.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["redis", "tls", "password_file", "topology"])]
@@ -45,9 +48,9 @@ pub struct Args {
     /// Connect to Redis with TLS.
     #[arg(long)]
     tls: bool,
-    /// The certificate authorities that Envoy trusts for Redis, and for an https:// service.
-    #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
-    ca: String,
+    /// The certificate authorities that Envoy trusts for Redis, and for an https:// service [default: /etc/ssl/certs/ca-certificates.crt].
+    #[arg(long, value_name = "FILE")]
+    ca: Option<String>,
     /// A file that holds the password of Redis, without a line break.
     #[arg(long, value_name = "FILE")]
     password_file: Option<String>,
@@ -99,16 +102,7 @@ enum Topology {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let source = ConfigFile::read(&args.file, args.filter.as_deref())?;
-    let Loaded { json, config } = source.load(ProvidedStore::None)?;
-    if source.has_run() {
-        let tokens =
-            if source.run.proxy.jwks.is_some() { ", and put a jwt_authn filter in front" } else { "" };
-        eprintln!("note: the member `run` is left out: give the addresses as options{tokens}");
-        if matches!(source.run.store.provided(), ProvidedStore::Database { .. }) {
-            eprintln!("note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`");
-        }
-    }
+    let Loaded { json, config } = load(args, output)?;
     if args.socket.is_some() {
         output.warn("--socket has no effect: the link to Redis listens on no socket");
     }
@@ -139,7 +133,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     warn_of_longer_executions(&config, output);
     let upstream = Address::verbatim(&args.upstream, Protocol::Http);
-    let upstream = upstream.map_or_else(|| parse_upstream(&args.upstream), Ok)?;
+    let upstream = upstream.map_or_else(|| Address::parse_upstream(&args.upstream), Ok);
+    let upstream = upstream.map_err(|why| Failure::usage(format!("--upstream: {why}")))?;
+    warn_of_unused_options(args, store.as_ref(), is_native, &upstream, output);
     if config.protects_grpc() && !args.whole {
         eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
     }
@@ -151,7 +147,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         skips_uncovered: args.skip_uncovered,
         store,
         upstream,
-        authorities: &args.ca,
+        authorities: args.authorities(),
         port: args.port,
         admin_port: args.admin_port,
     };
@@ -162,6 +158,83 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         output.print(&text);
     }
     Ok(Exit::Ok)
+}
+
+impl Args {
+    fn authorities(&self) -> &str {
+        self.ca.as_deref().unwrap_or(DEFAULT_CA)
+    }
+}
+
+/// The configuration that the filter gets. `--redis` puts the records into Redis, as it does for `run`.
+fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
+    let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
+    let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
+    output.warn_of(settings.warnings.iter().chain(&file.warning()));
+    let loaded = settings.load(&file)?;
+    let is_on_database = matches!(settings.store, resolved::Store::Database(_));
+    let moves_to_redis = !args.redis.is_empty()
+        && args.topology != Some(Topology::Embedded)
+        && (is_on_database || loaded.config.redis().is_none());
+    if file.run.is_some() {
+        let tokens =
+            if settings.options.jwks.is_some() { ", and put a jwt_authn filter in front" } else { "" };
+        eprintln!("note: the member `run` is left out: give the addresses as options{tokens}");
+        if is_on_database && !moves_to_redis {
+            eprintln!("note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`");
+        }
+    }
+    if args.redis.is_empty() && args.store_service.is_none() {
+        output.warn_of(StoreArgs::unread_variables("envoy-snippet"));
+    }
+    if !moves_to_redis {
+        return Ok(loaded);
+    }
+    if args.host == Some(Build::Native) {
+        return Err(Failure::usage(
+            "--redis: the native module has its own client: put the address into store.redis.url",
+        ));
+    }
+    args.redis.iter().try_for_each(|text| redis_address(text).map(drop))?;
+    let cluster = args.topology.map_or(args.redis.len() > 1, |topology| topology == Topology::RedisCluster);
+    let flags =
+        StoreArgs::from_flags(StoreOptions { redis: args.redis.clone(), cluster, ..StoreOptions::default() });
+    let store = Settings::resolve(&Given::from(&flags), None, Client::Service)?.store;
+    Ok(settings.with_store(store).complete(&file)?)
+}
+
+/// `store` is Envoy's way to the records, if it needs one.
+fn warn_of_unused_options(
+    args: &Args,
+    store: Option<&Store>,
+    is_native: bool,
+    upstream: &Address,
+    output: &Output,
+) {
+    let (has_address, has_login, has_tls) = match store {
+        Some(Store::Link(link)) => (true, true, link.tls.is_some()),
+        Some(Store::Gateway { tls, .. }) => (true, false, tls.is_some()),
+        Some(Store::Service { .. }) | None => (false, false, false),
+    };
+    let why = match store {
+        Some(Store::Gateway { .. }) => "the store is an HTTP gateway",
+        Some(Store::Link(_) | Store::Service { .. }) => "no connection has TLS",
+        None if is_native => "the native module takes its store from the configuration",
+        None => "the records are in Envoy's memory",
+    };
+    let has_nodes = args.topology == Some(Topology::RedisCluster)
+        || (is_native && args.topology == Some(Topology::Redis));
+    let unused = [
+        ("--redis", !args.redis.is_empty() && !has_address),
+        ("--tls", args.tls && !has_address),
+        ("--password-file", args.password_file.is_some() && !has_login),
+        ("--user", args.user.is_some() && !has_login),
+        ("--topology", has_nodes && !has_login),
+        ("--ca", args.ca.is_some() && !has_tls && !upstream.is_tls),
+    ];
+    for (flag, _) in unused.iter().filter(|(_, is_unused)| *is_unused) {
+        output.warn(&format!("{flag} has no effect: {why}"));
+    }
 }
 
 /// Names the rules whose requests the one route ends early.
@@ -198,13 +271,13 @@ fn redis_store(
     output: &Output,
 ) -> Result<Store, Failure> {
     let has_gateway = redis.gateway.is_some();
-    let protocol = if has_gateway { Protocol::Http } else { Protocol::Redis };
-    let parse = |text: &String| match Address::verbatim(text, protocol) {
+    let parse = |text: &str| match Address::verbatim(text, Protocol::Http) {
+        _ if !has_gateway => redis_address(text),
         Some(address) => Ok(address),
-        None if has_gateway => parse_http("--redis", text),
-        None => envoy_address("--redis", text),
+        None => parse_http("--redis", text),
     };
-    let addresses: Vec<Address> = args.redis.iter().map(parse).collect::<Result<_, _>>()?;
+    let texts = args.redis.iter().map(String::as_str).chain(args.redis.is_empty().then_some(DEFAULT_REDIS));
+    let addresses: Vec<Address> = texts.map(parse).collect::<Result<_, _>>()?;
     if addresses.iter().any(|address| address.password.is_some()) {
         return Err(Failure::usage(
             "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
@@ -221,7 +294,7 @@ fn redis_store(
     };
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
     let nodes = Nodes::new(&addresses);
-    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(&args.ca)));
+    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(args.authorities())));
     if has_gateway {
         return Ok(Store::Gateway { name: redis.cluster.clone(), nodes, tls });
     }
@@ -276,6 +349,11 @@ fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>
             address => Ok(Some(address)),
         },
     }
+}
+
+fn redis_address(text: &str) -> Result<Address, Failure> {
+    let address = Address::verbatim(text, Protocol::Redis).map_or_else(|| envoy_address(text), Ok);
+    address.map_err(|why| Failure::usage(format!("--redis: {why}")))
 }
 
 fn parse_http(option: &str, text: &str) -> Result<Address, Failure> {

@@ -10,9 +10,9 @@ use idempotency::record::Reason;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{Selection, pasted};
 use idempotency_records::seal::reveal_labels;
+use idempotency_settings::parse_duration;
 use serde_json::{Value, json};
 
-use crate::args::duration::parse_duration;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
 use crate::records::find::{self, HINT, Searched};
@@ -233,7 +233,7 @@ impl Args {
             return source(self.config.as_deref());
         }
         // This command line is complete, so a configuration can only add the keys of sealed labels.
-        let rules = self.config.as_deref().and_then(|path| source(Some(path)).ok()?.rules);
+        let rules = self.config.as_deref().and_then(|path| self.source.resolve(Some(path), None).ok()?.rules);
         Ok(Source { rules, ..source(None)? })
     }
 

@@ -9,10 +9,10 @@ use idempotency::config::{
     size_pattern,
 };
 use idempotency::http::header_names::{TABLE, Trait};
+use idempotency_settings::RunMember;
 use serde_json::{Map, Value, json};
 
 use crate::Cli;
-use crate::config_file::{RunOptions, TRANSPARENT};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -70,15 +70,15 @@ fn schema() -> Value {
 fn run_member() -> Value {
     let command = Cli::command();
     let flags = || command.find_subcommand("run").into_iter().flat_map(clap::Command::get_arguments);
-    let spellings = |name: &str| {
+    let spellings = |(name, comment): (&str, &str)| {
         let help = flags().find(|flag| flag.get_id() == name).and_then(clap::Arg::get_help);
-        let schema = json!({ "description": help.map_or(TRANSPARENT.to_owned(), ToString::to_string) });
+        let schema = json!({ "description": help.map_or(comment.to_owned(), ToString::to_string) });
         [(name.to_owned(), schema.clone()), (camel_case(name), schema)]
     };
     json!({
         "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
         "type": "object",
-        "properties": RunOptions::names().into_iter().flat_map(spellings).collect::<Map<_, _>>(),
+        "properties": RunMember::names().into_iter().flat_map(spellings).collect::<Map<_, _>>(),
         "additionalProperties": false,
     })
 }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use idempotency::config::DEFAULT_KEY_PREFIX;
-use idempotency_runner::DatabaseOptions;
+use idempotency_redis_client::Redis;
+use idempotency_settings::{self as resolved, Client, Database, Given, StoreArgs, parse_duration};
 use idempotency_sql_store::Purpose;
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
@@ -14,8 +15,6 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::args::duration::parse_duration;
-use crate::args::store::{StoreArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -67,7 +66,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // The usual soft limit of 1,024 files is below the bound for connections.
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
-    let store = args.open()?;
+    let store = args.open(output)?;
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     let service = runtime.block_on(async {
@@ -91,11 +90,17 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 impl Args {
-    fn open(&self) -> Result<Store, Failure> {
-        let DatabaseOptions { location, size_limit } = match self.store.target()? {
-            Some(Target::Redis(redis)) => return redis.open(self.min_replicas).map(Store::Redis),
-            Some(Target::Database(database)) => database,
-            None => {
+    fn open(&self, output: &Output) -> Result<Store, Failure> {
+        let settings = resolved::Settings::resolve(&Given::from(&self.store), None, Client::Service)?;
+        output.warn_of(&settings.warnings);
+        let Database { location, size_limit, .. } = match settings.store {
+            resolved::Store::Redis(redis) => {
+                return Redis::start(redis.access()?, self.min_replicas)
+                    .map(Store::Redis)
+                    .map_err(Failure::usage);
+            }
+            resolved::Store::Database(database) => database,
+            resolved::Store::Unnamed => {
                 return Err(Failure::usage(
                     "--store or --redis is required: give the URL of PostgreSQL or Redis",
                 ));

@@ -6,17 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use idempotency_runner::{ProvidedStore, Signals};
-use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
+use idempotency_runner::Signals;
+use idempotency_settings::{ConfigFile, Endpoint, Settings, parse_local};
+use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
 use idempotency_store_service::serve_probes;
 use serde_json::json;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::flag::register_conditional_shutdown;
 use tokio::net::TcpListener;
 use tokio::time::{interval, sleep};
 
-use crate::args::address::parse_local;
-use crate::config_file::ConfigFile;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::records::source::{self, Wanted};
@@ -59,7 +56,7 @@ pub struct Args {
 struct Watched<'a> {
     path: &'a Path,
     filter: Option<&'a str>,
-    provided: ProvidedStore,
+    settings: &'a Settings,
     bytes: Option<Vec<u8>>,
 }
 
@@ -76,10 +73,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.source.source(wanted, output)?;
     let rules = source.rules.ok_or_else(|| Failure::usage("--config FILE is missing"))?;
     let bytes = std::fs::read(&rules.path).ok();
-    let mut file = Watched { path: &rules.path, filter: wanted.filter, provided: rules.provided, bytes };
-    let first = ConfigFile::read(file.path, file.filter)?;
-    let config = first.load(file.provided)?.json;
-    if let Ok(proxy) = first.run.proxy() {
+    let mut file = Watched { path: &rules.path, filter: wanted.filter, settings: &source.settings, bytes };
+    let config = file.load()?;
+    if let Ok(proxy) = source.settings.proxy() {
         endpoint.check_not(proxy.listen).map_err(wrong_url)?;
     }
 
@@ -129,15 +125,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Err(Failure::findings("its work has ended unexpectedly".to_owned()))
     })?;
     // The wait for an audit line has no end if the reader of the output stalls.
-    for second in [SIGINT, SIGTERM] {
-        let _ = register_conditional_shutdown(second, Exit::Findings as i32, Arc::new(true.into()));
-    }
+    Signals::exit_at_next(Exit::Findings as i32);
     Ok(Exit::Ok)
 }
 
 impl Watched<'_> {
     fn load(&self) -> Result<String, Failure> {
-        Ok(ConfigFile::read(self.path, self.filter)?.load(self.provided)?.json)
+        Ok(self.settings.load(&ConfigFile::read(self.path, self.filter)?)?.json)
     }
 
     fn pass_change_to(&mut self, settler: &Settler, output: &Output) {

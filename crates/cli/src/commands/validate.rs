@@ -1,15 +1,15 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use idempotency::config::ConfigError;
-use idempotency_lint::{Judgement, Options, Styles, explain, validate_with};
-use idempotency_manifest::{File, Plugin};
-use idempotency_runner::{Completed, Provided};
+use idempotency_lint::{Options, Styles, explain, validate_with};
+use idempotency_manifest::{InputError, Plugin};
+use idempotency_settings::{Client, Completed, Given, Mistake, RunMember, Settings, StoreArgs};
 
-use crate::args::member::Mistake;
-use crate::args::store::StoreArgs;
-use crate::config_file::{self, RunOptions};
+use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 
@@ -82,8 +82,9 @@ fn explain_code(code: &str, output: &Output) -> Result<Exit, Failure> {
 }
 
 fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let store = StoreArgs::from_urls(args.store.as_deref(), args.redis.as_deref());
-    store.check_for_run()?;
+    let store = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
+    let of_flags = Settings::resolve(&Given::from(&store), None, Client::Envoy)?;
+    of_flags.store.check_files()?;
     let options = Options {
         files: if args.files.is_empty() {
             vec![config_file::find("FILE", output)?]
@@ -95,8 +96,28 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         allow: args.allow.clone(),
         separately: args.separately,
         require_module: args.require_module,
+        is_store_given: store.is_named(),
     };
-    let validation = validate_with(&options, &|file, plugin| judge(file, plugin, &store))?;
+    // They are about the command line, so they are no findings that could fail a check of the file.
+    let warnings = RefCell::new(BTreeSet::new());
+    let is_store_used = Cell::new(false);
+    let validation = validate_with(&options, &|file, plugin| {
+        is_store_used.set(true);
+        let settings = match RunMember::read(plugin, &file.name) {
+            Ok(None) if !store.is_named() => return None,
+            Ok(None) => Ok(of_flags.clone()),
+            Ok(Some(run)) => under_run(&run, plugin, &store),
+            Err(errors) => Err(errors),
+        };
+        Some(settings.and_then(|settings| {
+            warnings.borrow_mut().extend(settings.warnings.iter().cloned());
+            settings.judge(plugin).map(|Completed { json, warnings, .. }| (json, warnings))
+        }))
+    })?;
+    output.warn_of(warnings.take());
+    if let Some(flag) = of_flags.store.named_by().filter(|_| !is_store_used.get()) {
+        output.warn(&format!("{flag} has no effect: a file of Envoy or of a mesh names its own store"));
+    }
     if output.json {
         output.print_json(&validation.to_json());
     } else {
@@ -105,22 +126,13 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(if validation.has_passed() { Exit::Ok } else { Exit::Findings })
 }
 
-/// What `run` makes of a file that has its options, or whose store the command line replaces.
-fn judge(file: &File, plugin: &Plugin, store: &StoreArgs) -> Option<Judgement> {
-    let judged = match plugin.run() {
-        Some(_) => provided(file, plugin, store).and_then(|provided| provided.judge(plugin)),
-        None if store.is_named() => Provided { store: store.provided(), ..Provided::default() }.judge(plugin),
-        None => return None,
-    };
-    Some(judged.map(|Completed { json, warnings, .. }| (json, warnings)))
-}
-
-fn provided(file: &File, plugin: &Plugin, store: &StoreArgs) -> Result<Provided, Vec<ConfigError>> {
-    let given =
-        RunOptions { store: store.clone().or(StoreArgs::from_environment()), ..RunOptions::default() };
-    let options = given.or(RunOptions::read(file, plugin)?);
-    let proxy = options.check().map_err(|mistake| vec![mistake.of_file()])?;
+/// The settings that `run` would have with this member, after the checks that need no server.
+fn under_run(run: &RunMember, plugin: &Plugin, flags: &StoreArgs) -> Result<Settings, Vec<ConfigError>> {
+    let store = if flags.is_named() { flags.clone() } else { StoreArgs::from_environment() };
     let setting = if plugin.run().is_some_and(|run| run.get("redis").is_some()) { "redis" } else { "store" };
-    options.store.check_for_run().map_err(|it| vec![Mistake::new(setting, it.message).of_file()])?;
-    Ok(Provided::new(&proxy, options.store.provided()))
+    let in_store = |InputError(why)| vec![Mistake::new(setting, why).in_file()];
+    let settings = Settings::resolve(&Given::from(&store), Some(run), Client::Envoy).map_err(in_store)?;
+    settings.check_proxy().map_err(|mistake| vec![mistake.in_file()])?;
+    settings.store.check_files().map_err(in_store)?;
+    Ok(settings)
 }

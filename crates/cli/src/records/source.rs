@@ -3,15 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use idempotency::config::{Config, DEFAULT_KEY_PREFIX, RedisConfig};
+use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig};
 use idempotency::record::encryption::Protection;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
-use idempotency_runner::ProvidedStore;
+use idempotency_settings::{Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration};
 
-use crate::args::duration::parse_duration;
-use crate::args::store::{StoreArgs, Target, for_reading};
-use crate::config_file::{self, ConfigFile};
+use crate::config_file;
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -39,6 +37,7 @@ pub struct Wanted<'a> {
 }
 
 pub struct Source {
+    pub settings: Settings,
     pub store: Store,
     pub rules: Option<Rules>,
 }
@@ -48,7 +47,7 @@ pub struct Rules {
     pub path: PathBuf,
     pub config: Config,
     pub redis: RedisConfig,
-    pub provided: ProvidedStore,
+    warning: Option<ConfigWarning>,
 }
 
 impl Args {
@@ -62,32 +61,33 @@ impl Args {
             }
             (None, true) => None,
         };
-        let Some(path) = path else {
-            let target =
-                self.store.target()?.ok_or_else(|| Failure::usage(format!("{STORE_OPTION} is missing")))?;
-            return Ok(Source { store: self.store_of(target)?, rules: None });
-        };
-        let file = ConfigFile::read(&path, wanted.filter)?;
-        let Some(target) = self.store.clone().or(file.run.store.clone()).target()? else {
-            return Err(Failure::usage(format!(
-                "{STORE_OPTION} is missing, and {} has no `redis` under `run`, nor a `store`. Records in Envoy's memory can't be read from outside",
-                path.display()
-            )));
-        };
-        let provided = match &target {
-            Target::Redis(_) => ProvidedStore::Redis,
-            Target::Database(database) => ProvidedStore::Database { size_limit: database.size_limit },
-        };
-        Ok(Source { rules: Some(Rules::new(path, &file, provided)?), store: self.store_of(target)? })
+        let source = self.resolve(path.as_deref(), wanted.filter)?;
+        output.warn_of(
+            source.settings.warnings.iter().chain(source.rules.iter().flat_map(|rules| &rules.warning)),
+        );
+        Ok(source)
     }
 
-    fn store_of(&self, target: Target) -> Result<Store, Failure> {
-        Ok(match target {
-            Target::Redis(redis) => Store::Redis(Box::new(redis.store(self.timeout)?)),
-            Target::Database(database) => {
-                Store::Database { location: database.location, timeout: self.timeout }
-            }
-        })
+    /// The same with this file or none. It prints nothing.
+    pub fn resolve(&self, path: Option<&Path>, filter: Option<&str>) -> Result<Source, Failure> {
+        let file = path.map(|path| ConfigFile::read(path, filter)).transpose()?;
+        let run = file.as_ref().and_then(|file| file.run.as_ref());
+        let settings = Settings::resolve(&Given::from(&self.store), run, Client::Reader)?;
+        let missing = || {
+            Failure::usage(path.map_or_else(
+                || format!("{STORE_OPTION} is missing"),
+                |path| format!(
+                    "{STORE_OPTION} is missing, and {} has no `redis` under `run`, nor a `store`. Records in Envoy's memory can't be read from outside",
+                    path.display()
+                ),
+            ))
+        };
+        if !settings.store.is_named() {
+            return Err(missing());
+        }
+        let rules =
+            path.zip(file).map(|(path, file)| Rules::new(path.to_owned(), &file, &settings)).transpose()?;
+        Ok(Source { store: settings.store.records(self.timeout)?.ok_or_else(missing)?, settings, rules })
     }
 }
 
@@ -107,14 +107,14 @@ impl Source {
 }
 
 impl Rules {
-    pub fn new(path: PathBuf, file: &ConfigFile, provided: ProvidedStore) -> Result<Self, Failure> {
-        let config = file.load(provided)?.config;
+    pub fn new(path: PathBuf, file: &ConfigFile, settings: &Settings) -> Result<Self, Failure> {
+        let config = settings.load(file)?.config;
         let Some(redis) = config.redis().cloned() else {
             return Err(Failure::usage(format!(
                 "{}: its store is shared_data: its records are in the memory of the Envoy process and can't be read from outside",
                 path.display()
             )));
         };
-        Ok(Self { path, config, redis, provided })
+        Ok(Self { path, config, redis, warning: file.warning() })
     }
 }

@@ -1,7 +1,6 @@
 //! A shell whose jobs end with it.
 
-use std::io::{self, Read as _};
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ impl Terminal {
     }
 
     pub fn wait_until_it_serves(&mut self, port: u16) -> Result<(), String> {
-        self.shell.wait_ready(|| reach_server(port).is_ok())
+        self.shell.wait_ready(|| TcpStream::connect(("127.0.0.1", port)).is_ok())
     }
 
     pub fn wait_for_exit(&mut self) -> Option<i32> {
@@ -49,13 +48,4 @@ impl Drop for Terminal {
         self.signal(libc::SIGKILL);
         wait_until(PATIENCE, "the shell ends", || self.shell.exited());
     }
-}
-
-/// `run` listens for a moment to see whether its port is free. Only a server still listens when a first connection has ended.
-fn reach_server(port: u16) -> io::Result<()> {
-    let mut first = TcpStream::connect(("127.0.0.1", port))?;
-    first.set_read_timeout(Some(Duration::from_secs(2)))?;
-    first.shutdown(Shutdown::Write)?;
-    let _ = first.read(&mut [0]);
-    TcpStream::connect(("127.0.0.1", port)).map(drop)
 }

@@ -19,6 +19,7 @@ mod sets;
 mod snippet;
 mod spellings;
 mod store_choice;
+mod store_options;
 mod usage;
 mod validate;
 

@@ -1,7 +1,9 @@
 //! Makes one change, and accounts for it.
 
 use axum::http::StatusCode;
-use idempotency_records::change::{Change, Signature, UNCONFIRMED};
+use idempotency_records::audit;
+use idempotency_records::change::{Change, Signature};
+use idempotency_records::clock;
 use idempotency_records::record::Found;
 use idempotency_records::store::Records;
 use idempotency_records::{Error, ErrorKind};
@@ -9,8 +11,8 @@ use idempotency_records::{Error, ErrorKind};
 use super::Notice;
 use crate::console::Console;
 use crate::decisions::Decision;
+use crate::fence;
 use crate::survey::Row;
-use crate::{audit, clock, fence};
 
 pub enum Outcome {
     Done(Notice),
@@ -39,7 +41,11 @@ pub fn change(
             }
             // A script can be stopped after its first write.
             ErrorKind::Denied if is_intact(records, found) => {
-                let text = error.message.replace(UNCONFIRMED, ". Nothing was changed");
+                let text = if error.is_unconfirmed {
+                    format!("{}. Nothing was changed", error.message)
+                } else {
+                    error.to_string()
+                };
                 let title = format!("{} doesn't allow this change", console.store.kind().name());
                 return Outcome::Denied(Notice::new(StatusCode::FORBIDDEN, title, text));
             }
@@ -64,7 +70,7 @@ pub fn change(
     match (applied, unwritten) {
         (Err(error), unwritten) => {
             let message =
-                [Some(error.message), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
+                [Some(error.to_string()), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
             Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console))
         }
         (Ok(()), None) => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),

@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
 use idempotency::record::Reason;
 use idempotency_records::Error;
+use idempotency_records::clock;
 use serde::Deserialize;
 
 use super::{Notice, Page, render, words};
-use crate::clock;
 use crate::console::Console;
 use crate::survey::filter::{Filter, STATES, UNKNOWN};
 use crate::survey::{Findings, Progress, Visit};

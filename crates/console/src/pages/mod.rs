@@ -109,8 +109,9 @@ impl Notice {
         )
     }
 
-    fn of(Error { kind, message }: Error, console: &Console) -> Self {
-        match kind {
+    fn of(error: Error, console: &Console) -> Self {
+        let message = error.to_string();
+        match error.kind {
             ErrorKind::Invalid => Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message),
             ErrorKind::Store | ErrorKind::Denied => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,

@@ -2,7 +2,7 @@
 
 use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
-use idempotency_records::grpc::Status;
+use idempotency_grpc::Status;
 use idempotency_records::show_response::{self, text};
 
 /// The most characters of a body that a page shows.

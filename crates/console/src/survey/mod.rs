@@ -1,7 +1,6 @@
 //! Passes over all records in the background, slowly enough for a Redis that serves payments.
 
 pub mod filter;
-mod pace;
 mod query;
 mod row;
 mod tally;
@@ -14,7 +13,6 @@ use idempotency::config::Config;
 use idempotency_records::record::Found;
 use idempotency_records::store::{Kind, Store};
 
-pub use self::pace::{Pace, Priority};
 pub use self::query::Query;
 pub use self::row::Row;
 pub use self::tally::MAX_MATCHES;

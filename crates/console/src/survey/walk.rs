@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
 use idempotency::record::encryption::Protection;
+use idempotency_records::clock;
+use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, Scan, Selection};
 use idempotency_records::search::Search;
 use idempotency_records::store::{Kind, Records, Store};
 use idempotency_records::{Error, seal};
 
-use super::pace::{Pace, Priority};
 use super::query::Query;
 use super::tally::Tally;
-use crate::clock;
 
 /// A survey that no page has asked for pauses after the first time, and ends after the second.
 const PAUSE_AFTER: Duration = Duration::from_secs(4);

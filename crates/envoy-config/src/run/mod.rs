@@ -31,6 +31,9 @@ use crate::blocks::{
 };
 use crate::limits::route_timeout;
 
+/// The plugin's `name` and its `root_id`.
+pub const PLUGIN: &str = "idempotency";
+
 /// Everything that stays the same while Envoy runs.
 pub struct Run {
     /// The plugin configuration at the start.

@@ -66,14 +66,14 @@ pub fn allowed_warnings(
     written: &Plugin,
     config: &Config,
     mut warnings: Vec<ConfigWarning>,
-) -> Vec<String> {
+) -> Vec<ConfigWarning> {
     let mut allowances = Allowance::in_comments(&file.bytes);
     warnings.retain(|warning| {
         let finding =
             Finding::from_loader_warning(warning, config, (&warning.path, written.span_at(&warning.path)));
         allowances.iter_mut().any(|allowance| allowance.covers(&file.name, &finding))
     });
-    warnings.iter().map(ToString::to_string).collect()
+    warnings
 }
 
 fn is_setting(name: &str, settings: &[Setting]) -> bool {

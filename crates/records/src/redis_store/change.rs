@@ -6,7 +6,7 @@ use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
 use redis::Value;
 
 use super::fetch;
-use crate::change::{Change, Completion, Fence, Signature, UNCONFIRMED};
+use crate::change::{Change, Completion, Fence, Signature};
 use crate::record::{Found, State};
 use crate::session::{Node, describe, lacks_right};
 use crate::time::millis;
@@ -46,8 +46,7 @@ pub fn apply(
     let answer: Value = node.query(&command).map_err(|failure| {
         let is_denied = lacks_right(&failure.message);
         let rights = if is_compact && is_denied { format!("; {COMPACT_RIGHTS}") } else { String::new() };
-        let message = format!("{failure}{rights}{UNCONFIRMED}");
-        Error { message, ..failure }
+        Error { message: format!("{failure}{rights}"), is_unconfirmed: true, ..failure }
     })?;
     let fence = match word(&answer) {
         Some(b"applied") => return Ok(()),
@@ -62,7 +61,7 @@ pub fn apply(
         // A script calls a record unreadable if it may not read it, too.
         Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
             let message = format!("Redis at {}: {COMPACT_RIGHTS}. Nothing was changed", node.name());
-            return Err(Error { kind: ErrorKind::Denied, message });
+            return Err(Error::new(ErrorKind::Denied, message));
         }
         Some(b"unreadable") => Fence::Unreadable,
         Some(_) | None => return Err(Error::store(format!("{}: {}", node.name(), describe(&answer)))),

@@ -11,7 +11,7 @@ use idempotency::store::redis::MAX_RESPONSE_BYTES;
 use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute};
 
 use self::scan::RowScan;
-use crate::change::{Change, Completion, Fence, Signature, UNCONFIRMED};
+use crate::change::{Change, Completion, Fence, Signature};
 use crate::connection::{Load, Records};
 use crate::kind::Kind;
 use crate::record::Found;
@@ -115,10 +115,11 @@ fn unavailable(error: sql::Error) -> Error {
 }
 
 fn unwritten(sql::Error { kind, message }: sql::Error) -> Error {
-    let (kind, outcome) = match kind {
-        sql::ErrorKind::Conflict | sql::ErrorKind::Full => (ErrorKind::Denied, ". Nothing was changed"),
-        sql::ErrorKind::Invalid => (ErrorKind::Denied, UNCONFIRMED),
-        sql::ErrorKind::Unavailable => (ErrorKind::Store, UNCONFIRMED),
-    };
-    Error { kind, message: message + outcome }
+    match kind {
+        sql::ErrorKind::Conflict | sql::ErrorKind::Full => {
+            Error::new(ErrorKind::Denied, message + ". Nothing was changed")
+        }
+        sql::ErrorKind::Invalid => Error { kind: ErrorKind::Denied, message, is_unconfirmed: true },
+        sql::ErrorKind::Unavailable => Error { kind: ErrorKind::Store, message, is_unconfirmed: true },
+    }
 }

@@ -56,7 +56,7 @@ impl Index {
         response
             .take(MAX_PAGE_BYTES)
             .read_to_end(&mut page)
-            .map_err(|error| http::innermost_cause(&error))?;
+            .map_err(|error| idempotency_transport::innermost_cause(&error))?;
         let link = link_to(file, &String::from_utf8_lossy(&page), &redirected)
             .ok_or_else(|| format!("it doesn't list {file}"))?;
         self.get(&link)

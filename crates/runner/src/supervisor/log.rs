@@ -3,14 +3,15 @@
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
+use envoy_configuration::run::PLUGIN;
+use idempotency::config::StoreConfig;
+use idempotency::store::embedded::{default_namespace, other_rules_warning};
+
 use super::{Interruption, Supervisor};
 use crate::access_log::{Contact, Entry};
 use crate::envoy::Line;
 use crate::event::Event;
 use crate::network;
-
-/// The filter's warning that two filters may share a table. Here the second always replaces the first.
-const SHARED_TABLE: &str = "was opened by a configuration with other rules";
 
 impl Supervisor<'_> {
     /// Reports Envoy's lines for this long.
@@ -68,15 +69,7 @@ impl Supervisor<'_> {
         let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
         self.has_filter_run |= own.is_some();
         let message = own.map_or(line, |(_, own)| own);
-        let is_known = self.plugin.config.warnings.iter().any(|it| it == message);
-        // The filter takes each store outside of Envoy for Redis.
-        let renamed = self
-            .setup
-            .database
-            .as_ref()
-            .map(|_| message.replace("Redis", "the store").replace("out_of_memory", "no room"));
-        let message = renamed.as_deref().unwrap_or(message);
-        if is_known || message.trim().is_empty() || message.contains(SHARED_TABLE) {
+        if message.trim().is_empty() || self.expected_lines().any(|expected| expected == message) {
             return;
         }
         match &mut self.held_log {
@@ -84,6 +77,22 @@ impl Supervisor<'_> {
             Some(held) => held.push(message.to_owned()),
             None => self.warn(message),
         }
+    }
+
+    /// What the filter logs although nothing is wrong: the warnings that the runner reports itself, and that two filters may share
+    /// a table. Here the second always replaces the first.
+    fn expected_lines(&self) -> impl Iterator<Item = String> {
+        let config = &self.plugin.config;
+        let namespace = match &config.store {
+            StoreConfig::SharedData(table) => Some(
+                table
+                    .namespace
+                    .clone()
+                    .unwrap_or_else(|| default_namespace(PLUGIN.as_bytes(), PLUGIN.as_bytes())),
+            ),
+            StoreConfig::Redis(_) => None,
+        };
+        config.warnings.iter().cloned().chain(namespace.as_deref().map(other_rules_warning))
     }
 
     /// Reports the warnings about the configuration in use, except for those that are `known`.

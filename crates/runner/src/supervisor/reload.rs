@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::options::Options;
 use crate::plugin::Plugin;
 use crate::watch::Watch;
-use crate::{change, credentials, rights};
+use crate::{change, rights};
 
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 
@@ -51,9 +51,9 @@ impl Supervisor<'_> {
     }
 
     fn renew_certificate(&self) {
-        let checked = self.setup.options.proxy.tls.iter().try_for_each(credentials::check_pair);
+        let checked = self.setup.options.proxy.tls.iter().try_for_each(idempotency_settings::check_pair);
         match checked
-            .map_err(|(_, why)| why)
+            .map_err(|mistake| mistake.why)
             .and_then(|()| self.files.renew_certificate().map_err(|it| it.message))
         {
             Ok(()) => self.reporter.event(Event::Renewed),

@@ -92,6 +92,15 @@ impl Postgres {
         self.config.get_password().is_some()
     }
 
+    /// Whether both lead to one table. The user and the options can choose the schema.
+    pub fn has_table_of(&self, other: &Self) -> bool {
+        self.to_string().eq_ignore_ascii_case(&other.to_string())
+            && self.config.get_dbname() == other.config.get_dbname()
+            && self.config.get_hostaddrs() == other.config.get_hostaddrs()
+            && self.user() == other.user()
+            && self.config.get_options() == other.config.get_options()
+    }
+
     /// Checks the files for TLS.
     pub fn check_files(&self) -> Result<(), Error> {
         self.tls.connector().map(drop)
@@ -100,11 +109,7 @@ impl Postgres {
     /// The settings of a connection to each host, with the password of the file, the URL or the environment.
     pub(super) fn configs(&self) -> Result<Vec<Config>, Error> {
         let password = match &self.password_file {
-            Some(file) => {
-                let text = std::fs::read_to_string(file)
-                    .map_err(|error| Error::invalid(format!("{}: {error}", file.display())))?;
-                Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
-            }
+            Some(file) => Some(idempotency_transport::read_password(file).map_err(Error::invalid)?),
             None if self.has_password() => None,
             None => std::env::var(PASSWORD).ok().filter(|password| !password.is_empty()),
         };

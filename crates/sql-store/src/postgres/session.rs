@@ -117,10 +117,9 @@ fn wait<T>(
 
 /// The detail of a server's error may quote a row, so only its message is used.
 fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
-    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source());
     let said = error.as_db_error().map_or_else(
-        || causes.last().map(ToString::to_string).unwrap_or_default(),
-        |it| it.message().to_owned(),
+        || idempotency_transport::innermost_cause(error),
+        |from_server| from_server.message().to_owned(),
     );
     let is = |state: &SqlState| error.code() == Some(state);
     let advice = if is(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {

@@ -1,13 +1,13 @@
 //! TLS to the server, with what each `sslmode` verifies.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use idempotency_transport::tls::{provider, read_certificates, read_private_key};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -42,9 +42,9 @@ struct Verifier {
 
 impl Tls {
     pub fn connector(&self) -> Result<MakeRustlsConnect, Error> {
-        let (provider, mut roots) = (Arc::new(ring::default_provider()), RootCertStore::empty());
+        let (provider, mut roots) = (provider(), RootCertStore::empty());
         match &self.authorities {
-            Some(file) => roots.add_parsable_certificates(certificates(file)?),
+            Some(file) => roots.add_parsable_certificates(read_certificates(file).map_err(Error::invalid)?),
             None if self.verification == Verification::None => (0, 0),
             None => roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
         };
@@ -60,20 +60,14 @@ impl Tls {
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         Ok(MakeRustlsConnect::new(match self.certificate.as_deref().zip(self.key.as_deref()) {
             Some((chain, key)) => {
-                let key = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|error| Error::invalid(format!("{}: {error}", key.display())))?;
-                builder.with_client_auth_cert(certificates(chain)?, key).map_err(wrong)?
+                let key = read_private_key(key).map_err(Error::invalid)?;
+                builder
+                    .with_client_auth_cert(read_certificates(chain).map_err(Error::invalid)?, key)
+                    .map_err(wrong)?
             }
             None => builder.with_no_client_auth(),
         }))
     }
-}
-
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let wrong = |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", file.display()));
-    let all: Vec<_> =
-        CertificateDer::pem_file_iter(file).and_then(Iterator::collect).map_err(|error| wrong(&error))?;
-    if all.is_empty() { Err(wrong(&"expected certificates as PEM")) } else { Ok(all) }
 }
 
 impl ServerCertVerifier for Verifier {

@@ -26,8 +26,8 @@ use idempotency::store::redis::{self, Operation};
 use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
-use idempotency_records::grpc;
-use idempotency_runner::ProvidedStore;
+use idempotency_grpc as grpc;
+use idempotency_settings::{ConfigFile, Settings, Store, StoreArgs};
 
 use self::covered::Covered;
 use self::outcomes::outcomes;
@@ -36,8 +36,7 @@ use self::refusal::Refusal;
 use self::report::{Answer, Claimed, Report, Verdict};
 use self::request::Request;
 use self::rules::{judge_rules, why_bypassed};
-use crate::args::store::StoreArgs;
-use crate::config_file::{self, ConfigFile};
+use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -46,9 +45,19 @@ pub use self::args::Args;
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let path = args.file.clone().map_or_else(|| config_file::find("FILE", output), Ok)?;
     let file = ConfigFile::read(&path, args.filter.as_deref())?;
-    let store = StoreArgs::from_urls(args.store.as_deref(), args.redis.as_deref());
-    store.check_for_run()?;
-    let mut config = file.load(store.provided())?.config;
+    let flags = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
+    let settings = Settings::for_rules(&flags, &file)?;
+    output.warn_of(settings.warnings.iter().chain(&file.warning()));
+    match settings.store.named_by() {
+        Some(flag) if !settings.completes(&file) => {
+            output.warn(&format!("{flag} has no effect: the file names its own store"))
+        }
+        _ if file.run.is_some() && !flags.is_named() => {
+            output.warn_of(StoreArgs::unread_variables("explain"))
+        }
+        _ => {}
+    }
+    let mut config = settings.load(&file)?.config;
     // There is no reader here, and the body gives the same result on either way.
     config.body_from = idempotency::config::BodyFrom::Envoy;
     let request = Request::new(args)?;
@@ -56,7 +65,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if output.json {
         output.print_json(&serde_json::json!(report));
     } else {
-        let is_database = matches!(file.store(store.provided()), ProvidedStore::Database { .. })
+        let is_database = matches!(settings.store, Store::Database(_))
             && config.redis().is_some_and(|redis| redis.service.is_some());
         output.print(&report.to_text(if is_database { "database key" } else { "Redis key" }));
     }

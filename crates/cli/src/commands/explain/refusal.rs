@@ -8,7 +8,7 @@ use idempotency::response::reply::LocalReply;
 use serde::Serialize;
 use serde_json::Value;
 
-use idempotency_records::grpc::Status;
+use idempotency_grpc::Status;
 
 /// A response that the filter generates.
 #[derive(Serialize)]

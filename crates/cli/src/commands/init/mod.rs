@@ -9,19 +9,16 @@ use std::time::Duration;
 
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::starter::{Caller, Head, Memory, RunSetting};
-use envoy_configuration::timeouts::Timeouts;
-use idempotency::config::{Config, ConfigErrors, shown};
+use idempotency::config::{Config, ConfigErrors};
 use idempotency_manifest as manifest;
-use idempotency_runner::ProvidedStore;
+use idempotency_settings::{
+    Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy, parse_duration,
+};
 use serde_json::json;
 
 use self::recipe::Rules;
-use crate::args::duration::parse_duration;
-use crate::args::proxy::ProxyArgs;
-use crate::args::redis::for_envoy;
-use crate::args::rules::{RuleArgs, check_timeouts};
-use crate::args::store::StoreArgs;
-use crate::config_file::{ConfigFile, NAME, TRANSPARENT};
+use crate::args::rules::RuleArgs;
+use crate::config_file::NAME;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -63,16 +60,16 @@ pub struct Args {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    proxy: ProxyArgs,
+    proxy: ProxyOptions,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     args.rules.check_scope(args.proxy.jwks.is_some())?;
-    check_timeouts(args.rules.timeouts()).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
-    let mut rules = Rules::named(&args.recipe);
+    args.rules.handling.check().map_err(|mistake| mistake.on_command_line())?;
+    let mut rules = Rules::named(&args.recipe)?;
     let yaml = if args.recipe.is_empty() { plain(args)? } else { from_recipes(args, &mut rules)? };
     let name = args.file.display().to_string();
-    let config = check(&name, &yaml)?;
+    let config = check(&name, &yaml, output)?;
     let text = if name == "-" {
         yaml.clone()
     } else {
@@ -83,9 +80,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
-            output.warn(&format!("--settle: {gap}: see docs/labels.md"));
+            output.warn(&format!("--settle: {gap}: see docs/labels.md. --labels key,caller adds both, unless the caller is a credential"));
         }
     }
+    output.warn_of(StoreArgs::unread_variables("init"));
     if output.json {
         let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
         output.print_json(&json!({ "file": name, "yaml": yaml, "sustained_keys_per_second": rate }));
@@ -111,24 +109,26 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
 }
 
 /// Loads the text as `run` would. The files that it names may come later.
-fn check(name: &str, yaml: &str) -> Result<Config, Failure> {
+fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     let wrong =
         |why: String| Failure::usage(format!("these options give a configuration with a mistake: {why}"));
     let file = ConfigFile::parse(manifest::File { name: name.to_owned(), bytes: yaml.into() }, None)?;
-    if !file.has_run() {
-        return file
-            .load(ProvidedStore::None)
-            .map(|loaded| loaded.config)
-            .map_err(|failure| wrong(failure.message));
+    let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
+    output.warn_of(&settings.warnings);
+    if file.run.is_none() {
+        return settings.load(&file).map(|loaded| loaded.config).map_err(|error| wrong(error.0));
     }
-    let proxy = file.run.proxy().map_err(|mistake| Failure::usage(mistake.of_flag()))?;
-    file.judge(&proxy).map(|judged| judged.config).map_err(|errors| wrong(ConfigErrors(errors).to_string()))
+    settings.proxy().map_err(|mistake| mistake.on_command_line())?;
+    settings
+        .judge(&file.plugin)
+        .map(|judged| judged.config)
+        .map_err(|errors| wrong(ConfigErrors(errors).to_string()))
 }
 
 impl Args {
     /// Whether the file gets the member `run`, which names the store.
     fn has_run(&self) -> bool {
-        self.proxy != ProxyArgs::default() || self.store != StoreArgs::default()
+        self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
     }
 
     /// `is_inline` says that no rule has a time limit of its own.
@@ -148,19 +148,13 @@ impl Args {
         if !self.has_run() {
             return Ok(Vec::new());
         }
-        self.proxy.proxy(Timeouts::default(), true).map_err(|mistake| Failure::usage(mistake.of_flag()))?;
         let is_here = self.file.parent().is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
         let place =
             |path: &Path| std::path::absolute(path).ok().filter(|_| !is_here).unwrap_or(path.to_owned());
-        let mut settings = self.proxy.settings(place);
-        settings.extend(self.store.settings(place)?);
-        settings.extend(self.rules.timeout.filter(|_| is_inline).map(|timeout| RunSetting {
-            about: "How long the service may take to begin its response to a covered request.",
-            name: "timeout",
-            value: json!(shown(timeout)),
-        }));
-        settings.push(RunSetting { about: TRANSPARENT, name: "transparent", value: json!(true) });
-        Ok(settings)
+        // A detached rule has its limits itself.
+        let timeout = self.rules.handling.timeout.filter(|_| is_inline);
+        let handling = Handling { timeout, execute_timeout: None, transparent: true };
+        Ok(Given { proxy: self.proxy.clone(), store: self.store.clone(), handling }.write(place)?)
     }
 
     fn next_command(&self, name: &str) -> String {

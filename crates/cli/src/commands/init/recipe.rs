@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
-use envoy_configuration::recipe::{self, Recipe};
+use envoy_configuration::recipe;
+use envoy_configuration::recipe_rule::RecipeRule;
 use envoy_configuration::starter::{Caller, Head, Memory, Recipes};
 use envoy_configuration::timeouts::Timeouts;
 use idempotency::config::{LabelWord, shown};
-use serde_json::json;
+use idempotency_settings::parse_duration;
 
-use crate::args::duration::parse_duration;
 use crate::args::rules::{OnAbandoned, RuleArgs};
 use crate::exit::Failure;
 
@@ -23,24 +23,19 @@ pub const NEEDS_STORE: &str = "A sender delivers an event again for days, and a 
 /// The chosen recipes.
 pub struct Rules(Vec<Rule>);
 
-/// The text of one recipe.
-struct Rule {
-    recipe: &'static Recipe,
-    lines: Vec<String>,
-}
+struct Rule(RecipeRule);
 
 pub fn parser() -> impl TypedValueParser<Value = String> {
     PossibleValuesParser::new(recipe::all().map(|recipe| recipe.name))
 }
 
 impl Rules {
-    pub fn named(names: &[String]) -> Self {
+    pub fn named(names: &[String]) -> Result<Self, Failure> {
         let chosen = recipe::all().filter(|recipe| names.iter().any(|name| name == recipe.name));
-        Self(
-            chosen
-                .map(|recipe| Rule { recipe, lines: recipe.yaml.lines().map(str::to_owned).collect() })
-                .collect(),
-        )
+        let rules: Option<_> = chosen.map(|recipe| RecipeRule::parse(recipe).map(Rule)).collect();
+        rules
+            .map(Self)
+            .ok_or_else(|| Failure::usage("--recipe: this build has a recipe that is not one rule"))
     }
 
     pub fn has_webhooks(&self) -> bool {
@@ -64,13 +59,13 @@ impl Rules {
         self.set_path(&args.path)?;
         for rule in &mut self.0 {
             if args.optional_key {
-                rule.set("missing_key", "pass");
+                rule.0.set("missing_key", "pass");
             }
             if let Some(max_body) = &args.max_body {
-                rule.set("max_request_body_bytes", max_body);
+                rule.0.set("max_request_body_bytes", max_body);
             }
-            if has_run && !rule.is_webhook() && rule.get("on_abandoned").is_none() {
-                rule.set("on_abandoned", OnAbandoned::Retain.setting());
+            if has_run && !rule.is_webhook() && rule.0.get("on_abandoned").is_none() {
+                rule.0.set("on_abandoned", OnAbandoned::Retain.setting());
             }
         }
         self.set_execution(args, has_run)
@@ -80,11 +75,7 @@ impl Rules {
         match (paths, self.0.as_mut_slice()) {
             ([], _) => Ok(()),
             ([path], [rule]) => {
-                for line in rule.lines.iter_mut().filter(|line| value_in(line, "match").is_some()) {
-                    if let Some((before, _)) = line.rsplit_once(": /") {
-                        *line = format!("{before}: {} }} }}", json!(path));
-                    }
-                }
+                rule.0.set_path(path);
                 Ok(())
             }
             _ => Err(Failure::usage(
@@ -95,13 +86,14 @@ impl Rules {
 
     fn set_scope(&mut self, scope: &Caller) -> Result<(), Failure> {
         let part = scope.to_string();
-        if !self.0.iter().any(|rule| rule.recipe.yaml.contains(CALLER)) {
+        let mut has_caller = false;
+        for rule in &mut self.0 {
+            has_caller |= rule.0.replace_in("scope", CALLER, &part);
+        }
+        if !has_caller {
             return Err(Failure::usage(
                 "--scope: a recipe for webhooks has the scope that its sender needs: leave it out",
             ));
-        }
-        for line in self.0.iter_mut().flat_map(|rule| &mut rule.lines) {
-            *line = line.replace(CALLER, &part);
         }
         Ok(())
     }
@@ -115,7 +107,7 @@ impl Rules {
                 );
                 return Err(rule.contradicts("--record-ttl", &why));
             }
-            rule.set("record_ttl", &shown(record_ttl));
+            rule.0.set("record_ttl", &shown(record_ttl));
         }
         Ok(())
     }
@@ -129,12 +121,12 @@ impl Rules {
         if execution.inline {
             self.0.iter_mut().filter(|rule| rule.is_webhook()).for_each(Rule::make_inline);
         }
-        if execution.execute_timeout.is_some() && !self.has_detached() {
+        if execution.handling.execute_timeout.is_some() && !self.has_detached() {
             return Err(Failure::usage(
                 "--execute-timeout: the rules of these recipes are inline, so a request ends with its client: leave the option out",
             ));
         }
-        if execution.timeout.is_some() && !self.has_detached() && !has_run {
+        if execution.handling.timeout.is_some() && !self.has_detached() && !has_run {
             return Err(Failure::usage(
                 "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
             ));
@@ -154,7 +146,7 @@ impl Rules {
                     return Err(rule
                         .contradicts("--on-abandoned", "must run an unfinished event again, or it is lost"));
                 }
-                Some(asked) => rule.set("on_abandoned", asked.setting()),
+                Some(asked) => rule.0.set("on_abandoned", asked.setting()),
                 None => {}
             }
         }
@@ -179,7 +171,7 @@ impl Rules {
     }
 
     pub fn yaml(&self, args: &RuleArgs, head: Head) -> String {
-        let rules = self.0.iter().map(|rule| rule.lines.join("\n")).collect();
+        let rules = self.0.iter().map(|rule| rule.0.to_string()).collect();
         let has_apis = !self.0.iter().all(Rule::is_webhook);
         let labels = args.labels_or(&head, &[LabelWord::Method, LabelWord::Path]);
         Recipes { head, rules, has_apis, labels, has_detached: self.has_detached() }.to_string()
@@ -191,69 +183,42 @@ impl Rules {
 }
 
 impl Rule {
-    fn get(&self, setting: &str) -> Option<&str> {
-        let value = self.lines.iter().find_map(|line| value_in(line, setting))?;
-        value.split_whitespace().next().map(|value| value.trim_matches('"'))
-    }
-
-    /// Replaces the setting, or adds it below the name, in each rule of the recipe.
-    fn set(&mut self, setting: &str, value: &str) {
-        let (is_stated, own) = (self.get(setting).is_some(), format!("  {setting}: {value}"));
-        for line in &mut self.lines {
-            if value_in(line, setting).is_some() {
-                line.clone_from(&own);
-            } else if !is_stated && line.starts_with("- ") {
-                *line = format!("{line}\n{own}");
-            }
-        }
-        self.lines = self.lines.iter().flat_map(|line| line.split('\n')).map(str::to_owned).collect();
-    }
-
     /// Without `--timeout`, a client waits for the recipe's own time.
     fn set_timeouts(&mut self, given: Timeouts, is_late: bool) {
         if given == Timeouts::default() && !is_late {
             return;
         }
-        let own = self.get("execute_timeout").and_then(|text| parse_duration(text).ok());
+        let own = self.0.get("execute_timeout").and_then(|text| parse_duration(text).ok());
         let timeouts = given.or(Timeouts { client: own, execution: None });
         let timeouts = if is_late { timeouts.with_late_answers() } else { timeouts };
         let execute_timeout = timeouts.execute_timeout();
-        let late = timeouts.respond_timeout(execute_timeout).map(|limit| {
-            format!(
-                "\n  # After this time the client gets 504, and the request goes on.\n  respond_timeout: {}",
-                shown(limit)
-            )
-        });
-        self.set("execute_timeout", &(shown(execute_timeout) + &late.unwrap_or_default()));
+        self.0.set("execute_timeout", &shown(execute_timeout));
+        if let Some(limit) = timeouts.respond_timeout(execute_timeout) {
+            let comment = "After this time the client gets 504, and the request goes on.";
+            self.0.insert_below("execute_timeout", "respond_timeout", &shown(limit), Some(comment));
+        }
     }
 
-    /// Removes the settings of a detached rule, and the comments above them. An inline rule has `takeover` by default.
+    /// An inline rule has `takeover` by default.
     fn make_inline(&mut self) {
         for setting in ["execution", "execute_timeout", "on_abandoned"] {
-            if let Some(at) = self.lines.iter().position(|line| value_in(line, setting).is_some()) {
-                let comments = self.lines.iter().take(at).rev().take_while(|line| line.starts_with("  #"));
-                self.lines.drain(at - comments.count()..=at);
-            }
+            self.0.remove(setting);
         }
     }
 
     fn record_ttl(&self) -> Duration {
-        self.get("record_ttl").and_then(|text| parse_duration(text).ok()).unwrap_or(RECORD_TTL)
+        self.0.get("record_ttl").and_then(|text| parse_duration(text).ok()).unwrap_or(RECORD_TTL)
     }
 
     fn is_webhook(&self) -> bool {
-        recipe::WEBHOOKS.contains(self.recipe)
+        recipe::WEBHOOKS.contains(self.0.recipe)
     }
 
     fn is_detached(&self) -> bool {
-        self.get("execution") == Some("detached")
+        self.0.get("execution") == Some("detached")
     }
 
     fn contradicts(&self, option: &str, why: &str) -> Failure {
-        Failure::usage(format!("{option}: the recipe {} {why}: leave the option out", self.recipe.name))
+        Failure::usage(format!("{option}: the recipe {} {why}: leave the option out", self.0.recipe.name))
     }
-}
-
-fn value_in<'a>(line: &'a str, setting: &str) -> Option<&'a str> {
-    line.strip_prefix("  ")?.strip_prefix(setting)?.strip_prefix(':')
 }

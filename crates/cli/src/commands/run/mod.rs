@@ -10,14 +10,12 @@ use std::path::PathBuf;
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::starter::{Head, Memory};
 use idempotency_manifest::File;
-use idempotency_runner::Options;
+use idempotency_runner::{Event, Options, Reporter as _};
+use idempotency_settings::{Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy};
 
 use self::report::Report;
-use crate::args::proxy::ProxyArgs;
-use crate::args::redis::for_envoy;
 use crate::args::rules::RuleArgs;
-use crate::args::store::StoreArgs;
-use crate::config_file::{self, ConfigFile, RunOptions};
+use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::wasm;
@@ -53,35 +51,28 @@ pub struct Args {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    proxy: ProxyArgs,
+    proxy: ProxyOptions,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let report = Report::new(output.clone());
-    let ended = options(args, output).and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
+    let ended =
+        options(args, output, &report).and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
     let exit = ended.map_or_else(|failure| report.failure(&failure), |()| Exit::Ok);
     report.finish();
     Ok(exit)
 }
 
-fn options(args: &Args, output: &Output) -> Result<Options, Failure> {
-    let given = RunOptions {
-        proxy: args.proxy.clone(),
-        store: args.store.clone(),
-        timeouts: args.rules.timeouts(),
-        is_transparent: false,
-    };
+fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Failure> {
+    let given =
+        Given { proxy: args.proxy.clone(), store: args.store.clone(), handling: args.rules.handling.clone() };
     let (config_path, file) = configuration(args, output)?;
-    let run = given.or(file.run.clone());
-    let proxy = run.check().map_err(|mistake| {
-        let is_given = match mistake.setting {
-            "execute_timeout" => args.rules.execute_timeout.is_some(),
-            _ => args.proxy != ProxyArgs::default(),
-        };
-        let is_in_file = file.has_run() && !is_given;
-        if is_in_file { file.mistakes(&[mistake.of_file()]) } else { Failure::usage(mistake.of_flag()) }
-    })?;
-    Ok(Options { proxy, config: file.file, config_path, store: run.store.for_run()?, module: wasm::MODULE })
+    let settings = Settings::resolve(&given, file.run.as_ref(), Client::Envoy)?;
+    let proxy = settings.check_proxy().map_err(|mistake| settings.locate(&mistake, &file))?;
+    for warning in &settings.warnings {
+        report.event(Event::Warning(&warning.to_string()));
+    }
+    Ok(Options { settings, proxy, config: file.file, config_path, module: wasm::MODULE })
 }
 
 /// The rules, and their path unless they are made from the options.

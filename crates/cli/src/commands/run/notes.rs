@@ -5,6 +5,8 @@ use idempotency::config::{Config, OnAbandoned, OnFailure, RecordFormat, StoreCon
 use idempotency_runner::{Database, Started};
 use idempotency_sql_store::Location;
 
+use crate::output::WARNING_LABEL;
+
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
 /// The name of the store in JSON, and the line that says where the records are.
@@ -45,7 +47,7 @@ pub fn risks(started: &Started<'_>) -> impl Iterator<Item = String> {
     let of_redis = started.redis.into_iter().flat_map(|redis| &redis.risks).map(|risk| ("Redis", risk));
     let of_database =
         started.database.into_iter().flat_map(|database| &database.risks).map(|risk| ("the store", risk));
-    of_redis.chain(of_database).map(|(name, risk)| format!("warning: {name}: {risk}"))
+    of_redis.chain(of_database).map(|(name, risk)| format!("{WARNING_LABEL} {name}: {risk}"))
 }
 
 /// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
@@ -113,8 +115,14 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
     // A rule for webhooks wants another run after any unknown outcome, and would lose events with `retain`.
     let is_wanted = taking_over().all(|rule| rule.on_unknown == OnFailure::Release);
     let advice = if is_wanted { "" } else { "; with retain (--on-abandoned retain) it gets 424" };
+    let names: Vec<&str> = taking_over().map(|rule| rule.name.as_str()).collect();
+    let rules = if names.len() == config.enforced_rules().count() {
+        String::new()
+    } else {
+        format!(" ({})", names.join(", "))
+    };
     Some(format!(
-        "on_abandoned is takeover: if {mishap}, a retry after {} runs it again{advice}",
+        "on_abandoned is takeover{rules}: if {mishap}, a retry after {} runs it again{advice}",
         humantime::format_duration(lease)
     ))
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anstyle::Style;
 use envoy_configuration::address::Address;
-use idempotency_console::{WriteAudit, reachable};
+use idempotency_console::reachable;
+use idempotency_records::audit::WriteAudit;
 use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started, Work};
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use super::hint;
 use super::notes::{after_a_crash, after_a_disconnect, capacity, risks, store};
 use super::printer::Printer;
 use crate::exit::{Exit, Failure};
-use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
+use crate::output::{DIM, GOOD, Output, STRONG, error_line, warning_line};
 use crate::progress::Progress;
 
 const MEGABYTE: u64 = 1_000_000;
@@ -37,7 +38,7 @@ struct Line {
 
 impl Line {
     fn warning(message: &str) -> Self {
-        let text = format!("{WARNING}warning:{WARNING:#} {message}");
+        let text = warning_line(message);
         Self { name: "warning", fields: json!({ "message": message }), text, is_problem: true }
     }
 
@@ -230,7 +231,7 @@ impl Report {
     }
 
     fn not_reloaded(&self, error: &Error) {
-        let text = format!("{ERROR}error:{ERROR:#} {error}\nthe previous configuration stays in use");
+        let text = error_line(format_args!("{error}\nthe previous configuration stays in use"));
         self.problem("reload_failed", json!({ "error": error.message }), &text);
     }
 
@@ -276,11 +277,7 @@ impl Report {
 
     /// Reports the failure that ends the command, and returns its exit code.
     pub fn failure(&self, failure: &Failure) -> Exit {
-        self.problem(
-            "error",
-            json!({ "error": failure.message }),
-            &format!("{ERROR}error:{ERROR:#} {failure}"),
-        );
+        self.problem("error", json!({ "error": failure.message }), &error_line(failure));
         failure.exit
     }
 

@@ -5,10 +5,9 @@ mod text;
 
 use std::path::Path;
 
-use idempotency_runner::ProvidedStore;
+use idempotency_settings::{ConfigFile, Settings, StoreArgs};
 use idempotency_verify::{Progress, Report, Verification};
 
-use crate::config_file::ConfigFile;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -17,7 +16,10 @@ use crate::progress;
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let load = |path| ConfigFile::read(path, args.filter.as_deref())?.load(ProvidedStore::None);
+    let load = |path| {
+        let file = ConfigFile::read(path, args.filter.as_deref())?;
+        Settings::for_rules(&StoreArgs::default(), &file)?.load(&file)
+    };
     let loaded = args.config.as_deref().map(load).transpose()?;
     let config = loaded.as_ref().map(|loaded| &loaded.config);
     let verification = Verification::plan(&args.options(), config).map_err(Failure::usage)?;

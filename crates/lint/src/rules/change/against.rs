@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
+use idempotency_settings::{RunMember, Store};
 
 use super::{Change, Kind, Surroundings, Version};
 use crate::codes::Code;
@@ -35,12 +36,13 @@ pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option
 }
 
 /// `reports` has one for each group of `new`.
-pub fn check(new: &Set, old: &Set, reports: &mut [Report]) {
+pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report]) {
     let (new, old) = (instances(new), instances(old));
     let pairs = pair(&old, &new);
     for (old, new) in pairs.iter().filter_map(|(one, other)| old.get(*one).zip(new.get(*other))) {
         if let Some(report) = reports.get_mut(new.group) {
-            compare(old, new, report);
+            let stores = if is_store_given { (None, None) } else { run_stores(old, new) };
+            compare(old, new, stores, report);
         }
     }
     let (replaced, replacing): (BTreeSet<usize>, BTreeSet<usize>) = pairs.into_iter().unzip();
@@ -163,7 +165,12 @@ fn pair(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<(usize, usize)> 
     pairs
 }
 
-fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
+fn compare(
+    old: &Instance<'_>,
+    new: &Instance<'_>,
+    (old_store, new_store): (Option<Store>, Option<Store>),
+    report: &mut Report,
+) {
     let Filter { path, plugin, .. } = new.filter;
     // The mistakes of the new one are findings already.
     let Some(after) = &new.config else { return };
@@ -176,13 +183,15 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
         );
         return;
     };
+    let old_surroundings = Surroundings::new(old.manifest, old.filter, before).with_run_store(old_store);
+    let new_surroundings = Surroundings::new(new.manifest, new.filter, after).with_run_store(new_store);
     let changes = change::compare(
-        Version { config: before, surroundings: &Surroundings::new(old.manifest, old.filter, before) },
-        Version { config: after, surroundings: &Surroundings::new(new.manifest, new.filter, after) },
+        Version { config: before, surroundings: &old_surroundings },
+        Version { config: after, surroundings: &new_surroundings },
     );
     for Change { kind, is_certain, rule, setting, message, advice, example } in changes {
         // Some changes of the store are outside the configuration.
-        let is_written = setting.starts_with("store") || setting == "run.store";
+        let is_written = setting.starts_with("store") || setting.starts_with("run.");
         let setting = if kind == Kind::Store && !is_written { "store" } else { setting };
         let (place, span) = match rule {
             Some(rule) => (format!("rules[{rule}].{setting}"), plugin.setting_span(rule, setting)),
@@ -197,6 +206,17 @@ fn compare(old: &Instance<'_>, new: &Instance<'_>, report: &mut Report) {
         let rule = rule.and_then(|index| after.rules.get(index)).map(|rule| rule.name.clone());
         report.push(Finding { rule, ..Finding::new(severity, code(kind), (&place, span), message, advice) });
     }
+}
+
+/// The stores that the two name under `run`. The old file is often a copy in another folder, so its paths may also be meant
+/// for the folder of the new one.
+fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> (Option<Store>, Option<Store>) {
+    let store = |instance: &Instance<'_>, file: &str| {
+        RunMember::read(&instance.filter.plugin, file).ok()??.store().ok().filter(Store::is_named)
+    };
+    let after = store(new, new.file);
+    let is_kept = |before: &Store| after.as_ref().is_some_and(|after| before.has_address_of(after));
+    (store(old, old.file).filter(is_kept).or_else(|| store(old, new.file)), after)
 }
 
 const fn code(kind: Kind) -> Code {

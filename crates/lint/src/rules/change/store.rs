@@ -128,7 +128,7 @@ fn table_size(
 fn redis(old: Version<'_>, new: Version<'_>, before: &RedisConfig, after: &RedisConfig) -> Option<Loss> {
     const SAME: Option<&str> = Some("both lead to the same data");
     if let (Some(one), Some(other)) = (&old.surroundings.run_store, &new.surroundings.run_store) {
-        return (one != other).then_some(("run.store", SAME));
+        return other.named_by().filter(|_| !one.has_address_of(other)).map(|setting| (setting, SAME));
     }
     let server = |version: Version<'_>, redis: &RedisConfig| match &redis.server {
         Some(server) => Server::from_urls(server.urls.iter().map(String::as_str), server.sentinel.as_deref()),

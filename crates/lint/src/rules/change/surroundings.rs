@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
+use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
 use idempotency_redis_client::RedisUrl;
+use idempotency_settings::Store;
 
 use super::{Change, Kind, Version};
 use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
@@ -16,8 +17,8 @@ pub struct Surroundings {
     pub(super) plugin: Option<Plugin>,
     /// The Redis behind the link or the store service.
     pub(super) redis: Option<Server>,
-    /// `run.store` as it is written.
-    pub(super) run_store: Option<serde_json::Value>,
+    /// The store that the member `run` names.
+    pub(super) run_store: Option<Store>,
     /// The addresses of the store's cluster.
     pub(super) endpoints: BTreeSet<String>,
     /// The VM's environment, as far as the file has the values.
@@ -59,7 +60,6 @@ impl Surroundings {
             plugin: Plugin::new(manifest, filter),
             variables: ModuleSettings::new(filter).variable_values(),
             routes: routes(manifest, filter),
-            run_store: filter.plugin.run().and_then(|run| run.get("store")).map(Node::to_json),
             ..Self::default()
         };
         if let Some(redis) = config.redis() {
@@ -71,6 +71,10 @@ impl Surroundings {
             };
         }
         surroundings
+    }
+
+    pub(super) fn with_run_store(self, run_store: Option<Store>) -> Self {
+        Self { run_store, ..self }
     }
 
     /// For an Envoy that stays the same, and whose routes have no metadata.

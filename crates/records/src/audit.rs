@@ -1,12 +1,17 @@
 //! The line that each change leaves behind, because a deleted record can't keep who and why.
 
-use idempotency_records::change::{Change, Signature};
-use idempotency_records::record::Found;
-use idempotency_records::store::Store;
-use idempotency_records::time::moment;
+use std::io;
+
 use serde_json::{Value, json};
 
+use crate::change::{Change, Signature};
 use crate::clock;
+use crate::record::Found;
+use crate::store::Store;
+use crate::time::moment;
+
+/// Writes a [`line`](fn@line).
+pub type WriteAudit = Box<dyn Fn(&Value) -> io::Result<()> + Send + Sync>;
 
 /// `is_confirmed` is false if the store gave no answer, so that the change may or may not have been made. The line has no response.
 pub fn line(

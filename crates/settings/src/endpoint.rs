@@ -1,7 +1,7 @@
-//! The URL that gets the questions.
+//! The URL that gets the questions of `settle`.
 
 use std::fmt;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use url::Url;
 
@@ -25,9 +25,7 @@ impl Endpoint {
     pub fn check_not(&self, listen: SocketAddr) -> Result<(), String> {
         let is_own = |address: &SocketAddr| {
             let ip = address.ip().to_canonical();
-            // Only an address of this machine can be bound.
-            let is_local = || UdpSocket::bind((ip, 0)).is_ok();
-            ip == listen.ip() || ip.is_unspecified() || (listen.ip().is_unspecified() && is_local())
+            ip == listen.ip() || ip.is_unspecified() || (listen.ip().is_unspecified() && is_local(ip))
         };
         if self.0.port_or_known_default() == Some(listen.port())
             && self.0.socket_addrs(|| None).is_ok_and(|addresses| addresses.iter().any(is_own))
@@ -37,9 +35,17 @@ impl Endpoint {
         Ok(())
     }
 
-    pub(crate) const fn url(&self) -> &Url {
+    pub const fn url(&self) -> &Url {
         &self.0
     }
+}
+
+/// The route to an address of this machine begins at that address. Asking for it sends nothing.
+fn is_local(ip: IpAddr) -> bool {
+    let any = if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let source = UdpSocket::bind((any, 0))
+        .and_then(|socket| socket.connect((ip, 1)).and_then(|()| socket.local_addr()));
+    ip.is_loopback() || source.is_ok_and(|source| source.ip() == ip)
 }
 
 impl fmt::Display for Endpoint {

@@ -1,10 +1,10 @@
 //! The real clocks.
 
-#![allow(clippy::disallowed_methods, reason = "questions are asked in real time")]
+#![allow(clippy::disallowed_methods, reason = "those who read records run in real time")]
 
 use std::time::{Instant, SystemTime};
 
-use idempotency_records::time::millis;
+use crate::time::millis;
 
 pub fn now() -> Instant {
     Instant::now()

@@ -1,10 +1,7 @@
-//! The address of the service, and those to listen on.
+//! Parses the values that several options have. No error repeats the text, which may be a secret.
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
-
-use envoy_configuration::address::Address;
-
-use crate::exit::Failure;
+use std::time::Duration;
 
 /// Parses an address to listen on. A port alone is one of 127.0.0.1.
 pub fn parse_local(text: &str) -> Result<SocketAddr, String> {
@@ -16,7 +13,9 @@ pub fn parse_local(text: &str) -> Result<SocketAddr, String> {
     address.ok_or_else(|| "expected HOST:PORT, such as 127.0.0.1:10000 or 0.0.0.0:10000".to_owned())
 }
 
-/// Parses the value of `--upstream`. As a parser of clap's, it would have its error repeat a password.
-pub fn parse_upstream(text: &str) -> Result<Address, Failure> {
-    Address::parse_upstream(text).map_err(|why| Failure::usage(format!("--upstream: {why}")))
+/// Parses a duration in the format of the configuration.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    idempotency::config::parse_duration(text)
+        .filter(|duration| !duration.is_zero())
+        .ok_or_else(|| "expected a number and a unit (ms, s, m, h or d), such as 60s".to_owned())
 }

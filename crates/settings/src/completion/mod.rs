@@ -5,26 +5,27 @@ mod store;
 mod timeouts;
 
 use envoy_configuration::timeouts::Timeouts;
-use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, ConfigWarning, camel_case};
+use idempotency::config::{
+    self, Config, ConfigError, ConfigErrorKind, ConfigWarning, buffer_warning, camel_case,
+};
 use idempotency_manifest::{self as manifest, Plugin};
 use serde_json::{Map, Value, json};
 
 pub use self::scopes::metadata_key;
-pub use self::store::ProvidedStore;
-use self::store::{complete_store, with_timeout};
-use crate::options::Proxy;
+pub use self::store::unused_memory;
+use self::store::{complete_store, raise_timeout};
+use crate::mistake::invalid;
+use crate::store::Store;
 
 /// The name that the parts of Envoy's configuration give to this cluster.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";
-/// The beginning of a warning about a limit that the command raises itself.
-const SMALL_BUFFER: &str = "Envoy holds 1 MiB of a request by default";
 
 type Object = Map<String, Value>;
 
 /// What the options add to a file.
-#[derive(Clone, Copy, Default)]
-pub struct Provided {
-    pub store: ProvidedStore,
+#[derive(Clone, Copy)]
+pub struct Provided<'a> {
+    pub store: &'a Store,
     pub timeouts: Timeouts,
     pub is_upstream_tls: bool,
     pub verifies_tokens: bool,
@@ -38,36 +39,22 @@ pub struct Completed {
     pub warnings: Vec<ConfigWarning>,
 }
 
-impl Provided {
-    pub fn new(proxy: &Proxy, store: ProvidedStore) -> Self {
-        let (is_upstream_tls, verifies_tokens) = (proxy.upstream.is_tls, proxy.tokens.is_some());
-        Self { store, timeouts: proxy.timeouts, is_upstream_tls, verifies_tokens }
-    }
-
+impl Provided<'_> {
     /// Completes the configuration of a file, and loads it as the filter would.
     pub fn complete(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
-        let written = manifest::plain_json(source);
-        // Only the text as it is written shows a syntax error, or a repeated field.
-        let mut errors = config::load(&written).err().map_or_else(Vec::new, |errors| errors.0);
-        let Ok(mut top) = serde_json::from_slice::<Object>(&written) else { return Err(errors) };
-        errors.retain(|error| !is_provided(error));
-        if !errors.is_empty() {
-            return Err(errors);
-        }
+        let mut top = as_written(source)?;
         complete_store(&mut top, self.store).map_err(|error| vec![error])?;
         complete_execution(&mut top, self.timeouts, self.is_upstream_tls).map_err(|error| vec![error])?;
         if self.verifies_tokens {
             require_callers(&mut top);
         }
-        let load = |top: Object| {
-            let json = Value::Object(top).to_string();
-            config::load_with_warnings(json.as_bytes()).map(|loaded| (json, loaded))
-        };
-        // A short `lock_ttl` or `wait_timeout` only allows the filter's own timeout for the store.
-        let (json, (config, mut warnings)) =
-            load(with_timeout(top.clone())).or_else(|_| load(top)).map_err(|errors| errors.0)?;
-        warnings.retain(|warning| !warning.message.starts_with(SMALL_BUFFER));
-        Ok(Completed { json, config, warnings })
+        let json = Value::Object(top.clone()).to_string();
+        let (mut config, mut warnings) =
+            config::load_with_warnings(json.as_bytes()).map_err(|errors| errors.0)?;
+        raise_timeout(&mut top, &mut config);
+        // The command raises that buffer itself.
+        warnings.retain(|warning| *warning != buffer_warning(&warning.path));
+        Ok(Completed { json: Value::Object(top).to_string(), config, warnings })
     }
 
     /// The same, and checks that it can work under `run`. It looks at nothing but the text.
@@ -82,13 +69,19 @@ impl Provided {
             return Err(unworkable.into_iter().map(|it| invalid(&it.path, it.message)).collect());
         }
         warnings.extend(unworkable);
+        warnings.extend(unused_memory(source));
         warnings.extend(timeouts::unheeded(self.timeouts, &config));
         Ok(Completed { json, config, warnings })
     }
 }
 
-fn invalid(path: &str, message: impl Into<String>) -> ConfigError {
-    ConfigError { path: path.to_owned(), message: message.into(), kind: ConfigErrorKind::Invalid }
+/// Only the text as it is written shows a syntax error, a repeated field, or a mistake in what the command replaces.
+fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
+    let written = manifest::plain_json(source);
+    let mut errors = config::load(&written).err().map_or_else(Vec::new, |errors| errors.0);
+    let Ok(top) = serde_json::from_slice(&written) else { return Err(errors) };
+    errors.retain(|error| !is_provided(error));
+    if errors.is_empty() { Ok(top) } else { Err(errors) }
 }
 
 /// Whether the mistake is the lack of something that the command adds.

@@ -1,4 +1,4 @@
-//! Keeps all surveys together below their share of each server's time.
+//! Keeps all passes over the records together below their share of each server's time.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,15 +1,22 @@
 //! Completes the member `store`.
 
+use std::time::Duration;
+
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
-use idempotency::config::{ConfigError, camel_case};
+use idempotency::config::{
+    Config, ConfigError, ConfigWarning, StoreConfig, camel_case, longest_store_timeout, shown,
+};
+use idempotency_manifest::Plugin;
 use serde_json::{Value, json};
 
-use super::{Object, get, invalid};
+use super::{Object, get};
+use crate::mistake::invalid;
+use crate::store::Store;
 
 const LINK_CLUSTER: &str = "redis-link";
 const SERVICE_CLUSTER: &str = "idempotency-store";
 /// It leaves time for the TLS handshake with a remote Redis, or for a flush, which the filter's own default doesn't.
-const TIMEOUT: &str = "1s";
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// The settings of `store.redis` that name a server, which is the job of `--store`.
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
 /// About what a record takes in a database besides its response, with its index entries.
@@ -18,45 +25,32 @@ const ROW_BYTES: u64 = 330;
 const RECORDS: (u64, u64) = (1, 1 << 24);
 const BYTES: (u64, u64) = (1 << 20, 64 << 30);
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum ProvidedStore {
-    /// The file's, or a default one in memory.
-    #[default]
-    None,
-    Redis,
-    RedisCluster,
-    /// SQLite or PostgreSQL, behind the runner's own store service.
-    Database {
-        size_limit: Option<u64>,
-    },
-}
-
-pub fn complete_store(top: &mut Object, provided: ProvidedStore) -> Result<(), ConfigError> {
+pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError> {
     let written = top.get("store").and_then(|store| store.get("redis")).and_then(Value::as_object);
     let mut settings = written.cloned().unwrap_or_default();
     if let Some(name) = SERVER_SETTINGS.iter().find(|name| get(&settings, name).is_some()) {
         let why = "not for `run`: remove it, and name the server with --redis URL";
         return Err(invalid(&format!("store.redis.{name}"), why));
     }
-    match provided {
-        ProvidedStore::None if written.is_some() => {
+    match store {
+        Store::Unnamed if written.is_some() => {
             return Err(invalid("store", "it is Redis: add --redis URL"));
         }
-        ProvidedStore::None => {
+        Store::Unnamed => {
             let size = Size::sustaining(RATE, RECORD_TTL);
             top.entry("store").or_insert_with(|| json!({ "shared_data": size }));
             return Ok(());
         }
-        ProvidedStore::Redis | ProvidedStore::RedisCluster => {
+        Store::Redis(redis) => {
             settings.insert("cluster".to_owned(), json!(LINK_CLUSTER));
-            if provided == ProvidedStore::RedisCluster {
+            if redis.is_cluster {
                 settings.entry("streams").or_insert(json!(16));
             }
         }
-        ProvidedStore::Database { size_limit } => {
+        Store::Database(database) => {
             settings.insert("cluster".to_owned(), json!(SERVICE_CLUSTER));
             settings.insert("service".to_owned(), json!({}));
-            size_limit.into_iter().for_each(|limit| add_quotas(&mut settings, limit));
+            database.size_limit.into_iter().for_each(|limit| add_quotas(&mut settings, limit));
         }
     }
     settings.entry("format").or_insert(json!("compact"));
@@ -76,9 +70,28 @@ fn add_quotas(settings: &mut Object, size_limit: u64) {
     }
 }
 
-pub fn with_timeout(mut top: Object) -> Object {
-    if let Some(Value::Object(redis)) = top.get_mut("store").and_then(|store| store.get_mut("redis")) {
-        redis.entry("timeout").or_insert(json!(TIMEOUT));
+/// Gives the store [`TIMEOUT`], unless it has its own, or a short `lock_ttl` or `wait_timeout` only allows the filter's default.
+pub fn raise_timeout(top: &mut Object, config: &mut Config) {
+    let is_allowed = longest_store_timeout(config) >= TIMEOUT;
+    if let Some(Value::Object(written)) = top.get_mut("store").and_then(|store| store.get_mut("redis"))
+        && let StoreConfig::Redis(redis) = &mut config.store
+        && is_allowed
+        && !written.contains_key("timeout")
+    {
+        written.insert("timeout".to_owned(), json!(shown(TIMEOUT)));
+        redis.timeout = TIMEOUT;
     }
-    top
+}
+
+/// The warning for a file that has a store in memory, and another under `run`.
+pub fn unused_memory(source: &Plugin) -> Option<ConfigWarning> {
+    let name = ["store", "redis"]
+        .into_iter()
+        .find(|name| source.run().is_some_and(|run| run.get(name).is_some()))?;
+    let written: Value = serde_json::from_slice(&idempotency_manifest::plain_json(source)).ok()?;
+    get(written.get("store")?.as_object()?, "shared_data")?;
+    Some(ConfigWarning {
+        path: "store.shared_data".to_owned(),
+        message: format!("has no effect, because run.{name} names the store: leave out one of the two"),
+    })
 }

@@ -1,0 +1,40 @@
+//! Turns the flags, the environment and the file of the `idempotency` command into one value, [`Settings`].
+//!
+//! For `run --config idempotency.yaml --redis redis://127.0.0.1`:
+//!
+//! 1. `options/` declares each option once: its flag, its help, and its form under `run` in a file.
+//! 2. [`ConfigFile`] reads the file: its rules, and its member `run`.
+//! 3. [`Settings::resolve`] lets flags and variables override that member, and `store/` decides which [`Store`] is meant.
+//! 4. `completion/` adds to the rules what the command provides, such as that store.
+//!
+//! The crate prints nothing and asks no server.
+
+#![forbid(unsafe_code)]
+
+mod address;
+mod completion;
+mod credentials;
+mod endpoint;
+mod file;
+mod member;
+mod mistake;
+mod options;
+mod proxy;
+mod resolved;
+mod store;
+mod values;
+mod write;
+
+pub use self::address::envoy_address;
+pub use self::completion::{Completed, metadata_key};
+pub use self::credentials::check_pair;
+pub use self::endpoint::Endpoint;
+pub use self::file::{ConfigFile, RunMember};
+pub use self::mistake::Mistake;
+pub use self::options::{
+    Given, Handling, Origin, ProxyOptions, StoreArgs, StoreOptions, for_envoy, for_reading,
+};
+pub use self::proxy::{Proxy, Tokens};
+pub use self::resolved::Settings;
+pub use self::store::{Client, Database, RedisLogin, RedisStore, Store};
+pub use self::values::{parse_duration, parse_local};

@@ -1,0 +1,36 @@
+//! An option that can't be used, wherever it was given.
+
+use idempotency::config::{ConfigError, ConfigErrorKind};
+use idempotency_manifest::InputError;
+
+pub struct Mistake {
+    /// Its name under `run`.
+    pub setting: &'static str,
+    pub why: String,
+}
+
+impl Mistake {
+    pub fn new(setting: &'static str, why: impl Into<String>) -> Self {
+        Self { setting, why: why.into() }
+    }
+
+    pub fn on_command_line(&self) -> InputError {
+        InputError(format!("{}: {}", flag_name(self.setting), self.why))
+    }
+
+    pub fn in_file(&self) -> ConfigError {
+        invalid(&format!("run.{}", self.setting), &self.why)
+    }
+}
+
+pub fn flag_name(setting: &str) -> String {
+    format!("--{}", setting.replace('_', "-"))
+}
+
+pub fn invalid(path: &str, message: impl Into<String>) -> ConfigError {
+    ConfigError { path: path.to_owned(), message: message.into(), kind: ConfigErrorKind::Invalid }
+}
+
+pub fn usage(message: impl Into<String>) -> InputError {
+    InputError(message.into())
+}

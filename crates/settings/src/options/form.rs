@@ -1,0 +1,90 @@
+//! How an option stands under `run` in a file: how it is read, and how `init` writes it.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use envoy_configuration::starter::RunSetting;
+use serde_json::{Value, json};
+
+use crate::member::Member;
+
+/// Gives a path as the file that is written needs it.
+pub type Place<'a> = &'a dyn Fn(&Path) -> PathBuf;
+type Read<T> = Box<dyn Fn(&mut Member<'_>, &'static str) -> T>;
+
+pub struct Form<T> {
+    read: Read<T>,
+    write: fn(&T, Place<'_>) -> Value,
+    comment: &'static str,
+}
+
+/// One value, which is written as it is displayed.
+pub fn value<T: Display + 'static, E: Display>(
+    parse: impl Fn(&str) -> Result<T, E> + 'static,
+) -> Form<Option<T>> {
+    Form::new(
+        move |member, name| member.value(name, &parse),
+        |value, _| json!(value.as_ref().map(T::to_string)),
+    )
+}
+
+/// A list, or its only item.
+pub fn list<T: Display + 'static, E: Display>(
+    parse: impl Fn(&str) -> Result<T, E> + 'static,
+) -> Form<Vec<T>> {
+    Form::new(
+        move |member, name| member.list(name, &parse),
+        |items, _| items.iter().map(T::to_string).collect(),
+    )
+}
+
+pub fn text() -> Form<Option<String>> {
+    value(str::parse::<String>)
+}
+
+/// A text that `check` accepts.
+pub fn checked<T, E: Display>(check: impl Fn(&str) -> Result<T, E> + 'static) -> Form<Option<String>> {
+    value(move |text| check(text).map(|_| text.to_owned()))
+}
+
+/// It is relative to the file.
+pub fn path() -> Form<Option<PathBuf>> {
+    Form::new(
+        |member, name| member.text(name).map(|path| member.folder().join(path)),
+        |path, place| json!(path.as_deref().map(|path| place(path).to_string_lossy().into_owned())),
+    )
+}
+
+pub fn switch() -> Form<bool> {
+    Form::new(|member, name| member.switch(name), |is_on, _| json!(is_on))
+}
+
+/// A flag that a file can't have.
+pub fn only_a_flag<T: Default + 'static>() -> Form<T> {
+    Form::new(|_, _| T::default(), |_, _| Value::Null)
+}
+
+impl<T> Form<T> {
+    pub fn new(
+        read: impl Fn(&mut Member<'_>, &'static str) -> T + 'static,
+        write: fn(&T, Place<'_>) -> Value,
+    ) -> Self {
+        Self { read: Box::new(read), write, comment: "" }
+    }
+
+    /// What `init` writes above the option.
+    pub fn comment(self, comment: &'static str) -> Self {
+        Self { comment, ..self }
+    }
+
+    pub fn read(&self, member: &mut Member<'_>, name: &'static str) -> T {
+        let value = (self.read)(member, name);
+        member.describe(name, self.comment);
+        value
+    }
+
+    pub fn write(&self, name: &'static str, value: &T, place: Place<'_>) -> Option<RunSetting> {
+        let value = (self.write)(value, place);
+        (!value.is_null()).then_some(RunSetting { about: self.comment, name, value })
+    }
+}

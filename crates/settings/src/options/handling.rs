@@ -1,0 +1,63 @@
+//! The options that say how `run` treats a request.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use envoy_configuration::timeouts::{LONGEST, Timeouts};
+use idempotency::config::shown;
+use serde_json::json;
+
+use super::declare::options;
+use super::form::{Form, switch};
+use crate::mistake::Mistake;
+use crate::values::parse_duration;
+
+/// The range of `execute_timeout`.
+const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=LONGEST;
+const REQUESTS: &str = "Covered requests";
+
+options! {
+    pub struct Handling {
+        /// How long a client waits for the service, before it gets 504 [default: 30s].
+        #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
+        timeout: Option<Duration> = time_limit().comment("How long the service may take to begin its response to a covered request."),
+
+        /// How long a request may run in all. One that ends after its client's 504 is stored, and the retry gets its response
+        /// [default: --timeout; with init --upstream twice that, and at least 2m].
+        #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
+        execute_timeout: Option<Duration> = time_limit(),
+
+        #[arg(skip)]
+        transparent: bool = switch().comment("Paths arrive as they were sent, and requests that no rule covers have no time limit."),
+    }
+}
+
+impl Handling {
+    pub const fn timeouts(&self) -> Timeouts {
+        Timeouts { client: self.timeout, execution: self.execute_timeout }
+    }
+
+    /// Refuses an execution that would end while its client still has time.
+    pub fn check(&self) -> Result<(), Mistake> {
+        match self.timeout.zip(self.execute_timeout) {
+            Some((client, execution)) if execution < client => Err(Mistake::new(
+                "execute_timeout",
+                format!(
+                    "got {}, expected at least the timeout of {}, for which a client waits",
+                    shown(execution),
+                    shown(client)
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn time_limit() -> Form<Option<Duration>> {
+    Form::new(|member, name| member.value(name, parse_timeout), |limit, _| json!(limit.map(shown)))
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = parse_duration(text)?;
+    if TIMEOUTS.contains(&timeout) { Ok(timeout) } else { Err("expected 100ms to 1h".to_owned()) }
+}

@@ -1,0 +1,124 @@
+//! The options that surround the filter under `run`.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use envoy_configuration::address::Address;
+use envoy_configuration::run::Keys;
+use ipnet::IpNet;
+use serde_json::json;
+
+use super::declare::options;
+use super::form::{Form, checked, list, path, text, value};
+use crate::endpoint::Endpoint;
+use crate::values::parse_local;
+
+pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10000);
+const ANY_PORT: &str = "127.0.0.1:0";
+const TOKENS: &str = "Tokens, for --scope jwt:CLAIM";
+const NETWORK: &str = "Behind a proxy, or alone";
+const OPERATION: &str = "Operation";
+
+// The URLs have no parser of clap's, whose error would repeat a password.
+options! {
+    pub struct ProxyOptions {
+        /// The service: http://HOST:PORT, or https://, whose certificate is verified.
+        #[arg(long, value_name = "URL", help_heading = None, display_order = 0)]
+        upstream: Option<String> = checked(Address::parse_upstream).comment("The service, and the address for its clients."),
+
+        /// The address for clients; port 0 is any free port [default: 127.0.0.1:10000].
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = None)]
+        listen: Option<SocketAddr> = value(parse_local),
+
+        /// The issuer's public keys: an https:// URL, an http:// URL on this machine, or a file.
+        #[arg(long, value_name = "URL|FILE", help_heading = TOKENS)]
+        jwks: Option<String> = key_set().comment("A covered request needs a token that these keys verify."),
+
+        /// What a token must have as `iss`.
+        #[arg(long, value_name = "ISSUER", help_heading = TOKENS)]
+        jwt_issuer: Option<String> = text(),
+
+        /// What a token must have in `aud`.
+        #[arg(long, value_name = "AUDIENCE", help_heading = TOKENS)]
+        jwt_audience: Option<String> = text(),
+
+        /// Addresses besides loopback whose X-Forwarded-* and x-request-id reach the service; repeat it for several. With `none`,
+        /// not even those of loopback do.
+        #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = parse_peers, help_heading = NETWORK)]
+        trusted_proxy: Vec<Peers> = list(parse_peers).comment("Whose X-Forwarded-* headers reach the service, besides loopback's."),
+
+        /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. A renewal needs no restart.
+        #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+        tls_cert: Option<PathBuf> = path().comment("HTTPS. A renewed certificate needs no restart."),
+
+        /// The private key of that certificate, as a PEM file.
+        #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+        tls_key: Option<PathBuf> = path(),
+
+        /// Serve /healthz, /readyz and /metrics, and nothing else, at this address.
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
+        admin_listen: Option<SocketAddr> = value(parse_local).comment("/healthz, /readyz and /metrics."),
+
+        /// Also serve the console, in which to find and resolve failed requests. It needs --store. Without an address, it takes a free
+        /// port of 127.0.0.1.
+        #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = ANY_PORT, value_parser = parse_local, help_heading = OPERATION)]
+        console: Option<SocketAddr> = address_or_switch().comment("The pages on which to find and resolve failed requests."),
+
+        /// Ask the service at this URL about each failed request, and store its answer, as `settle` does. It needs --store, and
+        /// IDEMPOTENCY_SETTLE_SECRET.
+        #[arg(long, value_name = "URL", help_heading = OPERATION)]
+        settle: Option<String> =
+            checked(Endpoint::parse).comment("The service is asked here about failed requests. It needs IDEMPOTENCY_SETTLE_SECRET."),
+
+        /// Open Envoy's admin interface at this address. Whoever reaches it can stop Envoy.
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
+        admin: Option<SocketAddr> = value(parse_local).comment("Envoy's admin interface."),
+    }
+}
+
+/// A value of `--trusted-proxy`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Peers {
+    None,
+    Range(IpNet),
+}
+
+impl fmt::Display for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::None => f.write_str("none"),
+            Self::Range(range) => range.fmt(f),
+        }
+    }
+}
+
+fn parse_peers(text: &str) -> Result<Peers, &'static str> {
+    if text == "none" {
+        return Ok(Peers::None);
+    }
+    let range = text.trim().parse().or_else(|_| text.trim().parse::<IpAddr>().map(IpNet::from));
+    range.map(Peers::Range).map_err(|_| "expected an IP address, a range such as 10.0.0.0/8, or none")
+}
+
+/// A URL, or a path that is relative to the file.
+fn key_set() -> Form<Option<String>> {
+    fn with_path(text: &str, change: impl FnOnce(&Path) -> PathBuf) -> String {
+        let is_path = matches!(Keys::parse(text), Ok(Keys::File(_)));
+        if is_path { change(text.as_ref()).to_string_lossy().into_owned() } else { text.to_owned() }
+    }
+    Form::new(
+        |member, name| member.text(name).map(|text| with_path(&text, |path| member.folder().join(path))),
+        |text, place| json!(text.as_deref().map(|text| with_path(text, place))),
+    )
+}
+
+/// `true` is any free port.
+fn address_or_switch() -> Form<Option<SocketAddr>> {
+    let parse = |text: &str| match text {
+        "false" => Ok(None),
+        "true" => parse_local(ANY_PORT).map(Some),
+        _ => parse_local(text).map(Some),
+    };
+    Form::new(move |member, name| member.value(name, parse).flatten(), |address, _| json!(address))
+}

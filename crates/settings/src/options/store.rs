@@ -1,0 +1,212 @@
+//! The options that name the store: a file, PostgreSQL or Redis.
+
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command, FromArgMatches};
+use idempotency::config::{ConfigWarning, parse_size};
+use idempotency_records::session::URL as REDIS_URL;
+use idempotency_sql_store::URL as STORE_URL;
+use serde_json::json;
+
+use super::Origin;
+use super::declare::options;
+use super::form::{Form, only_a_flag, path, switch, text, value};
+use crate::address::{check_redis_for_file, check_store_for_file, is_url};
+
+const LEAST_LIMIT: u64 = 1 << 20;
+const RECORDS: &str = "Records";
+const REDIS: &str = "Redis";
+
+options! {
+    pub struct StoreOptions {
+        /// Where the records are: an SQLite file such as records.db, postgres://USER@HOST:PORT/DATABASE, or redis://HOST:PORT.
+        #[arg(long, value_name = "FILE|URL", env = STORE_URL, hide_env_values = true, help_heading = RECORDS)]
+        store: Option<String> =
+            file_or_url().comment("The records, which survive a crash. For several instances, take postgres://USER@HOST/DATABASE."),
+
+        /// A file with the password of the store, in place of PGPASSWORD or REDIS_PASSWORD.
+        #[arg(long, value_name = "FILE", help_heading = RECORDS)]
+        store_password_file: Option<PathBuf> = path(),
+
+        /// Beyond this size of a file or of PostgreSQL's table, new keys get 503 [default: 10GiB for a file].
+        #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS)]
+        store_limit: Option<String> = value(parse_limit).comment("Beyond this size, new keys get 503."),
+
+        /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or HOST:PORT. Put the password into the
+        /// environment variable REDIS_PASSWORD or a file: every user of the machine can read the arguments of a process.
+        /// For several Sentinels or nodes of a cluster, repeat the option or separate the URLs with commas.
+        #[arg(long, value_name = "URL", env = REDIS_URL, hide_env_values = true, help_heading = REDIS)]
+        redis: Vec<String> = one_redis().comment("The records. A password is in REDIS_PASSWORD, or in redis_password_file."),
+
+        /// Redis is a cluster, and the URL is that of any node.
+        #[arg(long, help_heading = REDIS)]
+        cluster: bool = switch(),
+
+        /// The URLs are those of Sentinels, which know the primary by this name.
+        #[arg(long, value_name = "NAME", conflicts_with = "cluster", value_parser = NonEmptyStringValueParser::new(), help_heading = REDIS)]
+        sentinel: Option<String> = only_a_flag(),
+
+        /// The name of the Redis ACL user.
+        #[arg(long, value_name = "NAME", help_heading = REDIS)]
+        redis_user: Option<String> = text(),
+
+        /// A file with the password, in place of REDIS_PASSWORD.
+        #[arg(long, value_name = "FILE", alias = "password-file", help_heading = REDIS)]
+        redis_password_file: Option<PathBuf> = path(),
+
+        /// Trust only the certificate authorities in this PEM file.
+        #[arg(long, value_name = "FILE", help_heading = REDIS)]
+        redis_ca: Option<PathBuf> = path(),
+
+        /// The client certificate, as a PEM file.
+        #[arg(long, value_name = "FILE", requires = "redis_client_key", help_heading = REDIS)]
+        redis_client_cert: Option<PathBuf> = path(),
+
+        /// The private key of the client certificate, as a PEM file.
+        #[arg(long, value_name = "FILE", requires = "redis_client_cert", help_heading = REDIS)]
+        redis_client_key: Option<PathBuf> = path(),
+    }
+}
+
+/// The options of the store on the command line and in the environment. Flatten it into the arguments of a subcommand.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct StoreArgs {
+    pub options: StoreOptions,
+    /// The options that a variable has given.
+    variables: Vec<&'static str>,
+}
+
+/// Adapts the options to a subcommand that serves no filter: `#[command(mut_args = for_reading)]`.
+pub fn for_reading(arg: clap::Arg) -> clap::Arg {
+    if arg.get_id() == "store_limit" { arg.hide(true) } else { arg }
+}
+
+/// Adapts the options to a subcommand in which Envoy connects: `#[command(mut_args = for_envoy)]`.
+pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "redis" => arg.long_help(None).help(
+            "Keep the records in Redis, as --store does with such a URL: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
+             cluster, name any node. The password is in REDIS_PASSWORD or a file",
+        ),
+        "cluster" => arg.help("Redis is a cluster. This is only needed if its user may not call INFO"),
+        "sentinel" => arg.hide(true),
+        _ => arg,
+    }
+}
+
+impl StoreOptions {
+    pub const fn is_named(&self) -> bool {
+        self.store.is_some() || !self.redis.is_empty()
+    }
+}
+
+impl StoreArgs {
+    /// For a subcommand that has flags of its own for these options.
+    pub const fn from_flags(options: StoreOptions) -> Self {
+        Self { options, variables: Vec::new() }
+    }
+
+    /// For a subcommand whose only flags are `--store` and `--redis`.
+    pub fn from_addresses(store: Option<String>, redis: Option<String>) -> Self {
+        Self::from_flags(StoreOptions { store, redis: Vec::from_iter(redis), ..StoreOptions::default() })
+    }
+
+    pub fn from_environment() -> Self {
+        let [store, redis] = [STORE_URL, REDIS_URL].map(|name| std::env::var(name).ok());
+        Self::with_variables(Self::from_addresses(store, redis).options, |_| true)
+    }
+
+    /// For a subcommand that reads no variable: a warning for each that is set.
+    pub fn unread_variables(subcommand: &str) -> Vec<ConfigWarning> {
+        let warning = |name: &&str| ConfigWarning {
+            path: variable_name(name).to_owned(),
+            message: format!("has no effect on `{subcommand}`, but `run` takes its store"),
+        };
+        Self::from_environment().variables.iter().map(warning).collect()
+    }
+
+    /// An empty variable is none.
+    fn with_variables(mut options: StoreOptions, is_variable: impl Fn(&str) -> bool) -> Self {
+        options.store.take_if(|text| text.is_empty() && is_variable("store"));
+        options.redis.retain(|text| !(text.is_empty() && is_variable("redis")));
+        let variables = options.given().into_iter().filter(|name| is_variable(name)).collect();
+        Self { options, variables }
+    }
+
+    pub const fn is_named(&self) -> bool {
+        self.options.is_named()
+    }
+
+    /// `None` if the option is not given.
+    pub fn origin(&self, name: &str) -> Option<Origin> {
+        let origin = if self.variables.contains(&name) { Origin::Variable } else { Origin::Flag };
+        self.options.given().contains(&name).then_some(origin)
+    }
+
+    /// How a message calls `store` or `redis`.
+    pub(crate) fn spelling(&self, name: &str) -> &'static str {
+        match (self.origin(name), name) {
+            (Some(Origin::Variable), _) => variable_name(name),
+            (Some(Origin::Flag), "store") => "--store",
+            (Some(Origin::Flag), _) => "--redis",
+            (Some(Origin::File) | None, "store") => "run.store",
+            (Some(Origin::File) | None, _) => "run.redis",
+        }
+    }
+}
+
+impl clap::Args for StoreArgs {
+    fn augment_args(command: Command) -> Command {
+        StoreOptions::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        StoreOptions::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for StoreArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_variable = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
+        Ok(Self::with_variables(StoreOptions::from_arg_matches(matches)?, is_variable))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+fn variable_name(option: &str) -> &'static str {
+    if option == "store" { STORE_URL } else { REDIS_URL }
+}
+
+/// It stays as it is written, because a URL can name files too.
+fn file_or_url() -> Form<Option<String>> {
+    Form::new(
+        |member, name| {
+            let (has_redis, folder) = (member.has("redis"), member.folder());
+            member.value(name, |text| {
+                if has_redis {
+                    return Err("`redis` names a store too: leave out one of the two".to_owned());
+                }
+                check_store_for_file(text, folder).map(|()| text.to_owned())
+            })
+        },
+        |text, place| match text.as_deref() {
+            Some(path) if !is_url(path) => json!(place(path.as_ref()).to_string_lossy()),
+            url => json!(url),
+        },
+    )
+}
+
+/// Envoy takes one address.
+fn one_redis() -> Form<Vec<String>> {
+    let parse = |text: &str| check_redis_for_file(text).map(|()| text.to_owned());
+    Form::new(move |member, name| Vec::from_iter(member.value(name, parse)), |urls, _| json!(urls.first()))
+}
+
+fn parse_limit(text: &str) -> Result<String, &'static str> {
+    if parse_size(text)? < LEAST_LIMIT { Err("expected at least 1MiB") } else { Ok(text.trim().to_owned()) }
+}

@@ -1,0 +1,179 @@
+//! Decides which store is meant: a flag overrides a variable, and both override the file.
+
+use std::path::Path;
+
+use idempotency::config::{ConfigWarning, parse_size};
+use idempotency_manifest::InputError;
+use idempotency_records::session::{PASSWORD as REDIS_PASSWORD, URL as REDIS_URL};
+use idempotency_sql_store::{Location, PASSWORD, URL as STORE_URL};
+
+use super::{Database, RedisStore, Store};
+use crate::address::is_redis;
+use crate::mistake::{flag_name, usage};
+use crate::options::{Origin, StoreArgs, StoreOptions};
+
+const ADDRESSES: [&str; 2] = ["store", "redis"];
+
+/// Who connects to the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Client {
+    /// Envoy, whose client of Redis can do less than the command's.
+    Envoy,
+    /// The store service.
+    Service,
+    /// A subcommand that reads and changes records, and claims no key.
+    Reader,
+}
+
+/// A choice in the making.
+struct Choice<'a> {
+    given: &'a StoreArgs,
+    /// With those of the file that apply.
+    options: StoreOptions,
+    client: Client,
+    warnings: Vec<ConfigWarning>,
+}
+
+impl Store {
+    /// Returns the store, and a warning for each option without effect. `file` has the options under `run`, and their folder.
+    pub(crate) fn choose(
+        given: &StoreArgs,
+        file: Option<(&StoreOptions, &Path)>,
+        client: Client,
+    ) -> Result<(Self, Vec<ConfigWarning>), InputError> {
+        let mut choice = Choice { given, options: given.options.clone(), client, warnings: Vec::new() };
+        let address = choice.address(file.map(|(options, _)| options))?;
+        let folder = file.filter(|_| !given.is_named()).map_or(Path::new(""), |(_, folder)| folder);
+        let store = match (address, choice.options.store.clone()) {
+            (Some("redis"), _) => choice.redis("redis", &choice.options.redis.clone())?,
+            (_, Some(url)) if is_redis(&url) => choice.redis("store", &[url])?,
+            (_, Some(text)) => choice.database(&text, folder)?,
+            (_, None) => choice.unnamed()?,
+        };
+        Ok((store, choice.warnings))
+    }
+}
+
+impl Choice<'_> {
+    /// Takes the file's options if they apply, and returns the option whose address counts.
+    fn address(&mut self, file: Option<&StoreOptions>) -> Result<Option<&'static str>, InputError> {
+        let ambiguous = || {
+            usage(format!(
+                "{REDIS_URL} names a store, and so does `run.store` or {STORE_URL}: unset one, or choose with --store"
+            ))
+        };
+        let own = &self.given.options;
+        let in_file = file.and_then(|file| file.store.as_deref());
+        let given = match ADDRESSES.map(|name| self.given.origin(name)) {
+            [Some(Origin::Flag), Some(Origin::Flag)] => {
+                return Err(usage("--store and --redis name a store each: leave out one"));
+            }
+            [_, Some(Origin::Flag)] => Some("redis"),
+            [Some(Origin::Flag), _] | [Some(_), None] => Some("store"),
+            [Some(_), Some(_)] => return Err(ambiguous()),
+            // A variable that is left from a Redis must not replace the file's `store`.
+            [None, Some(_)] if in_file.is_some_and(|url| own.redis != [url]) => return Err(ambiguous()),
+            [None, Some(_)] => Some("redis"),
+            [None, None] => None,
+        };
+        match (given, file) {
+            (_, None) => {}
+            // Another address gets none of the file's credentials.
+            (Some(name), Some(file)) if own.store != file.store || own.redis != file.redis => {
+                self.leave_out(file, name)
+            }
+            (_, Some(file)) => self.options = own.or(file),
+        }
+        Ok(given.or_else(|| ADDRESSES.into_iter().find(|name| self.options.given().contains(name))))
+    }
+
+    fn leave_out(&mut self, file: &StoreOptions, address: &str) {
+        let why = format!("has no effect, because {} names the store", self.given.spelling(address));
+        for name in file.given() {
+            let is_for_writers = name == "store_limit" && self.client == Client::Reader;
+            if !ADDRESSES.contains(&name) && !is_for_writers && self.given.origin(name).is_none() {
+                self.warnings.push(ConfigWarning { path: format!("run.{name}"), message: why.clone() });
+            }
+        }
+    }
+
+    fn redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
+        let is_in_arguments = self.given.origin(address) == Some(Origin::Flag);
+        let redis =
+            RedisStore::new(urls, &self.options, self.given.spelling(address), is_in_arguments, self.client)?;
+        match (redis.has_exposed_password(), address, self.client) {
+            (true, "store", _) => return Err(exposed_password(REDIS_PASSWORD)),
+            (true, _, Client::Service | Client::Reader) => self.warn(
+                "redis",
+                &format!(
+                    "has a password, which every user can read in the list of processes: use {REDIS_PASSWORD} or --redis-password-file"
+                ),
+            ),
+            _ => {}
+        }
+        if self.options.store_limit.is_some() {
+            return Err(usage("--store-limit: not for Redis, which has maxmemory"));
+        }
+        if self.options.store_password_file.is_some() && self.options.redis_password_file.is_some() {
+            self.warn("store_password_file", "has no effect beside the password file of Redis");
+        }
+        Ok(Store::Redis(Box::new(redis)))
+    }
+
+    fn database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
+        self.refuse_redis_options()?;
+        let named_by = self.given.spelling("store");
+        let mut location =
+            Location::parse(text, folder).map_err(|error| usage(format!("{named_by}: {error}")))?;
+        match &mut location {
+            Location::Postgres(server)
+                if server.has_password() && self.given.origin("store") == Some(Origin::Flag) =>
+            {
+                return Err(exposed_password(PASSWORD));
+            }
+            Location::Postgres(server) => server.password_file.clone_from(&self.options.store_password_file),
+            Location::File(_) if self.options.store_password_file.is_some() => {
+                return Err(usage("--store-password-file: a file has no password"));
+            }
+            Location::File(_) => {}
+        }
+        if self.client == Client::Reader && self.given.origin("store_limit").is_some() {
+            self.warn("store_limit", "has no effect here: give it to `run` or `serve-store`");
+        }
+        let stated = self.options.store_limit.as_deref().and_then(|text| parse_size(text).ok());
+        Ok(Store::Database(Database {
+            size_limit: stated.or(location.default_size_limit()),
+            location,
+            named_by,
+        }))
+    }
+
+    fn unnamed(&self) -> Result<Store, InputError> {
+        self.refuse_redis_options()?;
+        if self.options.store_limit.is_some() || self.options.store_password_file.is_some() {
+            return Err(usage("--store-limit, --store-password-file: add --store"));
+        }
+        Ok(Store::Unnamed)
+    }
+
+    fn refuse_redis_options(&self) -> Result<(), InputError> {
+        let is_for_redis =
+            |name: &&str| !["store", "store_password_file", "store_limit", "redis"].contains(name);
+        if self.options.given().iter().any(is_for_redis) {
+            return Err(usage("the options for Redis need its address: add --redis URL"));
+        }
+        Ok(())
+    }
+
+    fn warn(&mut self, name: &str, message: &str) {
+        let path = if self.given.origin(name).is_some() { flag_name(name) } else { format!("run.{name}") };
+        self.warnings.push(ConfigWarning { path, message: message.to_owned() });
+    }
+}
+
+fn exposed_password(variable: &str) -> InputError {
+    usage(format!(
+        "--store has a password, which every user can read in the list of processes: put it into {variable}, or into a file for \
+         --store-password-file"
+    ))
+}

@@ -1,0 +1,57 @@
+//! The address and the login for Envoy's Redis client, which can do less than the command's.
+
+use std::time::Duration;
+
+use envoy_configuration::address::Address;
+use idempotency_manifest::InputError;
+use idempotency_records::session::{self, PASSWORD};
+use idempotency_redis_client::Access;
+
+use super::RedisStore;
+use crate::address::{MALFORMED, for_envoy};
+use crate::mistake::usage;
+
+/// How long `run` waits for Redis, as the record commands do without `--timeout`.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One Redis, as Envoy and as the command reach it.
+pub struct RedisLogin {
+    /// It has the user and the password, wherever they came from.
+    pub address: Address,
+    pub session: session::Store,
+}
+
+impl RedisStore {
+    /// For a store that was chosen for [`Client::Envoy`](super::Client::Envoy). It reads the password.
+    pub fn login(&self) -> Result<RedisLogin, InputError> {
+        if self.has_exposed_password() {
+            return Err(usage(format!(
+                "--redis has a password, which every user can read in the list of processes: put it into {PASSWORD}, \
+                 or into a file for --redis-password-file"
+            )));
+        }
+        let address = self.servers.first().ok_or(MALFORMED).and_then(for_envoy);
+        let mut address = address.map_err(|why| usage(format!("{}: {why}", self.named_by)))?;
+        let password = self.password()?;
+        if let (Some(file), Some("")) = (&self.password_file, password.as_deref()) {
+            return Err(usage(format!(
+                "{}: the file is empty: write the password of Redis into it",
+                file.display()
+            )));
+        }
+        address.password = password.or(address.password);
+        address.user = self.user.clone().or(address.user);
+        if address.password.is_none() && address.user.as_ref().is_some_and(|user| user != "default") {
+            return Err(usage(format!(
+                "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
+            )));
+        }
+        let access = self.access_with(address.user.as_deref(), address.password.as_deref())?;
+        // Envoy keeps the password with which it starts, so the command does too.
+        let access = Access { password_file: None, ..access };
+        Ok(RedisLogin {
+            address,
+            session: session::Store { access, timeout: TIMEOUT, cluster_option: "--cluster" },
+        })
+    }
+}

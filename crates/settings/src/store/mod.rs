@@ -1,0 +1,92 @@
+//! The store that the options mean.
+
+mod choice;
+mod envoy;
+mod redis;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use idempotency_manifest::InputError;
+use idempotency_records::store::Store as Records;
+use idempotency_sql_store::Location;
+
+pub use self::choice::Client;
+pub use self::envoy::RedisLogin;
+pub use self::redis::RedisStore;
+use crate::mistake::usage;
+
+#[derive(Clone, Default)]
+pub enum Store {
+    /// No option names one, so the plugin configuration says where the records are, or they are in Envoy's memory.
+    #[default]
+    Unnamed,
+    Redis(Box<RedisStore>),
+    Database(Database),
+}
+
+/// An SQLite file, or PostgreSQL.
+#[derive(Clone)]
+pub struct Database {
+    pub location: Location,
+    /// The size beyond which no new key is claimed.
+    pub size_limit: Option<u64>,
+    named_by: &'static str,
+}
+
+impl Store {
+    /// The flag, the variable or the setting that has its address.
+    pub fn named_by(&self) -> Option<&'static str> {
+        match self {
+            Self::Unnamed => None,
+            Self::Redis(redis) => Some(redis.named_by),
+            Self::Database(database) => Some(database.named_by),
+        }
+    }
+
+    pub const fn is_named(&self) -> bool {
+        !matches!(self, Self::Unnamed)
+    }
+
+    /// Whether the two addresses are spellings of one. Other addresses may lead to the same records too.
+    pub fn has_address_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Unnamed, Self::Unnamed) => true,
+            (Self::Redis(one), Self::Redis(other)) => one.addresses() == other.addresses(),
+            (Self::Database(one), Self::Database(other)) => match (&one.location, &other.location) {
+                (Location::File(one), Location::File(other)) => resolved(one) == resolved(other),
+                (Location::Postgres(one), Location::Postgres(other)) => one.has_table_of(other),
+                (Location::File(_) | Location::Postgres(_), _) => false,
+            },
+            (Self::Unnamed | Self::Redis(_) | Self::Database(_), _) => false,
+        }
+    }
+
+    /// Checks the files for TLS. It needs no password.
+    pub fn check_files(&self) -> Result<(), InputError> {
+        match self {
+            Self::Redis(redis) => redis.certificates().map(drop),
+            Self::Database(Database { location: Location::Postgres(server), .. }) => {
+                server.check_files().map_err(|error| usage(format!("--store: {error}")))
+            }
+            Self::Database(_) | Self::Unnamed => Ok(()),
+        }
+    }
+
+    /// The way to the records, for the command's own client. It reads the password.
+    pub fn records(&self, timeout: Duration) -> Result<Option<Records>, InputError> {
+        Ok(match self {
+            Self::Unnamed => None,
+            Self::Redis(redis) => Some(Records::Redis(Box::new(redis.session(timeout)?))),
+            Self::Database(database) => {
+                Some(Records::Database { location: database.location.clone(), timeout })
+            }
+        })
+    }
+}
+
+/// The path without `..` and links in its folder, if that exists. The file need not.
+fn resolved(path: &Path) -> PathBuf {
+    let in_real_folder = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    in_real_folder().unwrap_or_else(|| path.to_owned())
+}

@@ -1,0 +1,166 @@
+//! A Redis, and how the command's own client reaches it: the servers, the password and the certificates.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use idempotency_manifest::InputError;
+use idempotency_records::session::{self, LOGIN_ADVICE, PASSWORD, URL};
+use idempotency_redis_client::{Access, Certificates, RedisUrl, Role, UrlError};
+use idempotency_transport::read_password;
+use redis::ConnectionInfo;
+
+use super::Client;
+use crate::address::parse_for_envoy;
+use crate::mistake::usage;
+use crate::options::StoreOptions;
+
+#[derive(Clone)]
+pub struct RedisStore {
+    pub(super) servers: Vec<RedisUrl>,
+    /// As the options say. `run` also asks the server.
+    pub is_cluster: bool,
+    sentinel: Option<String>,
+    pub(super) user: Option<String>,
+    pub(super) password_file: Option<PathBuf>,
+    authorities: Option<PathBuf>,
+    client_certificate: Option<PathBuf>,
+    client_key: Option<PathBuf>,
+    pub(super) named_by: &'static str,
+    /// Whether the addresses are in the list of processes.
+    is_in_arguments: bool,
+}
+
+impl RedisStore {
+    pub(super) fn new(
+        urls: &[String],
+        options: &StoreOptions,
+        named_by: &'static str,
+        is_in_arguments: bool,
+        client: Client,
+    ) -> Result<Self, InputError> {
+        let servers = match (client, urls) {
+            (Client::Envoy, _) if options.sentinel.is_some() => {
+                return Err(usage("--sentinel: Envoy's Redis client can't ask Sentinels"));
+            }
+            (Client::Envoy, [url]) => {
+                vec![parse_for_envoy(url).map_err(|why| usage(format!("{named_by}: {why}")))?]
+            }
+            (Client::Envoy, _) => {
+                return Err(usage("--redis: give one address; for a cluster, that of any node"));
+            }
+            (Client::Service | Client::Reader, lists) => {
+                let parsed: Result<Vec<_>, _> = lists.iter().map(|list| RedisUrl::parse_list(list)).collect();
+                parsed.map_err(malformed)?.concat()
+            }
+        };
+        Ok(Self {
+            servers,
+            is_cluster: options.cluster,
+            sentinel: options.sentinel.clone(),
+            user: options.redis_user.clone(),
+            password_file: options
+                .redis_password_file
+                .clone()
+                .or_else(|| options.store_password_file.clone()),
+            authorities: options.redis_ca.clone(),
+            client_certificate: options.redis_client_cert.clone(),
+            client_key: options.redis_client_key.clone(),
+            named_by,
+            is_in_arguments,
+        })
+    }
+
+    pub(super) fn has_exposed_password(&self) -> bool {
+        self.is_in_arguments && self.servers.iter().any(|url| url.password().is_some())
+    }
+
+    pub(super) fn addresses(&self) -> Vec<Option<(String, u16)>> {
+        let address =
+            |url: &RedisUrl| url.host_and_port().map(|(host, port)| (host.to_ascii_lowercase(), port));
+        self.servers.iter().map(address).collect()
+    }
+
+    /// Reads the files that the options name.
+    pub fn access(&self) -> Result<Access, InputError> {
+        self.access_with(self.user.as_deref(), self.password()?.as_deref())
+    }
+
+    pub(super) fn session(&self, timeout: Duration) -> Result<session::Store, InputError> {
+        Ok(session::Store { access: self.access()?, timeout, cluster_option: self.cluster_option() })
+    }
+
+    /// A `user` or a `password` replaces that of each URL.
+    pub(super) fn access_with(
+        &self,
+        user: Option<&str>,
+        password: Option<&str>,
+    ) -> Result<Access, InputError> {
+        let servers = self.servers.iter().map(|url| with_login(url, user, password));
+        let servers: Vec<ConnectionInfo> = servers.collect::<Result<_, _>>().map_err(malformed)?;
+        let role =
+            if self.is_cluster { Role::ClusterNodes } else { Role::of(servers.len(), self.sentinel.clone()) };
+        if role == Role::ClusterNodes && servers.iter().any(|server| server.redis_settings().db() != 0) {
+            return Err(usage(format!("{}: a Redis Cluster has only database 0", self.cluster_option())));
+        }
+        if self.is_tls() && !self.servers.iter().all(RedisUrl::is_tls) {
+            return Err(usage(format!("--redis or {URL}: either all URLs begin with rediss://, or none")));
+        }
+        let (certificates, password_file) = (self.certificates()?, self.password_file.clone());
+        Ok(Access { servers, role, certificates, password_file, login_advice: LOGIN_ADVICE })
+    }
+
+    /// The option that makes this Redis a cluster, if it is one.
+    const fn cluster_option(&self) -> &'static str {
+        if self.is_cluster { "--cluster" } else { "several URLs without --sentinel" }
+    }
+
+    fn is_tls(&self) -> bool {
+        self.servers.iter().any(RedisUrl::is_tls)
+    }
+
+    pub(super) fn password(&self) -> Result<Option<String>, InputError> {
+        match &self.password_file {
+            Some(file) => read_password(file).map(Some).map_err(usage),
+            None => Ok(std::env::var(PASSWORD).ok().filter(|password| !password.is_empty())),
+        }
+    }
+
+    pub(super) fn certificates(&self) -> Result<Certificates, InputError> {
+        if self.client_certificate.is_some() != self.client_key.is_some() {
+            return Err(usage("--redis-client-cert and --redis-client-key need each other"));
+        }
+        let client = self.client_certificate.clone().zip(self.client_key.clone());
+        let certificates = Certificates { authorities: self.authorities.clone(), client };
+        if certificates.authorities.is_none() && certificates.client.is_none() {
+            return Ok(certificates);
+        }
+        if !self.is_tls() {
+            return Err(usage("--redis-ca, --redis-client-cert: only with --redis rediss://…"));
+        }
+        for file in [&self.client_certificate, &self.client_key, &self.authorities].into_iter().flatten() {
+            idempotency_manifest::limits::read(file)?;
+        }
+        certificates.check().map_err(|error| usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
+        Ok(certificates)
+    }
+}
+
+fn with_login(
+    url: &RedisUrl,
+    user: Option<&str>,
+    password: Option<&str>,
+) -> Result<ConnectionInfo, UrlError> {
+    let server = url.connection_info()?;
+    let mut settings = server.redis_settings().clone().set_skip_set_lib_name();
+    if let Some(user) = user {
+        settings = settings.set_username(user);
+    }
+    if let Some(password) = password {
+        settings = settings.set_password(password);
+    }
+    Ok(server.set_redis_settings(settings))
+}
+
+fn malformed(why: UrlError) -> InputError {
+    usage(format!("--redis or {URL}: expected HOST:PORT, redis://, rediss:// or unix:///: {why}"))
+}

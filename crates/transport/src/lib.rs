@@ -1,0 +1,17 @@
+//! What the clients of Redis, PostgreSQL and HTTP share: passwords in files, TLS, and the cause of an error.
+
+#![forbid(unsafe_code)]
+
+mod file;
+mod password;
+pub mod tls;
+
+use std::error::Error;
+
+pub use self::password::read_password;
+
+/// The last error in the chain of causes. The outer ones only say which layer has failed.
+pub fn innermost_cause(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |cause| (*cause).source());
+    causes.last().map(ToString::to_string).unwrap_or_default()
+}
