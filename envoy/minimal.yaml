@@ -1,4 +1,4 @@
-# The least that an Envoy (1.36 or newer) needs to protect POST /payments of a service on port 3000. `make run` starts it.
+# The least that an Envoy (1.36 or newer) needs to protect POST /payments of a service on port 3000.
 #
 # The records are in this Envoy's memory, so a restart forgets them. docs/howto/envoy.md has the next steps.
 
