@@ -142,16 +142,16 @@ other-tests: setup setup-prometheus build-test-hooks build-tests validate valida
 	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY))'
 	$(WITH_NATIVE_HOOKS) $(NEXTEST) -E '$(ON_UNCHANGED_ENVOY)'
 
-# Where V8's compiler matters, or a test shows what users start.
-ON_UNCHANGED_ENVOY := binary(=mesh) \
-    | (binary(=e2e) & test(/^(overload|exchanges::requests|failures::(outcomes|guarantees)|deployment::shipped_configurations)::|of_racing_duplicates_on/)) \
-    | (binary(=main) & test(/^(run|install|settle)::|under_run/) - test(postgres::))
+# Where V8's compiler matters.
+ON_UNCHANGED_ENVOY := binary(=mesh) | (binary(=e2e) & test(/^overload::/))
 
 # Some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
 .PHONY: test-repeats
 test-repeats: e2e-reader repeat-on-native
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
-	$(CARGO_TEST) --test released
+	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test released
+	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e --test main -- --skip postgres:: exchanges::requests:: failures::outcomes:: failures::guarantees:: \
+	    shipped_configurations:: of_racing_duplicates_on run:: install:: under_run
 
 .PHONY: repeat-on-native
 repeat-on-native: setup setup-redis build-test-hooks build-tests
