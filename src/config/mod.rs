@@ -67,6 +67,7 @@ pub use self::{
 pub use crate::http::protocol::SAFE_METHODS;
 
 pub(crate) use reader::{json, protobuf::metadata_value};
+pub(crate) use warnings::store_name;
 
 /// The name of [`FingerprintSpec`] in version 0.2.
 #[deprecated(since = "0.3.0", note = "use `FingerprintSpec`")]

@@ -33,13 +33,18 @@ pub fn buffer_warning(path: &str) -> ConfigWarning {
     ConfigWarning { path: path.to_owned(), message: message.to_owned() }
 }
 
+/// What messages call the store. The store service may lead to a database.
+pub(crate) const fn store_name(has_service: bool) -> &'static str {
+    if has_service { "the store" } else { "Redis" }
+}
+
 pub(super) fn warn_about_redis(
     store: &StoreSettings,
     on_store_error: &Field<OnStoreError>,
     problems: &mut Problems,
 ) {
     let Some(redis) = store.redis.get() else { return };
-    let name = if redis.service.given().is_some() { "the store" } else { "Redis" };
+    let name = store_name(redis.service.given().is_some());
     if let Some((timeout, at)) = redis.timeout.given()
         && *timeout > LONG_TIMEOUT
     {

@@ -13,6 +13,7 @@ use super::store::{Backend, By, Ticket, Waiting, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
 use crate::clock::Timestamp;
+use crate::config::store_name;
 use crate::exchange::{ExchangeEnv, Handover, LogEntry, StoreAnswer};
 use crate::metrics::{Counter, Gauge, Histogram};
 use crate::quota::budget::Budget;
@@ -68,11 +69,7 @@ impl<H: Host> Services<H> {
             is_flush_due: false,
             paused_replies: VecDeque::new(),
             warnings: Warnings::default(),
-            store_name: if env.config.redis().is_some_and(|redis| redis.service.is_some()) {
-                "the store"
-            } else {
-                "Redis"
-            },
+            store_name: store_name(env.config.redis().is_some_and(|redis| redis.service.is_some())),
             log_fields: env.config.log_fields,
             owners: Vec::new(),
             detached: Rc::clone(&env.detached),
