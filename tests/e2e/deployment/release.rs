@@ -248,9 +248,9 @@ fn of_scope(bom: &Value, scope: &str) -> BTreeSet<String> {
 fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     let out = packed(|_| ());
     let path = out.path().join("sbom.cdx.json");
-    let packages = run(Command::new(repository().join("scripts/tool.sh")).arg("cyclonedx"));
+    let packages = testkit::provided::tool("cyclonedx");
     let check =
-        |path: &Path| script("check-sbom.py").arg(path).env("PYTHONPATH", packages.trim()).output().unwrap();
+        |path: &Path| script("check-sbom.py").arg(path).env("PYTHONPATH", &packages).output().unwrap();
     let checked = check(&path);
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
     let bom = json_of(&std::fs::read(&path).unwrap());

@@ -19,7 +19,7 @@ use crate::records::command::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
-    let sdk = process::run(Command::new(project("scripts/tool.sh")).arg("stripe"));
+    let sdk = testkit::provided::tool("stripe");
     let origin = Origin::start().await;
     let charge =
         Reply::ok(r#"{"id": "ch_1", "object": "charge"}"#).header("content-type", "application/json");
@@ -28,7 +28,7 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
 
     let mut client = Command::new("python3");
     client.arg(project("crates/cli/tests/run/stripe_client.py")).arg(format!("http://{}", running.addr));
-    client.env("PYTHONPATH", sdk.lines().next().unwrap()).env("no_proxy", "127.0.0.1");
+    client.env("PYTHONPATH", sdk).env("no_proxy", "127.0.0.1");
     let said = tokio::task::spawn_blocking(move || process::run(&mut client)).await.unwrap();
     assert_eq!((said.lines().next(), origin.requests().len()), (Some("ch_1"), 1));
 
