@@ -3,6 +3,7 @@
 use crate::config::{Execution, Rule};
 use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER};
 use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::request::policy::takes_detour;
 use crate::response::outcome::VIA_UPSTREAM;
 use crate::response::reply::fit_a_reply;
 
@@ -19,6 +20,10 @@ impl Target {
     /// Returns `None` for a request that has to run inline.
     pub(super) fn of(rule: &Rule, head: &RequestHead<'_>) -> Option<Self> {
         if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
+            return None;
+        }
+        // Its route may need the client's connection or the metadata of earlier filters: only the rule's own routes are checked.
+        if takes_detour(rule, head) {
             return None;
         }
         if !rule.is_direct {

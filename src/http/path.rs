@@ -12,6 +12,12 @@ pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u
         .map(move |way| if way == AS_SENT { Cow::Borrowed(path) } else { Cow::Owned(read_path(path, way)) })
 }
 
+/// Returns the interpretations in which each segment stays at its place: no dot segment is resolved, and no slash unescaped.
+pub(crate) fn readings_in_place(path_and_query: &[u8]) -> [Cow<'_, [u8]>; 2] {
+    let path = path_of(path_and_query);
+    [Cow::Borrowed(path), Cow::Owned(read_path(path, IN_PLACE))]
+}
+
 pub(crate) fn path_of(path_and_query: &[u8]) -> &[u8] {
     path_and_query.split(|byte| *byte == b'?').next().unwrap_or_default()
 }
@@ -32,6 +38,7 @@ pub(crate) fn plain_path(path_and_query: &[u8]) -> Option<&[u8]> {
 /// Leaves the path as sent. Lower values are bit flags: 1 keeps escaped slashes, 2 keeps dot segments, and 4 lets `..` remove an
 /// empty segment (RFC 3986 section 5.2.4).
 const AS_SENT: u8 = 6;
+const IN_PLACE: u8 = 1 | 2;
 
 /// Normalizes escapes, and removes parameters (`;a=b`) and empty segments.
 fn read_path(path: &[u8], way: u8) -> Vec<u8> {

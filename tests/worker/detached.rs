@@ -407,6 +407,25 @@ fn a_request_with_trailers_is_executed_inline() {
     }
 }
 
+#[test]
+fn a_path_that_reaches_its_rule_only_by_a_detour_is_executed_inline() {
+    for kind in KINDS {
+        for (path, is_inline) in [
+            ("/static/../v1/pay", true),
+            ("/static/%2e%2e;/v1/pay", true),
+            ("/v1%2Fpay", true),
+            ("/v1/pay/a%2Fb", false),
+            ("/v1/pay/a/../b", false),
+            ("//V1;a/%70ay", false),
+        ] {
+            let mut proxy = kind.with_limit(json!({}), json!({"match": {"path": {"prefix": "/v1/pay"}}}));
+            proxy.send(&Request::post("k", "amount=1").with(":path", path));
+            let runs = (proxy.executions.len(), proxy.host().callouts_sent);
+            assert_eq!(runs, if is_inline { (1, 0) } else { (0, 1) }, "{path}");
+        }
+    }
+}
+
 /// An earlier decompressor adds trailers.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {

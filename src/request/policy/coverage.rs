@@ -1,12 +1,13 @@
 //! Chooses a request's rule, or says why it has none.
 
+use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::matching::{covers, covers_place};
 use crate::config::{MissingKey, Mode, Rule, Unprotectable};
 use crate::http::authority::Authority;
 use crate::http::headers::{HeaderBlock, RequestHead};
-use crate::http::path::{path_of, plain_path, readings, unescape};
+use crate::http::path::{path_of, plain_path, readings, readings_in_place, unescape};
 use crate::http::protocol::{is_grpc, is_safe, is_upgrade};
 
 /// Whether a request is covered.
@@ -151,6 +152,18 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
         .filter_map(|path| rules.iter().find(|rule| covers(rule, method, &authority, &path)))
         .filter(|rule| rule.mode == Mode::Enforce);
     enforced.next().is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
+}
+
+/// Whether the path leads to the rule only by a dot segment or an escaped slash, as `/static/../payments` does. Envoy may give
+/// such a request any route.
+pub(crate) fn takes_detour(rule: &Rule, head: &RequestHead<'_>) -> bool {
+    let path = head.path_and_query();
+    if plain_path(path).is_some() {
+        return false;
+    }
+    let authority = head.authority();
+    let is_covered = |path: Cow<'_, [u8]>| covers_place(rule, &authority, &path);
+    !readings_in_place(path).into_iter().any(is_covered) && readings(path).any(is_covered)
 }
 
 /// Why no rule matches a request: [`Bypass::Method`] or [`Bypass::NotCovered`].

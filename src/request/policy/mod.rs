@@ -10,6 +10,7 @@ mod matching;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use coverage::takes_detour;
 pub use coverage::{Bypass, Coverage, RouteOverride, decide_coverage};
 
 #[doc(hidden)]
