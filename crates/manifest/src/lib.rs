@@ -22,11 +22,13 @@
 //!   together, so they share one [`Group`] and one manifest. A bootstrap of Envoy would have its own group, with the xDS files
 //!   that it refers to.
 //!
-//! [`Set::read`] reads files and folders for a check. [`load()`] returns the one valid configuration of a file.
+//! [`Set::read`] reads files and folders for a check. [`load()`] returns the one valid configuration of a file, and
+//! [`edit`] changes the text of one.
 
 mod alternatives;
 mod documents;
 mod dump;
+pub mod edit;
 mod error;
 mod file;
 mod filter;

@@ -69,6 +69,13 @@ fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bo
     }
     let before = *used;
     let documents = match written::parse_yaml(text, depth, used) {
+        Err(Error::Unexplained(_, why))
+            if why == "invalid indentation"
+                && let Some(indented) = written::indent_brackets(text) =>
+        {
+            *used = before;
+            written::parse_yaml(&indented, depth, used)
+        }
         // The parser refuses some tabs that the other readers of YAML allow.
         Err(Error::Unexplained(..)) if text.contains('\t') => {
             *used = before;

@@ -20,6 +20,10 @@ const ENVOY_ENUMS: Enums = &[
         &["APPEND_IF_EXISTS_OR_ADD", "ADD_IF_ABSENT", "OVERWRITE_IF_EXISTS_OR_ADD", "OVERWRITE_IF_EXISTS"],
     ),
     ("enable_mode", &["DISABLED", "REQUEST", "RESPONSE", "REQUEST_AND_RESPONSE"]),
+    (
+        "forward_client_cert_details",
+        &["SANITIZE", "FORWARD_ONLY", "APPEND_FORWARD", "SANITIZE_SET", "ALWAYS_FORWARD_ONLY"],
+    ),
     ("failure_policy", &["UNSPECIFIED", "FAIL_RELOAD", "FAIL_CLOSED", "FAIL_OPEN"]),
     (
         "path_with_escaped_slashes_action",
@@ -32,6 +36,7 @@ const ENVOY_ENUMS: Enums = &[
         ],
     ),
     ("request_body_mode", &["NONE", "STREAMED", "BUFFERED", "BUFFERED_PARTIAL", "FULL_DUPLEX_STREAMED"]),
+    ("require_tls", &["NONE", "EXTERNAL_ONLY", "ALL"]),
     ("route_cache_action", &["DEFAULT", "CLEAR", "RETAIN"]),
     ("traffic_direction", &["UNSPECIFIED", "INBOUND", "OUTBOUND"]),
 ];
@@ -84,6 +89,7 @@ const BOOLEANS: &[&str] = &[
     "merge_slashes",
     "nack_on_cache_miss",
     "normalize_path",
+    "use_remote_address",
 ];
 
 const LISTS: &[&str] = &[
@@ -94,6 +100,7 @@ const LISTS: &[&str] = &[
     "endpoints",
     "filter_chains",
     "filters",
+    "headers",
     "host_env_keys",
     "http_filters",
     "lb_endpoints",

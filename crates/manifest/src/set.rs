@@ -111,6 +111,12 @@ impl Set {
         Ok(set)
     }
 
+    /// A file that is not on a disk. Those that it refers to are looked for beside its name.
+    pub fn from_file(file: File) -> Result<Self, InputError> {
+        let groups = vec![Group::alone(0, file.manifest()?)];
+        Ok(Self { files: vec![file], groups, homes: HashMap::from([(0, 0)]), ..Self::default() })
+    }
+
     /// Each filter once, though its file may be in several groups.
     pub fn filters(&self) -> impl Iterator<Item = Member<'_>> {
         self.groups.iter().enumerate().flat_map(move |(index, group)| {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
@@ -68,9 +69,36 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
     Ok(tree.documents)
 }
 
+/// Envoy and kubectl take a closing bracket in the column of its name, and the parser doesn't. Returns the text with such
+/// brackets indented, if it has any.
+pub fn indent_brackets(text: &str) -> Option<String> {
+    const MOST_BRACKETS: usize = 64;
+    let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
+    for indented in 0..MOST_BRACKETS {
+        let text = lines.concat();
+        let Err(Error::Unexplained(line, _)) = parse_yaml(&text, 0, &mut Extent::default()) else {
+            return (indented > 0).then_some(text);
+        };
+        lines
+            .get_mut(line.checked_sub(1)?)
+            .filter(|it| it.trim_start().starts_with([']', '}']))?
+            .insert(0, ' ');
+    }
+    None
+}
+
 /// Like [`parse_yaml`], for a text that is known to be JSON. YAML's parser refuses some JSON, and `serde_json` has no lines.
 pub fn parse_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
     let mut tree = Tree::new(depth, used);
+    json_events(text, |event, line, _| tree.take(event, line, line))?;
+    Ok(tree.documents)
+}
+
+/// Gives `take` each event of such a text, with its line and its bytes.
+pub fn json_events(
+    text: &str,
+    mut take: impl FnMut(Event<'_>, usize, Range<usize>) -> Result<(), Error>,
+) -> Result<(), Error> {
     let (mut rest, mut line) = (text, 1);
     while let Some(first) = rest.bytes().next() {
         let (event, length) = match first {
@@ -94,10 +122,11 @@ pub fn parse_json(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
                 (Event::Scalar(word.into(), ScalarStyle::Plain, 0, None), word.len())
             }
         };
-        tree.take(event, line, line)?;
+        let start = text.len() - rest.len();
+        take(event, line, start..start + length)?;
         rest = rest.get(length..).unwrap_or_default();
     }
-    Ok(tree.documents)
+    Ok(())
 }
 
 /// Builds documents from events, without recursion and within the limits.

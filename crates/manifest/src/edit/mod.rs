@@ -1,0 +1,76 @@
+//! Changes a file of Envoy, and keeps its comments, its order and its anchors.
+//!
+//! A [`Document`] is a text and the tree of its [`Part`]s. The caller changes the tree. [`Document::print`] then inserts text
+//! for each difference, parses the result, and compares it with the tree. JSON stays JSON.
+
+mod part;
+mod read;
+mod render;
+mod splice;
+
+use std::collections::BTreeMap;
+
+pub use self::part::Part;
+use self::splice::Splicer;
+use crate::parse::is_json;
+use crate::written::indent_brackets;
+
+/// Why a text can't be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum EditError {
+    #[error("{0}")]
+    Syntax(String),
+    #[error("it has several documents, and Envoy reads only the first: remove the others")]
+    Documents,
+    /// The result would not be the tree. It has the closest line of the source.
+    #[error(
+        "line {0}: text can't be inserted here without changing its surroundings: write this part in a plainer way"
+    )]
+    Unfit(usize),
+}
+
+#[derive(Debug)]
+pub struct Document {
+    /// With line feeds, and without a byte order mark.
+    text: String,
+    has_carriage_returns: bool,
+    is_json: bool,
+    pub root: Part,
+}
+
+/// The text of a changed document.
+#[derive(Debug)]
+pub struct Printed {
+    pub text: String,
+    /// For each of its lines that comes from the source, or is a copy of one, that line.
+    pub source_lines: BTreeMap<usize, usize>,
+    /// The source's lines with an alias that is written out, because it no longer has the value of its anchor.
+    pub written_out: Vec<usize>,
+}
+
+impl Document {
+    /// The text must be within the limits, as that of a [`File`](crate::File) with a manifest is.
+    pub fn parse(text: &str) -> Result<Self, EditError> {
+        let has_carriage_returns = text.contains("\r\n");
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n").replace('\r', "\n");
+        let is_json = is_json(&text);
+        let text = if is_json { text } else { indent_brackets(&text).unwrap_or(text) };
+        Ok(Self { root: read::tree(&text, is_json)?, text, has_carriage_returns, is_json })
+    }
+
+    pub fn print(&self) -> Result<Printed, EditError> {
+        let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
+        let result = read::tree(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
+        let mut source_lines = BTreeMap::new();
+        self.root.compare(&result, &mut source_lines).map_err(|line| EditError::Unfit(line.unwrap_or(1)))?;
+        let text = if self.has_carriage_returns { text.replace('\n', "\r\n") } else { text };
+        Ok(Printed { text, source_lines, written_out })
+    }
+
+    /// This document as a part for another one, with its comments. What it has from there keeps its lines.
+    pub fn into_part(mut self) -> Result<Part, EditError> {
+        let text = self.print()?.text;
+        self.root.forget_own_lines();
+        Ok(self.root.with_text(text.trim_end()))
+    }
+}

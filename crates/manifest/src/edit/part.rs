@@ -1,0 +1,333 @@
+//! A value of a document, and the changes that it allows.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::{Document, EditError};
+use crate::node::spells_field;
+
+#[derive(Debug, Clone)]
+pub struct Part {
+    pub(super) content: Content,
+    pub(super) origin: Origin,
+    /// As [`Node::line`](crate::Node::line); `None` for a new part.
+    pub(super) line: Option<usize>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Content {
+    Scalar(Spelling),
+    List(Vec<Part>),
+    Map(Vec<(Name, Part)>),
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Spelling {
+    /// With the type that Envoy gives it.
+    pub json: String,
+    /// As it is written, if it needs no quotes anywhere in YAML.
+    pub plain: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Name {
+    pub text: String,
+    pub is_plain: bool,
+    /// It has the tag `!ignore`, under which a file defines anchors.
+    pub is_ignored: bool,
+}
+
+/// How a part gets into the text.
+#[derive(Debug, Clone)]
+pub(super) enum Origin {
+    Source(Place),
+    /// It is rendered, below these lines of comment.
+    New(String),
+    /// It has a text of its own, for a place where YAML allows comments.
+    Text(String),
+}
+
+/// Byte offsets in the source.
+#[derive(Debug, Clone)]
+pub(super) struct Place {
+    /// Where its name or its dash is, or else the value.
+    pub entry: usize,
+    /// The value, with its anchor.
+    pub value: Range<usize>,
+    pub form: Form,
+    /// The parser's number for its anchor, or 0.
+    pub anchor: usize,
+    pub is_replaced: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Scalar,
+    Block,
+    /// With the offset behind its opening bracket.
+    Flow(usize),
+    /// With the number of its anchor.
+    Alias(usize),
+}
+
+impl Spelling {
+    /// Envoy reads a fraction or a large number in YAML as a string, and takes that for the number.
+    fn is_read_as(&self, other: &Self) -> bool {
+        let is_number = |it: &Self| it.json.parse::<f64>().is_ok() && it.json.parse::<i32>().is_err();
+        let quotes =
+            |text: &Self, number: &Self| is_number(number) && text.json == format!("\"{}\"", number.json);
+        self.json == other.json || quotes(self, other) || quotes(other, self)
+    }
+}
+
+impl Origin {
+    pub(super) const NEW: Self = Self::New(String::new());
+}
+
+impl Part {
+    /// A new part, from YAML that begins in column 0.
+    pub fn parse(yaml: &str) -> Result<Self, EditError> {
+        Document::parse(yaml)?.into_part()
+    }
+
+    /// The same for each item of a list whose dashes are in column 0. A comment there belongs to the next item.
+    pub fn parse_items(yaml: &str) -> Result<Vec<Self>, EditError> {
+        let (mut items, mut comment) = (Vec::<String>::new(), String::new());
+        for line in yaml.split_inclusive('\n') {
+            match (line.strip_prefix("- "), items.last_mut()) {
+                (Some(first), _) => items.push(std::mem::take(&mut comment) + first),
+                (None, Some(item)) if !line.starts_with('#') => {
+                    item.push_str(line.strip_prefix("  ").unwrap_or(line));
+                }
+                (None, _) => comment.push_str(line),
+            }
+        }
+        items.iter().map(|item| Self::parse(item)).collect()
+    }
+
+    pub fn from_text(text: &str) -> Self {
+        Self::new(Content::Scalar(Spelling { json: serde_json::json!(text).to_string(), plain: None }))
+    }
+
+    const fn new(content: Content) -> Self {
+        Self { content, origin: Origin::NEW, line: None }
+    }
+
+    /// The same value for another place. It has no anchors, and none of the source's comments.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let content = match &self.content {
+            Content::Scalar(spelling) => Content::Scalar(spelling.clone()),
+            Content::List(items) => Content::List(items.iter().map(Self::copy).collect()),
+            Content::Map(members) => {
+                let read = members.iter().filter(|(name, _)| !name.is_ignored);
+                Content::Map(read.map(|(name, member)| (name.clone(), member.copy())).collect())
+            }
+        };
+        let origin = if let Origin::New(_) = self.origin { self.origin.clone() } else { Origin::NEW };
+        Self { content, origin, line: self.line }
+    }
+
+    /// Puts a comment above a copy.
+    #[must_use]
+    pub fn with_comment(self, comment: &str) -> Self {
+        Self { origin: Origin::New(comment.lines().map(|line| format!("# {line}\n")).collect()), ..self }
+    }
+
+    pub(super) fn with_text(self, text: &str) -> Self {
+        Self { origin: Origin::Text(text.to_owned()), ..self.copy() }
+    }
+
+    pub(super) fn forget_own_lines(&mut self) {
+        if let Origin::Source(place) = &self.origin
+            && !place.is_replaced
+        {
+            self.line = None;
+            self.children_mut().into_iter().for_each(Self::forget_own_lines);
+        }
+    }
+
+    /// A member, by its proto name or the JSON spelling of it. As for Envoy, one without a value is absent.
+    pub fn get(&self, name: &str) -> Option<&Self> {
+        let Content::Map(members) = &self.content else { return None };
+        Some(&members.get(self.position(name)?)?.1).filter(|member| !member.is_null())
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut Self> {
+        self.slot(name).filter(|member| !member.is_null())
+    }
+
+    /// The nested member at a path.
+    pub fn at_mut(&mut self, names: &[&str]) -> Option<&mut Self> {
+        names.iter().try_fold(self, |part, name| part.get_mut(name))
+    }
+
+    /// The part at a path of the manifest, such as `listeners[0].filter_chains[1]`.
+    pub fn find_mut(&mut self, path: &str) -> Option<&mut Self> {
+        path.split(['.', '[']).try_fold(self, |part, step| match step.strip_suffix(']') {
+            Some(index) => part.items_mut().into_iter().nth(index.parse().ok()?),
+            None => part.get_mut(step),
+        })
+    }
+
+    /// Its value, if that is a string.
+    pub fn text(&self) -> Option<String> {
+        let Content::Scalar(spelling) = &self.content else { return None };
+        serde_json::from_str(&spelling.json).ok()
+    }
+
+    /// Visits it, and each part below it.
+    pub fn walk_mut(&mut self, visit: &mut impl FnMut(&mut Self)) {
+        visit(self);
+        self.children_mut().into_iter().for_each(|child| child.walk_mut(visit));
+    }
+
+    pub const fn line(&self) -> Option<usize> {
+        self.line
+    }
+
+    fn slot(&mut self, name: &str) -> Option<&mut Self> {
+        let position = self.position(name)?;
+        let Content::Map(members) = &mut self.content else { return None };
+        Some(&mut members.get_mut(position)?.1)
+    }
+
+    /// Of two members with one name, Envoy takes the later one.
+    fn position(&self, wanted: &str) -> Option<usize> {
+        let Content::Map(members) = &self.content else { return None };
+        members.iter().rposition(|(name, _)| !name.is_ignored && spells_field(&name.text, wanted))
+    }
+
+    /// The items of a member. Envoy takes one item for a list, and the items of a list in a list.
+    pub fn list_mut(&mut self, name: &str) -> Vec<&mut Self> {
+        self.get_mut(name).map(Self::items_mut).unwrap_or_default()
+    }
+
+    fn items_mut(&mut self) -> Vec<&mut Self> {
+        match self.content {
+            Content::List(_) => self.children_mut().into_iter().flat_map(Self::items_mut).collect(),
+            Content::Scalar(_) if self.is_null() => Vec::new(),
+            Content::Scalar(_) | Content::Map(_) => vec![self],
+        }
+    }
+
+    /// Gives a member another value, or adds it at the end.
+    pub fn set(&mut self, name: &str, value: Self) {
+        self.set_before("", name, value);
+    }
+
+    /// The same, but a new member goes in front of `next` if there is one.
+    pub fn set_before(&mut self, next: &str, name: &str, value: Self) {
+        if let Some(member) = self.slot(name) {
+            return member.replace(value);
+        }
+        let position = self.position(next);
+        if let Content::Map(members) = &mut self.content {
+            let name = Name { text: name.to_owned(), is_plain: true, is_ignored: false };
+            members.insert(position.unwrap_or(members.len()), (name, value));
+        }
+    }
+
+    /// A part of the source keeps its place and its anchor.
+    pub fn replace(&mut self, value: Self) {
+        let origin = match &self.origin {
+            Origin::Source(place) => Origin::Source(Place { is_replaced: true, ..place.clone() }),
+            Origin::New(_) | Origin::Text(_) => value.origin,
+        };
+        *self = Self { content: value.content, origin, line: value.line };
+    }
+
+    /// Removes a member of a copy.
+    pub fn remove(&mut self, wanted: &str) {
+        if let Content::Map(members) = &mut self.content {
+            members.retain(|(name, _)| !spells_field(&name.text, wanted));
+        }
+    }
+
+    /// Adds an item to the list of this name, which need not exist.
+    pub fn push(&mut self, name: &str, item: Self) {
+        self.insert(name, usize::MAX, item);
+    }
+
+    /// The same, in front of the item with this index in [`Self::list_mut`].
+    pub fn insert(&mut self, name: &str, index: usize, item: Self) {
+        if self.get(name).is_none() {
+            self.set(name, Self::new(Content::List(Vec::new())));
+        }
+        let Some(list) = self.get_mut(name) else { return };
+        if !matches!(list.content, Content::List(_)) {
+            list.replace(Self::new(Content::List(vec![list.copy()])));
+        }
+        list.insert_item(index, item);
+    }
+
+    fn insert_item(&mut self, mut index: usize, item: Self) {
+        let Content::List(items) = &mut self.content else { return };
+        let mut position = 0;
+        for earlier in items.iter_mut() {
+            match earlier.items_mut().len() {
+                _ if index == 0 => break,
+                count if index < count => return earlier.insert_item(index, item),
+                count => (index, position) = (index - count, position + 1),
+            }
+        }
+        items.insert(position, item);
+    }
+
+    pub(super) fn children(&self) -> Vec<(Option<&Name>, &Self)> {
+        match &self.content {
+            Content::Scalar(_) => Vec::new(),
+            Content::List(items) => items.iter().map(|item| (None, item)).collect(),
+            Content::Map(members) => members.iter().map(|(name, member)| (Some(name), member)).collect(),
+        }
+    }
+
+    fn children_mut(&mut self) -> Vec<&mut Self> {
+        match &mut self.content {
+            Content::Scalar(_) => Vec::new(),
+            Content::List(items) => items.iter_mut().collect(),
+            Content::Map(members) => members.iter_mut().map(|(_, member)| member).collect(),
+        }
+    }
+
+    fn is_null(&self) -> bool {
+        matches!(&self.content, Content::Scalar(spelling) if spelling.json == "null")
+    }
+
+    pub(super) const fn place(&self) -> Option<&Place> {
+        if let Origin::Source(place) = &self.origin { Some(place) } else { None }
+    }
+
+    /// Fails with the line of the first difference. It notes which of its own lines each line of `other` has.
+    pub(super) fn compare(
+        &self,
+        other: &Self,
+        lines: &mut BTreeMap<usize, usize>,
+    ) -> Result<(), Option<usize>> {
+        if let (Some(theirs), Some(own)) = (other.line, self.line) {
+            lines.insert(theirs, own);
+        }
+        let is_alike = match (&self.content, &other.content) {
+            (Content::Scalar(own), Content::Scalar(theirs)) => own.is_read_as(theirs),
+            (Content::List(_), Content::List(_)) | (Content::Map(_), Content::Map(_)) => true,
+            (Content::Scalar(_) | Content::List(_) | Content::Map(_), _) => false,
+        };
+        let (own, theirs) = (self.children(), other.children());
+        if !is_alike || own.len() != theirs.len() {
+            return Err(self.line);
+        }
+        own.into_iter().zip(theirs).try_for_each(|((own_name, own), (their_name, theirs))| {
+            if own_name.map(|name| &name.text) != their_name.map(|name| &name.text) {
+                return Err(self.line);
+            }
+            own.compare(theirs, lines).map_err(|line| line.or(self.line))
+        })
+    }
+}
+
+/// Parts are equal if Envoy reads the same in them.
+impl PartialEq for Part {
+    fn eq(&self, other: &Self) -> bool {
+        self.compare(other, &mut BTreeMap::new()).is_ok()
+    }
+}
