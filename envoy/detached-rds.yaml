@@ -1,12 +1,8 @@
-# A static Envoy (1.36 or newer) with the filter on its embedded store and a rule with detached execution: a client that
-# disconnects gets its response on retry.
+# envoy/detached.yaml, but both listeners read their routes from one file, envoy/rds/routes.yaml. It needs Envoy 1.36 or newer.
 #
-#   make build && envoy -c envoy/detached-rds.yaml      (from the project's root: the module's path is relative)
+#   make build && envoy -c envoy/detached-rds.yaml      (from the project's root: the paths are relative)
 #
-#   client -> listener ingress: idempotency --callout--> cluster idempotency-execute
-#     -> listener idempotency_execute (internal): execution_report, router -> cluster payments
-#
-# As envoy/detached.yaml, but both listeners read their routes from one file, envoy/rds/routes.yaml.
+# The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
 
 # Required for RDS.
 node: { id: idempotency, cluster: idempotency }
@@ -54,7 +50,7 @@ static_resources:
           use_remote_address: true
           # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above the route's timeout and above every
           # execute_timeout: a detached request is idle here until its response arrives.
-          stream_idle_timeout: 40s
+          stream_idle_timeout: 130s
           access_log:
           - name: envoy.access_loggers.stdout
             typed_config:
@@ -86,15 +82,21 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `make check-config` checks them.
+                  # docs/configuration.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
-                        "shared_data": { "max_records": 131072, "max_bytes": 134217728, "when_full": "reject" }
+                        "shared_data": { "max_records": 1152000, "max_bytes": 1751121920, "when_full": "reject" }
                       },
                       "execute_cluster": "idempotency-execute",
                       "defaults": {
                         "scope": [ { "header": "x-account-id" } ],
+                        "execution": "detached",
+                        "respond_timeout": "30s",
+                        "execute_timeout": "2m",
+                        "in_flight": "wait",
+                        "wait_timeout": "30s",
+                        "on_abandoned": "retain",
                         "lock_ttl": "60s",
                         "record_ttl": "24h",
                         "trust_route_retries": true
@@ -106,10 +108,9 @@ static_resources:
                           "on_failure": "release"
                         },
                         {
-                          "name": "detached",
-                          "match": { "methods": ["POST", "PATCH"], "path": { "prefix": "/detached/" } },
-                          "execution": "detached",
-                          "execute_timeout": "30s"
+                          "name": "streams",
+                          "match": { "methods": ["POST", "PATCH"], "path": { "prefix": "/streams/" } },
+                          "execution": "inline"
                         },
                         {
                           "name": "payments",
@@ -118,9 +119,12 @@ static_resources:
                         }
                       ]
                     }
+                  # execution: a request runs to its end even if its client gives up, so that the retry gets the response.
+                  # on_abandoned: a request that was running at a crash doesn't run again, if the store still has its record.
+                  # max_records / record_ttl is 10 new keys per second. The store grows up to max_bytes.
                   # The first matching rule applies. `atomic`: handlers that roll back when they fail, so a failed request may
-                  # run again. `detached`: runs to its end even if the client disconnects. `payments`: all others; after an error
-                  # the outcome is unknown, so they don't run again.
+                  # run again. `payments`: all others; after an error the outcome is unknown, so they don't run again.
+                  # `streams`: responses pass as they arrive. A client that disconnects cancels its request, and its retry gets 424.
                   # trust_route_retries is true because the retry_policy below is safe. Change them together.
                   # validate --allow on_failure@rule/atomic
           - name: envoy.filters.http.router
@@ -144,7 +148,7 @@ static_resources:
           generate_request_id: false
           forward_client_cert_details: ALWAYS_FORWARD_ONLY
           # Keep it above every execute_timeout, as in the main listener.
-          stream_idle_timeout: 40s
+          stream_idle_timeout: 130s
           # The main listener has checked the number of headers, and the filter adds a few.
           common_http_protocol_options: { max_headers_count: 1000 }
           access_log:
@@ -180,8 +184,7 @@ static_resources:
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
-          # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
-          # the idempotency filter itself.
+          # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

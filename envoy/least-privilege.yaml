@@ -4,6 +4,13 @@
 #   make build && envoy -c envoy/least-privilege.yaml      (from the project's root: the module's path is relative)
 #
 # Before 1.40, `capability_restriction_config` belongs into `config`, beside `vm_config`.
+#
+# The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
+
+bootstrap_extensions:
+- name: envoy.bootstrap.internal_listener
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener
 
 admin:
   address:
@@ -41,8 +48,9 @@ static_resources:
           path_with_escaped_slashes_action: UNESCAPE_AND_REDIRECT
           # Removes the x-envoy-* headers that clients send. Some of them ask for retries.
           use_remote_address: true
-          # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above the route's timeout.
-          stream_idle_timeout: 20s
+          # Ends requests that hang, such as those of a crashed Wasm VM. Keep it above the route's timeout and above every
+          # execute_timeout: a detached request is idle here until its response arrives.
+          stream_idle_timeout: 130s
           access_log:
           - name: envoy.access_loggers.stdout
             typed_config:
@@ -99,14 +107,21 @@ static_resources:
                     }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `make check-config` checks them.
+                  # docs/configuration.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
-                        "shared_data": { "max_records": 131072, "max_bytes": 134217728, "when_full": "reject" }
+                        "shared_data": { "max_records": 1152000, "max_bytes": 1751121920, "when_full": "reject" }
                       },
+                      "execute_cluster": "idempotency-execute",
                       "defaults": {
                         "scope": [ { "header": "x-account-id" } ],
+                        "execution": "detached",
+                        "respond_timeout": "30s",
+                        "execute_timeout": "2m",
+                        "in_flight": "wait",
+                        "wait_timeout": "30s",
+                        "on_abandoned": "retain",
                         "lock_ttl": "60s",
                         "record_ttl": "24h",
                         "trust_route_retries": true
@@ -124,6 +139,9 @@ static_resources:
                         }
                       ]
                     }
+                  # execution: a request runs to its end even if its client gives up, so that the retry gets the response.
+                  # on_abandoned: a request that was running at a crash doesn't run again, if the store still has its record.
+                  # max_records / record_ttl is 10 new keys per second. The store grows up to max_bytes.
                   # The first matching rule applies. `atomic`: handlers that roll back when they fail, so a failed request may
                   # run again. `payments`: all others; after an error the outcome is unknown, so they don't run again.
                   # trust_route_retries is true because the retry_policy below is safe. Change them together.
@@ -133,7 +151,7 @@ static_resources:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
           route_config:
             name: ingress
-            virtual_hosts:
+            virtual_hosts: &payments_hosts
             - name: payments
               domains: ["*"]
               routes:
@@ -142,17 +160,79 @@ static_resources:
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments
-                  timeout: 15s
+                  # Just below execute_timeout, so that the filter learns how an execution ended.
+                  timeout: 119.9s
                   retry_policy:
                     # The filter cannot see Envoy's own retries. These conditions only resend requests that never reached
                     # the service. Don't add 5xx, reset, per_try_timeout or hedging.
                     retry_on: connect-failure,refused-stream,reset-before-request
                     num_retries: 1
 
+  - name: idempotency_execute
+    internal_listener: {}
+    filter_chains:
+    - filters:
+      - name: envoy.filters.network.http_connection_manager
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+          stat_prefix: idempotency_execute
+          # The main listener has set the request id and the forwarding headers.
+          generate_request_id: false
+          forward_client_cert_details: ALWAYS_FORWARD_ONLY
+          # Keep it above every execute_timeout, as in the main listener.
+          stream_idle_timeout: 130s
+          # The main listener has checked the number of headers, and the filter adds a few.
+          common_http_protocol_options: { max_headers_count: 1000 }
+          access_log:
+          - name: envoy.access_loggers.stdout
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
+              log_format:
+                text_format_source:
+                  inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
+          http_filters:
+          # Tells the filter how the execution ended. It stands first, so that it sees every response, and removes what
+          # the service sends under these names. The filter removes the headers again.
+          - name: execution_report
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                request_mutations:
+                - remove: x-envoy-internal
+                response_mutations:
+                - remove: x-idempotency-execution-details
+                - remove: x-idempotency-execution-attempts
+                - remove: x-idempotency-execution-redirected
+                - remove: x-idempotency-execution-server
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-details, value: "%RESPONSE_CODE_DETAILS%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-attempts, value: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-redirected, value: "%REQ(x-envoy-original-url)%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
+          # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
+          - name: envoy.filters.http.router
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+          route_config:
+            name: idempotency_execute
+            virtual_hosts: *payments_hosts
+
   clusters:
   - name: payments
     type: STATIC
     connect_timeout: 1s
+    # One caller can have about 1,100 detached requests running on each worker. With the default of 1,024 for all workers,
+    # it would keep the other callers from the service.
+    circuit_breakers:
+      thresholds:
+      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
@@ -166,3 +246,23 @@ static_resources:
         - endpoint:
             address:
               socket_address: { address: 127.0.0.1, port_value: 8080 }
+
+  - name: idempotency-execute
+    # Requests stay here for as long as the service works, so the default of 1,024 is low. limits.detached_bytes of the
+    # filter limits them.
+    circuit_breakers:
+      thresholds:
+      - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
+    # HTTP/2 reports a truncated response at once; HTTP/1.1 only when the connection closes.
+    typed_extension_protocol_options:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        common_http_protocol_options: { max_headers_count: 1000 }
+        explicit_http_config: { http2_protocol_options: {} }
+    load_assignment:
+      cluster_name: idempotency-execute
+      endpoints:
+      - lb_endpoints:
+        - endpoint:
+            address:
+              envoy_internal_address: { server_listener_name: idempotency_execute }

@@ -1,6 +1,7 @@
 # The least that an Envoy (1.36 or newer) needs to protect POST /payments of a service on port 3000.
 #
-# The records are in this Envoy's memory, so a restart forgets them. docs/howto/envoy.md has the next steps.
+# It gives less than the other files here. A client that times out cancels its request, and its retry gets 424. The records, of 1.5 new
+# keys per second, are in this Envoy's memory: a restart forgets them, and retries then run again. docs/howto/envoy.md mends both.
 
 static_resources:
   listeners:
@@ -39,7 +40,7 @@ static_resources:
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
                   value: |
-                    { "store": { "shared_data": {} },
+                    { "store": { "shared_data": { "max_records": 131072, "max_bytes": 134217728 } },
                       "rules": [ { "name": "payments", "match": { "path": { "prefix": "/payments" } },
                                    "scope": [ { "header": "x-account-id" } ],
                                    "in_flight": "wait", "on_abandoned": "retain" } ] }

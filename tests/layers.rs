@@ -35,6 +35,7 @@ const CRATES: &[&str] = &[
     "settle",
     "console",
     "lint",
+    "insert",
     "runner",
     "cli",
 ];

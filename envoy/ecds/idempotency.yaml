@@ -21,14 +21,21 @@ resources:
           local: { filename: dist/idempotency.wasm }
       configuration:
         "@type": type.googleapis.com/google.protobuf.StringValue
-        # docs/configuration.md describes every field; `make check-config` checks them.
+        # docs/configuration.md describes every field; `idempotency validate` checks them.
         value: |
           {
             "store": {
-              "shared_data": { "max_records": 131072, "max_bytes": 134217728, "when_full": "reject" }
+              "shared_data": { "max_records": 1152000, "max_bytes": 1751121920, "when_full": "reject" }
             },
+            "execute_cluster": "idempotency-execute",
             "defaults": {
               "scope": [ { "header": "x-account-id" } ],
+              "execution": "detached",
+              "respond_timeout": "30s",
+              "execute_timeout": "2m",
+              "in_flight": "wait",
+              "wait_timeout": "30s",
+              "on_abandoned": "retain",
               "lock_ttl": "60s",
               "record_ttl": "24h",
               "trust_route_retries": true
@@ -46,6 +53,9 @@ resources:
               }
             ]
           }
+        # execution: a request runs to its end even if its client gives up, so that the retry gets the response.
+        # on_abandoned: a request that was running at a crash doesn't run again, if the store still has its record.
+        # max_records / record_ttl is 10 new keys per second. The store grows up to max_bytes.
         # The first matching rule applies. `atomic`: handlers that roll back when they fail, so a failed request may
         # run again. `payments`: all others; after an error the outcome is unknown, so they don't run again.
         # trust_route_retries is true because the retry_policy below is safe. Change them together.

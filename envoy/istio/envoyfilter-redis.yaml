@@ -48,7 +48,7 @@ spec:
                   sha256: "0000000000000000000000000000000000000000000000000000000000000000"
             configuration:
               "@type": type.googleapis.com/google.protobuf.StringValue
-              # docs/configuration.md describes every field; `make check-config` checks them.
+              # docs/configuration.md describes every field; `idempotency validate` checks them.
               value: |
                 {
                   "store": {

@@ -11,7 +11,8 @@ resources:
       #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
       route:
         cluster: payments
-        timeout: 15s
+        # Just below execute_timeout, so that the filter learns how an execution ended.
+        timeout: 119.9s
         retry_policy:
           # The filter cannot see Envoy's own retries. These conditions only resend requests that never reached
           # the service. Don't add 5xx, reset, per_try_timeout or hedging.

@@ -3,6 +3,8 @@
 #   make build && envoy -c envoy/recipes/apis.yaml      (from the project's root: the module's path is relative)
 #
 # `idempotency init --recipe NAME` writes one of these rules with its comments. docs/howto/apis.md explains them.
+#
+# The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
 
 bootstrap_extensions:
 - name: envoy.bootstrap.internal_listener
@@ -89,7 +91,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `make check-config` checks them.
+                  # docs/configuration.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
@@ -307,8 +309,7 @@ static_resources:
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
-          # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
-          # the idempotency filter itself.
+          # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

@@ -81,7 +81,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `make check-config` checks them.
+                  # docs/configuration.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
@@ -414,8 +414,7 @@ static_resources:
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
-          # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
-          # the idempotency filter itself.
+          # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

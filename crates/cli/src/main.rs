@@ -3,7 +3,6 @@
 //! This crate only handles arguments and output: `commands/` has one module for each subcommand, and `args/` the arguments that
 //! several have. Libraries do the work. The core interprets settings, keys and records, so the command and the filter can't disagree.
 
-mod args;
 mod commands;
 mod config_file;
 mod confirm;
@@ -11,6 +10,7 @@ mod exit;
 mod output;
 mod progress;
 mod records;
+mod rule_args;
 mod wasm;
 
 use std::process::ExitCode;

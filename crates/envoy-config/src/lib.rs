@@ -28,5 +28,5 @@ pub mod starter;
 pub mod timeouts;
 
 pub use blocks::{capabilities, framing, lua_filter, lua_source};
-pub use limits::{ROUTE_SECONDS, buffer_limit, client_limit};
+pub use limits::{ROUTE_SECONDS, buffer_limit, client_limit, largest_body, route_timeout};
 pub use shipped::shipped;

@@ -14,9 +14,14 @@ pub const MOST_HEADERS: u32 = 500;
 const USUAL_HTTP2_WINDOW: u64 = 16 << 20;
 const LARGEST_HTTP2_WINDOW: u64 = (1 << 31) - 1;
 
+/// The longest request body that a rule makes Envoy hold.
+pub fn largest_body(config: &Config) -> u64 {
+    config.rules.iter().map(|rule| rule.held_bytes()).max().unwrap_or(0)
+}
+
 /// How many bytes of a request Envoy must be able to hold.
 pub fn buffer_limit(config: &Config) -> u64 {
-    let largest = config.rules.iter().map(|rule| rule.held_bytes()).max().unwrap_or(0);
+    let largest = largest_body(config);
     if largest >= USUAL_BUFFER_BYTES { largest.saturating_mul(2) } else { USUAL_BUFFER_BYTES }
 }
 

@@ -12,12 +12,11 @@ use crate::blocks::{
     NativeModule, Plugin, Retries, RouteAction, Routes, Scalar, Seconds, Service, Skipping, Socket, Store,
     Timeout, VirtualHost, Vm, WasmFilter,
 };
-use crate::limits::{ROUTE_SECONDS, buffer_limit, http2_window, route_timeout};
+use crate::limits::{ROUTE_SECONDS, buffer_limit, client_limit, http2_window, route_timeout};
 
-/// Where the execution listener of the native module listens.
-const EXECUTION_SOCKET: &str = "/tmp/idempotency-execute.sock";
-
-pub struct Snippet<'a> {
+/// The entries of `http_filters` for a plugin configuration.
+#[derive(Clone, Copy)]
+pub struct Entries<'a> {
     pub config: &'a Config,
     /// The text of `config`.
     pub json: &'a str,
@@ -26,6 +25,10 @@ pub struct Snippet<'a> {
     pub module: &'a str,
     /// Whether paths that no rule covers skip the filter.
     pub skips_uncovered: bool,
+}
+
+pub struct Snippet<'a> {
+    pub filter: Entries<'a>,
     pub store: Option<Store>,
     /// The service.
     pub upstream: Address,
@@ -41,55 +44,8 @@ struct Excerpt {
     bootstrap: Bootstrap,
 }
 
-impl Snippet<'_> {
-    /// A complete bootstrap.
-    pub fn whole(self) -> String {
-        format!("{}\n", self.bootstrap())
-    }
-
-    /// The blocks to paste into a bootstrap.
-    pub fn excerpt(self) -> String {
-        format!("{}\n", Excerpt { bootstrap: self.bootstrap() })
-    }
-
-    fn bootstrap(self) -> Bootstrap {
-        let oldest = if self.is_native { "1.39" } else { "1.36" };
-        let about = format!(
-            "# Made by `idempotency envoy-snippet --whole`: Envoy {oldest} or newer with the idempotency filter."
-        );
-        let service = Service {
-            removes_internal_mark: has_direct_rule(self.config),
-            ..Service::from_address(&self.upstream, self.authorities)
-        };
-        let plain = Bootstrap::new(&about, self.listener(), service);
-        Bootstrap {
-            admin: Admin::Port(Socket::local(self.admin_port)),
-            has_grpc: self.config.protects_grpc(),
-            execution: self.execution(),
-            store: self.store,
-            ..plain
-        }
-    }
-
-    fn listener(&self) -> Listener {
-        let config = self.config;
-        let longest_idle = if has_direct_rule(config) {
-            LongestIdle::Direct
-        } else if config.rules_through_listener().next().is_some() {
-            LongestIdle::Detached
-        } else {
-            LongestIdle::Route
-        };
-        Listener {
-            buffer_limit: buffer_limit(config),
-            http2_window: http2_window(config),
-            idle_timeout: idle_timeout(config),
-            longest_idle,
-            ..Listener::new(Socket::local(self.port), self.filters(), Routes::Inline(self.virtual_host()))
-        }
-    }
-
-    fn filters(&self) -> Vec<HttpFilter> {
+impl Entries<'_> {
+    pub fn filters(&self) -> Vec<HttpFilter> {
         let (module, plugin) = (Scalar::quoted(self.module), Plugin::new(self.json.trim()));
         if self.is_native {
             let filter = NativeFilter { module: NativeModule::File(module), plugin };
@@ -117,27 +73,81 @@ impl Snippet<'_> {
         HttpFilter::Skipping(Skipping::new(filter, prefixes))
     }
 
-    fn execution(&self) -> Option<Execution> {
+    /// The execution listener, if a rule needs one. The names of several have their `number`, from the second on.
+    pub fn execution(&self, routes: Routes, number: usize) -> Option<Execution> {
         self.config.rules_through_listener().next()?;
+        let (plain, suffix) =
+            (Execution::default(), |mark| if number > 1 { format!("{mark}{number}") } else { String::new() });
+        let socket = Scalar::quoted(&format!("/tmp/idempotency-execute{}.sock", suffix('-')));
         Some(Execution {
-            cluster_name: self.config.execute_cluster.clone()?,
-            address: if self.is_native {
-                ExecutionAddress::Pipe(Scalar::plain(EXECUTION_SOCKET))
-            } else {
-                ExecutionAddress::Internal
-            },
+            cluster_name: self.config.execute_cluster.clone()? + &suffix('-'),
+            name: plain.name + &suffix('_'),
+            address: if self.is_native { ExecutionAddress::Pipe(socket) } else { ExecutionAddress::Internal },
             idle_timeout: idle_timeout(self.config),
-            routes: Routes::Repeated(self.virtual_host()),
-            ..Execution::default()
+            routes,
+            ..plain
         })
+    }
+}
+
+impl Snippet<'_> {
+    /// A complete bootstrap.
+    pub fn whole(self) -> String {
+        format!("{}\n", self.bootstrap())
+    }
+
+    /// The blocks to paste into a bootstrap.
+    pub fn excerpt(self) -> String {
+        format!("{}\n", Excerpt { bootstrap: self.bootstrap() })
+    }
+
+    fn bootstrap(self) -> Bootstrap {
+        let oldest = if self.filter.is_native { "1.39" } else { "1.36" };
+        let about = format!(
+            "# Made by `idempotency envoy-snippet --whole`: Envoy {oldest} or newer with the idempotency filter."
+        );
+        let service = Service {
+            removes_internal_mark: has_direct_rule(self.filter.config),
+            ..Service::from_address(&self.upstream, self.authorities)
+        };
+        let plain = Bootstrap::new(&about, self.listener(), service);
+        Bootstrap {
+            admin: Admin::Port(Socket::local(self.admin_port)),
+            has_grpc: self.filter.config.protects_grpc(),
+            execution: self.filter.execution(Routes::Repeated(self.virtual_host()), 1),
+            store: self.store,
+            ..plain
+        }
+    }
+
+    fn listener(&self) -> Listener {
+        let config = self.filter.config;
+        let longest_idle = if has_direct_rule(config) {
+            LongestIdle::Direct
+        } else if config.rules_through_listener().next().is_some() {
+            LongestIdle::Detached
+        } else {
+            LongestIdle::Route
+        };
+        Listener {
+            buffer_limit: buffer_limit(config),
+            http2_window: http2_window(config),
+            idle_timeout: idle_timeout(config),
+            longest_idle,
+            ..Listener::new(
+                Socket::local(self.port),
+                self.filter.filters(),
+                Routes::Inline(self.virtual_host()),
+            )
+        }
     }
 
     fn virtual_host(&self) -> VirtualHost {
         // A rule that distrusts retries would record a failure after one, even if nothing executed.
         let retries =
-            self.config.active_rules().all(|rule| rule.trust_route_retries).then_some(Retries::Http);
-        let action = RouteAction::new(&self.upstream, timeout(self.config), retries);
-        VirtualHost { action, has_grpc: self.config.protects_grpc(), slow_route: None }
+            self.filter.config.active_rules().all(|rule| rule.trust_route_retries).then_some(Retries::Http);
+        let action = RouteAction::new(&self.upstream, timeout(self.filter.config), retries);
+        VirtualHost { action, has_grpc: self.filter.config.protects_grpc(), slow_route: None }
     }
 }
 
@@ -159,8 +169,13 @@ fn timeout(config: &Config) -> Timeout {
     }
 }
 
+/// For how long a client may wait without a byte, for an execution or as a duplicate.
+pub fn longest_silence(config: &Config) -> Duration {
+    client_limit(config).map(|(limit, _)| limit).unwrap_or_default().max(longest_wait(config))
+}
+
 /// It outlasts every execution, and a duplicate that still waits.
-fn idle_timeout(config: &Config) -> Seconds {
+pub fn idle_timeout(config: &Config) -> Seconds {
     let (for_executions, wait) = (idle_seconds(longest_execution(config)), longest_wait(config).as_secs());
     Duration::from_secs(if wait >= for_executions { idle_seconds(wait) } else { for_executions }).into()
 }

@@ -129,6 +129,12 @@ codes! {
         remedy: "[Pause](operations.md#change-the-configuration) for the change. Another address of the same \
             Redis is safe.",
     }
+    ClusterHeader = "cluster-header" {
+        meaning: "A route or a mirror takes its cluster from a header, so a client can name one of the filter's \
+            own. It is an error if that leads to Redis.",
+        remedy: "Name the cluster in the route, or keep clients from sending the header, as with \
+            `internal_only_headers`.",
+    }
     Config = "config" {
         meaning: "The filter's own message about a mistake in the plugin configuration. With an error, the \
             filter doesn't load. A warning describes a risky choice.",
@@ -192,6 +198,18 @@ codes! {
         meaning: "The cluster that `execute_cluster` names is missing.",
         remedy: "Correct the name, or add the cluster. `idempotency envoy-snippet` prints it.",
     }
+    ExecuteContext = "execute-context" {
+        meaning: "A route, a cluster or a filter of a detached request needs [what the execution listener \
+            lacks](detached.md#what-the-execution-listener-lacks): the client's connection, the metadata of \
+            earlier filters, or a header as the client sent it. The request could run as another caller.",
+        remedy: "Let a filter in front of the idempotency filter put the value into a header, as \
+            `claim_to_headers` of `jwt_authn` and `header_mutation` do. Or make the rule inline.",
+    }
+    ExecuteFilters = "execute-filters" {
+        meaning: "A filter behind the idempotency filter is not in the execution listener, so a detached \
+            request skips it.",
+        remedy: "Put it in front of the idempotency filter, or into the execution listener too.",
+    }
     ExecuteHttp2 = "execute-http2" {
         meaning: "The cluster of the execution listener speaks HTTP/1.1, so it reports truncated responses \
             late.",
@@ -216,8 +234,11 @@ codes! {
         remedy: "Remove its `retry_policy`. Retries belong in the routes of the execution listener.",
     }
     ExecuteRoutes = "execute-routes" {
-        meaning: "The execution listener has different routes than the main listener.",
-        remedy: "Use one table for both, by a YAML alias or by RDS.",
+        meaning: "For detached requests, the execution listener has other routes than a listener with the \
+            filter, so they can reach what that listener denies. Time limits and retries may differ. It is a \
+            warning if the files don't have both tables.",
+        remedy: "Use one table for both, by a YAML alias or by RDS. A listener with other routes needs an \
+            execution listener of its own.",
     }
     ExecuteSocket = "execute-socket" {
         meaning: "The native module can't reach the execution listener, which is an internal one.",
@@ -467,7 +488,8 @@ codes! {
             only if its gateways, hosts and paths can take covered requests; a Gateway of a \
             `VirtualService` that the set lacks is taken to be the filter's.",
         remedy: "On covered routes, retry only on `connect-failure`, `refused-stream` and \
-            `reset-before-request`, and remove `per_try_timeout`. Then set `trust_route_retries: true`.",
+            `reset-before-request`, and remove `per_try_timeout`. Then set `trust_route_retries: true`. To keep \
+            the retries of other methods, put a copy of the route for the rules' methods in front of it.",
     }
     RouteRule = "route-rule" {
         meaning: "A route names a rule that doesn't exist, or the filter ignores the route's metadata because \

@@ -13,6 +13,8 @@
 //!    of the retries, a message and advice.
 //! 5. `report/` drops the findings that `--allow` names, and writes the others under their files.
 //!
+//! [`envoy`], [`overlap`] and [`route_table`] are public for the crate that changes a bootstrap by the same knowledge.
+//!
 //! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints such a row.
 
 mod codes;
@@ -25,23 +27,26 @@ mod spelling;
 
 use std::path::PathBuf;
 
-use idempotency_manifest::{Group, InputError, Set};
+use idempotency_manifest::{File, Group, InputError, Set};
 
+use crate::report::Report;
 use crate::report::outcome::Outcome;
 use crate::report::print::{to_json, to_text};
-use crate::report::{Report, Severity};
 use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
-use crate::rules::envoy::{matcher, native, order, reroute, routes, surroundings};
+use crate::rules::envoy::{client_choices, matcher, native, order, reroute, routes, surroundings};
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
 use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
 pub use crate::loader::{Judge, Judgement};
+pub use crate::model::envoy;
+pub use crate::paths::{overlap, route_table};
 pub use crate::report::allow::allowed_warnings;
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
+pub use crate::report::{Finding, Severity};
 pub use crate::rules::change;
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 
@@ -112,6 +117,13 @@ pub fn validate_with(options: &Options, judge: &Judge<'_>) -> Result<Validation,
     Ok(Validation { set, outcome, is_strict: options.strict })
 }
 
+/// The findings of a text that is not on a disk, without those that its comments allow.
+pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
+    let set = Set::from_file(file)?;
+    let reports = set.groups.iter().map(|group| check(&set, group, None)).collect();
+    Ok(Outcome::new(&set, reports, &[]).files.into_iter().flat_map(|file| file.findings).collect())
+}
+
 fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
     let manifest = &group.manifest;
     let mut report = Report::default();
@@ -133,6 +145,7 @@ fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
             matcher::check(filter, &config, &mut report);
             routes::check(manifest, filter, &config, &mut report);
             reroute::check(manifest, filter, &config, &mut report);
+            client_choices::check(manifest, filter, &config, &mut report);
             if let Some(redis) = config.redis() {
                 link::check(manifest, filter, redis, &mut report);
                 service::check(manifest, filter, redis, &mut report);

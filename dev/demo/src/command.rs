@@ -122,9 +122,7 @@ fn settled_rule() -> Value {
     json!({
         "name": SETTLED_RULE,
         "match": {"path": {"prefix": "/settled/"}},
-        "execution": "detached",
         "respond_timeout": "1s",
-        "execute_timeout": "30s",
         "labels": ["key", "caller", "error", {"name": "order", "from": {"body": "/order"}}],
     })
 }

@@ -188,7 +188,7 @@ async fn on_one_envoy() -> Option<Running> {
     let tries = [
         ("/payments", "my-first"),
         ("/payments/slow?ms=5000", "my-slow"),
-        ("/detached/payments/slow?ms=5000", "my-detached"),
+        ("/streams/payments/slow?ms=5000", "my-inline"),
         ("/payments/flaky", "my-flaky"),
         ("/payments/charge-then-fail", "my-failing"),
         ("/atomic/payments", "my-atomic"),

@@ -1,6 +1,6 @@
 //! `make run-redis`: two Envoys on one Redis. One Envoy is killed while its request runs, and Redis is stopped.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use testkit::{Envoy, PATIENCE, Redis};
 
@@ -46,7 +46,7 @@ pub async fn tell(story: &mut Story, envoy_a: &mut Envoy, redis: &mut Redis) {
 
 async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
     story.page.chapter(
-        "Envoy A is killed during a request: Envoy B waits for the end of the lease, then runs attempt 2",
+        "Envoy A is killed during a request: Envoy B waits for the end of the lease, and does not charge again",
     );
     let slow = pay("/payments/slow?ms=1500", "order-3", 300);
     let before = redis.ask(&["KEYS", "idem:*"]).await;
@@ -55,31 +55,22 @@ async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
     story.service.origin().wait_executions_of("order-3", 1, PATIENCE).await;
     envoy_a.kill9();
     drop(pending);
-    let killed = Instant::now();
     story.page.event("SIGKILL for Envoy A; the service had charged the card, and its response was lost");
     story.count(&slow, 1, Vec::new());
     let keys = redis.ask(&["KEYS", "idem:*"]).await;
     let record = keys.lines().find(|key| !before.contains(key)).expect("the record of the claim");
-    show_record(story, redis, record, "in_flight", "1");
+    show_record(story, redis, record);
 
-    let second = story.play_after(B, &slow, (409, "in-flight"), 2).await;
-    let requests = story.service.origin().requests();
-    let attempt = requests.last().and_then(|seen| seen.header("x-idempotency-attempt")).unwrap_or("none");
-    let in_time = attempt == "2" && killed.elapsed() < LOCK_TTL * 3;
-    let difference = (!in_time).then(|| "expected attempt 2, soon after the end of the lease".to_owned());
-    story
-        .page
-        .verdict(&format!("the service received x-idempotency-attempt: {attempt}"), difference.as_slice());
-    story.play(B, &slow, Replayed(&second), 2).await;
-    show_record(story, redis, record, "completed", "2");
+    let abandoned = || Refused(424, "abandoned", Some("abandoned"));
+    story.play(B, &slow, abandoned(), 1).await;
     story.page.event("Envoy A is started again; it knows only what Redis holds");
     envoy_a.restart().await;
     story.envoys[A] = Proxy::from(&*envoy_a);
-    story.play(A, &slow, Replayed(&second), 2).await;
+    story.play(A, &slow, abandoned(), 1).await;
 }
 
 /// Shows the fields of a record, and that neither the key nor the caller is in it.
-fn show_record(story: &mut Story, redis: &Redis, record: &str, state: &str, attempt: &str) {
+fn show_record(story: &mut Story, redis: &Redis, record: &str) {
     println!("    record {record}");
     let mut fields = Vec::new();
     for (name, value) in redis.blocking().fields(record) {
@@ -92,7 +83,7 @@ fn show_record(story: &mut Story, redis: &Redis, record: &str, state: &str, atte
     }
     let is = |name: &str, wanted: &str| fields.iter().any(|field| field.0 == name && field.1 == wanted);
     let shows_caller = fields.iter().any(|(_, value)| value.contains("order-") || value.contains("alice"));
-    let met = is("state", state) && is("attempt", attempt) && !shows_caller;
-    let difference = (!met).then(|| format!("expected {state}, attempt {attempt}, without key and caller"));
+    let met = is("state", "in_flight") && is("attempt", "1") && !shows_caller;
+    let difference = (!met).then(|| "expected in_flight, attempt 1, without key and caller".to_owned());
     story.page.verdict("it holds neither the key nor the caller", difference.as_slice());
 }

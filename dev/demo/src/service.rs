@@ -106,14 +106,14 @@ async fn answer(
         ledger.push((seen.header("x-request-id").unwrap_or_default().to_owned(), payment.clone()));
         reply(201, &payment).header("location", format!("/payments/{id}"))
     };
-    match path.strip_prefix("/settled").unwrap_or(path) {
-        "/payments" | "/detached/payments" => {
+    match ["/settled", "/streams"].iter().find_map(|rule| path.strip_prefix(rule)).unwrap_or(path) {
+        "/payments" => {
             let payment = pay();
             // The sender lives as long as the service.
             let _ = hold.wait_for(|held| !held).await;
             payment
         }
-        "/payments/slow" | "/detached/payments/slow" => {
+        "/payments/slow" => {
             let millis = query.strip_prefix("ms=").and_then(|millis| millis.parse().ok());
             pay().after(Duration::from_millis(millis.unwrap_or(1000)))
         }

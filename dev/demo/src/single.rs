@@ -1,6 +1,6 @@
 //! `make demo`: one Envoy, and each situation that the filter handles.
 
-use testkit::PATIENCE;
+use testkit::{PATIENCE, Response};
 
 use crate::running::Envoys;
 use crate::settle;
@@ -66,26 +66,27 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
 
 async fn clients_that_disconnect(story: &mut Story) {
     story.page.chapter(
-        "A client disconnects during the request: the outcome is unknown, so there is no second run",
+        "A client disconnects during the request: the service finishes, and the retry gets its response",
     );
     leave_and_retry(story, "order-6", 600).await;
 
-    story.page.chapter("The same under a rule with execution: detached: the service finishes, and the retry gets its response");
-    let order = pay("/detached/payments", "order-7", 700);
-    story.service.hold();
-    disconnect(story, &order, "order-7").await;
-    story.play(0, &order, Refused(409, "in-flight", None), 1).await;
-    story.service.let_go();
-    let replay = story.decided(&order).await;
-    story.play(0, &order, Replayed(&replay), 1).await;
-}
-
-/// Disconnects during an inline payment, whose record then has failed.
-pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
-    let slow = pay("/payments/slow?ms=10000", key, amount);
-    disconnect(story, &slow, key).await;
+    story.page.chapter(
+        "The same under a rule with execution: inline: the outcome is unknown, so there is no second run",
+    );
+    let slow = pay("/streams/payments/slow?ms=10000", "order-7", 700);
+    disconnect(story, &slow, "order-7").await;
     story.decided(&slow).await;
     story.play(0, &slow, Refused(424, "failed", Some("client_gone")), 1).await;
+}
+
+/// Disconnects during a detached payment, whose retry then gets the response.
+pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
+    let order = pay("/payments", key, amount);
+    story.service.hold();
+    disconnect(story, &order, key).await;
+    story.service.let_go();
+    let replay = story.decided(&order).await;
+    story.play(0, &order, Replayed(&Response { status: 201, ..replay }), 1).await;
 }
 
 /// Sends a request, and disconnects once it is executed.

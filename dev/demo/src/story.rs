@@ -91,37 +91,34 @@ impl Story {
     }
 
     /// Sends concurrent duplicates through all Envoys and returns the executed response. The service waits until a duplicate
-    /// is refused, which guarantees an overlap.
+    /// waits for it, which guarantees an overlap.
     pub async fn play_duplicates(&mut self, request: &Request, count: usize) -> Response {
         self.page.request(request, count);
         self.service.hold();
-        let (share, before) = (count / self.envoys.len(), self.metric("conflicts").await);
+        let (share, before) = (count / self.envoys.len(), self.metric("waited").await);
         let send = |envoy: &Proxy| burst(envoy.addr, Protocol::Http1, vec![request.clone(); share]);
-        let refused = async {
-            eventually("a duplicate is refused", async || self.metric("conflicts").await > before).await;
+        let overlap = async {
+            eventually("a duplicate waits", async || self.metric("waited").await > before).await;
             self.service.let_go();
         };
-        let (responses, ()) = tokio::join!(all_at_once(self.envoys.iter().map(send)), refused);
-        let mut groups = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
+        let (responses, ()) = tokio::join!(all_at_once(self.envoys.iter().map(send)), overlap);
+        let mut groups = [Vec::new(), Vec::new(), Vec::new()];
         for response in responses.into_iter().flatten() {
             let response = response.expect("a response");
-            let refusal = response.header("x-idempotency-refusal");
-            groups[match (response.status, response.is_replay(), refusal) {
-                (201, false, None) => 0,
-                (409, false, Some("in-flight")) => 1,
-                (201, true, None) => 2,
-                _ => 3,
+            groups[match (response.status, response.is_replay()) {
+                (201, false) => 0,
+                (201, true) => 1,
+                _ => 2,
             }]
             .push(response);
         }
         for group in groups.iter().filter(|group| !group.is_empty()) {
             self.page.response(&format!("{:>2} × ", group.len()), &group[0]);
         }
-        let [mut executed, refused, replayed, others] = groups;
+        let [mut executed, replayed, others] = groups;
         let mut differences = Vec::new();
-        if executed.len() != 1 || refused.is_empty() || !others.is_empty() {
-            differences
-                .push("expected one execution, and 409 in-flight or a replay for all others".to_owned());
+        if executed.len() != 1 || !others.is_empty() {
+            differences.push("expected one execution, and a replay for all others".to_owned());
         }
         let executed = executed.pop().unwrap_or_default();
         if replayed.iter().any(|replay| replay.body != executed.body) {

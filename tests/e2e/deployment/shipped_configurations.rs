@@ -18,12 +18,16 @@ const GRANTED: &str =
 
 /// Raises the timeouts to tolerate a busy machine.
 fn unhurried_link(bootstrap: &mut Value) {
-    replace_text(bootstrap, "\"timeout\": \"250ms\"", "\"timeout\": \"8s\"");
+    slow_down_link(bootstrap, "8s", "3s");
+}
+
+fn slow_down_link(bootstrap: &mut Value, timeout: &str, op_timeout: &str) {
+    replace_text(bootstrap, "\"timeout\": \"250ms\"", &format!("\"timeout\": \"{timeout}\""));
     let listeners = bootstrap["static_resources"]["listeners"].as_array_mut().unwrap();
     let proxy = listeners.iter_mut().find(|listener| listener["name"] == "redis_proxy").unwrap();
     let settings = &mut proxy["filter_chains"][0]["filters"][0]["typed_config"]["settings"];
     assert_eq!(settings["op_timeout"], "0.1s");
-    settings["op_timeout"] = json!("3s");
+    settings["op_timeout"] = json!(op_timeout);
 }
 
 /// A keyed request is refused, and the upstream does not run.
@@ -37,21 +41,49 @@ async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_configurations_that_need_no_more_run_a_key_once() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
-    for file in ["embedded", "least-privilege", "detached", "detached-rds", "redis"] {
-        let mut bootstrap = shipped(&format!("envoy/{file}.yaml"), &[("payments", &[origin.addr()])]);
-        if file == "redis" {
-            unhurried_link(&mut bootstrap);
-            move_cluster(&mut bootstrap, "redis", redis.addr());
-        }
-        let envoy = Envoy::shipped(bootstrap).start().await;
-        for path in ["/pay", "/atomic/pay", "/detached/pay"] {
+    let origin = Origin::start().await;
+    for file in ["least-privilege", "detached", "detached-rds"] {
+        let envoy = Envoy::shipped(shipped(&format!("envoy/{file}.yaml"), &[("payments", &[origin.addr()])]))
+            .start()
+            .await;
+        for path in ["/pay", "/atomic/pay", "/streams/pay"] {
             assert_runs_once(&envoy, &origin, path).await;
         }
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
-        assert_eq!(detached, u64::from(file.starts_with("detached")), "{file}");
+        assert_eq!(detached, if file.starts_with("detached") { 2 } else { 3 }, "{file}");
     }
-    assert!(redis.command("KEYS *").await.contains("idem:"));
+}
+
+fn with_short_times(file: &str, service: &Port) -> Value {
+    let mut bootstrap = shipped(file, &[("payments", &[service.addr()])]);
+    replace_text(&mut bootstrap, "\"rules\": [", &format!("\"rules\": [{},", table::SHORT_TIMES.join(",")));
+    bootstrap
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
+    let service = Port::new();
+    let envoy = Envoy::shipped(with_short_times("envoy/embedded.yaml", &service)).start().await;
+    let table = table::Table::new(&[envoy.addr()]);
+    table.assert_rows_without_a_crash(&table.start_service(service.addr()).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_configuration_on_redis_gives_the_table() {
+    let (service, redis) = (Port::new(), Redis::start().await);
+    let mut bootstrap = with_short_times("envoy/redis.yaml", &service);
+    // The most that the short times allow.
+    slow_down_link(&mut bootstrap, "1s", "0.4s");
+    move_cluster(&mut bootstrap, "redis", redis.addr());
+    let mut envoy = Envoy::shipped(bootstrap).start().await;
+    let table = table::Table::new(&[envoy.addr()]);
+    let origin = table.start_service(service.addr()).await;
+    table.assert_rows_without_a_crash(&origin).await;
+    let crash = async || {
+        envoy.kill9();
+        envoy.restart().await;
+    };
+    table.assert_crash_runs_nothing_again(&origin, crash).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -367,6 +367,7 @@ async fn the_access_log_says_what_the_filter_did() {
     let origin = Origin::start().await;
     origin.on("/fails", Behaviour::Respond(Reply::status(500)));
     let mut bootstrap = shipped("envoy/embedded.yaml", &[("payments", &[origin.addr()])]);
+    replace_text(&mut bootstrap, "\"detached\"", "\"inline\"");
     let manager = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
     bootstrap.pointer_mut(manager).unwrap()["access_log"] =
         documents_of("observability/access-log.yaml").remove(0);

@@ -110,7 +110,10 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
 #[test]
 fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
     let mut cases = Cases::default();
-    for base in [bootstrap(&["--inline"], &[]), bootstrap(&[], &[])] {
+    let findings = ["error/execute-filters HTTPFault", "error/grpc-lua can crash Envoy"];
+    for (base, findings) in
+        [(bootstrap(&["--inline"], &[]), &findings[1..]), (bootstrap(&[], &[]), &findings)]
+    {
         // A doubt about Lua's matcher must not hide the error.
         for has_matcher in [false, true] {
             let apart = with_chain(&base, |filters| {
@@ -119,7 +122,7 @@ fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
                 }
                 filters.insert(1, entry("fault", "HTTPFault"));
             });
-            cases.add(apart, &["error/grpc-lua can crash Envoy"]);
+            cases.add(apart, findings);
         }
     }
     cases.check();

@@ -9,6 +9,7 @@ mod explain;
 mod explain_grpc;
 mod files;
 mod grpc;
+mod into;
 mod limits;
 mod matcher;
 mod meshes;

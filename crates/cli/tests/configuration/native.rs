@@ -69,7 +69,7 @@ fn claims_have_to_be_copied_after_they_are_verified() {
     let copy = native::claims_filter();
     let behind = |filters: &[&Value]| {
         let lines: String = filters.iter().map(|filter| format!("\n          - {filter}")).collect();
-        errors(&by_claim.replace("http_filters:", &format!("http_filters:{lines}")))
+        errors(&by_claim.replacen("http_filters:", &format!("http_filters:{lines}"), 1))
     };
     assert_eq!(behind(&[&verify]), ["native-claims"]);
     assert_eq!(behind(&[&copy, &verify]), ["native-claims"]);

@@ -11,6 +11,9 @@ use super::service::Service;
 use super::socket::Socket;
 use super::store::Store;
 
+/// The member of a bootstrap without which Envoy has no internal listeners.
+pub const INTERNAL_LISTENERS: &str = include_str!("../../templates/blocks/internal-listeners.yaml");
+
 #[derive(Template)]
 #[template(path = "blocks/bootstrap.yaml", escape = "none")]
 pub struct Bootstrap<L: Display = Listener> {

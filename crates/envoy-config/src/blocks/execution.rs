@@ -13,6 +13,7 @@ use super::scalar::{Scalar, Seconds};
 pub struct Execution {
     /// The plugin configuration's `execute_cluster`.
     pub cluster_name: String,
+    pub name: String,
     pub address: ExecutionAddress,
     pub idle_timeout: Seconds,
     pub log_format: LogFormat,
@@ -25,10 +26,10 @@ pub enum LogFormat {
     Text,
     /// For `run`, which reads it.
     Json,
+    /// No access log.
+    Off,
 }
 
-#[derive(Template)]
-#[template(path = "blocks/execution/address.yaml", escape = "none")]
 pub enum ExecutionAddress {
     Internal,
     /// A Unix socket, which the native module needs.
@@ -38,14 +39,23 @@ pub enum ExecutionAddress {
 #[derive(Template)]
 #[template(path = "blocks/execution/cluster.yaml", escape = "none")]
 struct Cluster<'a> {
-    name: &'a str,
-    address: &'a ExecutionAddress,
+    execution: &'a Execution,
+}
+
+#[derive(Template)]
+#[template(path = "blocks/execution/address.yaml", escape = "none")]
+struct Endpoint<'a> {
+    execution: &'a Execution,
 }
 
 impl Execution {
     /// The cluster that leads to the listener.
     pub fn cluster(&self) -> impl Display {
-        Cluster { name: &self.cluster_name, address: &self.address }
+        Cluster { execution: self }
+    }
+
+    fn endpoint(&self) -> impl Display {
+        Endpoint { execution: self }
     }
 }
 
@@ -53,6 +63,7 @@ impl Default for Execution {
     fn default() -> Self {
         Self {
             cluster_name: "idempotency-execute".to_owned(),
+            name: "idempotency_execute".to_owned(),
             address: ExecutionAddress::Internal,
             idle_timeout: Seconds::Short(40.0),
             log_format: LogFormat::Text,

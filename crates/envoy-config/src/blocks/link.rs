@@ -30,10 +30,12 @@ pub struct Link {
     pub has_numbered_steps: bool,
 }
 
-/// Who writes the rest of Envoy's configuration. In a mesh, the link's names have a prefix.
+/// Who writes the rest of Envoy's configuration. Beside the parts of another author, the link's names have a prefix.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Platform {
     Envoy,
+    /// The user, who may have a cluster `redis` already.
+    OwnEnvoy,
     Istio,
     EnvoyGateway,
 }

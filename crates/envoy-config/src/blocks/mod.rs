@@ -22,7 +22,7 @@ mod socket;
 mod store;
 mod tls;
 
-pub use bootstrap::{Admin, Bootstrap, Node};
+pub use bootstrap::{Admin, Bootstrap, INTERNAL_LISTENERS, Node};
 pub use execution::{Execution, ExecutionAddress, LogFormat};
 pub use filter::{
     Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm, WasmFilter,

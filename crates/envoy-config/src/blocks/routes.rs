@@ -18,6 +18,8 @@ pub enum Routes {
     Anchored(VirtualHost),
     /// The execution listener refers to that anchor.
     Alias,
+    /// They are added later, from the user's own file.
+    Copied,
     /// They are in a [`RoutesFile`], which Envoy reads again when it is replaced.
     File { name: &'static str, path: Scalar, names_api_version: bool },
 }

@@ -1,15 +1,18 @@
 //! The files for an Envoy without a control plane.
 
+use std::time::Duration;
+
 use saphyr::ScanError;
 
 use super::plugins::{self, JsonStore, Recipes};
 use crate::blocks::{
-    Bootstrap, Code, Execution, Filter, FilterFile, HttpFilter, HttpVersion, Limits, Link, Listener, Login,
-    LongestIdle, NativeFilter, NativeModule, Node, Nodes, Password, Peer, Platform, Plugin, Retries, Routes,
-    RoutesFile, Scalar, Seconds, Service, SlowRoute, Socket, Store, Timeout, Tls, Topology, VirtualHost, Vm,
-    WasmFilter,
+    Bootstrap, Code, Execution, ExecutionAddress, Filter, FilterFile, HttpFilter, HttpVersion, Limits, Link,
+    Listener, Login, LongestIdle, NativeFilter, NativeModule, Node, Nodes, Password, Peer, Platform, Plugin,
+    Retries, Routes, RoutesFile, Scalar, Seconds, Service, SlowRoute, Socket, Store, Timeout, Tls, Topology,
+    VirtualHost, Vm, WasmFilter,
 };
-use crate::defaults::Size;
+use crate::defaults::{LATE_EXECUTION, Size};
+use crate::limits::route_timeout;
 use crate::recipe;
 
 const PORT: u16 = 10000;
@@ -19,7 +22,7 @@ const REDIS_PORT: u16 = 6379;
 const RDS_ROUTES: &str = "payments";
 
 pub fn embedded() -> Bootstrap {
-    example(about!("embedded"), wasm(plugins::payments(JsonStore::EMBEDDED)))
+    example(about!("embedded"), wasm(plugins::payments(JsonStore::for_payments())))
 }
 
 pub fn least_privilege() -> Bootstrap {
@@ -28,17 +31,23 @@ pub fn least_privilege() -> Bootstrap {
 }
 
 pub fn native() -> Bootstrap {
-    let filter =
-        NativeFilter { module: NativeModule::SearchPath, plugin: plugins::payments(JsonStore::EMBEDDED) };
-    example(about!("native"), HttpFilter::Idempotency(Filter::Native(filter)))
+    let filter = NativeFilter {
+        module: NativeModule::SearchPath,
+        plugin: plugins::payments(JsonStore::for_payments()),
+    };
+    let mut bootstrap = example(about!("native"), HttpFilter::Idempotency(Filter::Native(filter)));
+    if let Some(execution) = &mut bootstrap.execution {
+        execution.address = ExecutionAddress::Pipe(Scalar::plain("/tmp/idempotency-execute.sock"));
+    }
+    bootstrap
 }
 
 pub fn grpc() -> Bootstrap {
-    let mut host = VirtualHost::default();
+    let mut host = payments_host();
     host.action.retries = Some(Retries::Grpc);
     let mut bootstrap = example(about!("grpc"), wasm(plugins::grpc()));
     bootstrap.listener.filters.push(HttpFilter::GrpcLua);
-    bootstrap.listener.routes = Routes::Inline(host);
+    bootstrap.listener.routes = Routes::Anchored(host);
     bootstrap.service.version = HttpVersion::Http2;
     bootstrap
 }
@@ -57,22 +66,23 @@ pub fn ecds_filter() -> String {
 }
 
 pub fn detached() -> Bootstrap {
-    let mut bootstrap = example(about!("detached"), wasm(plugins::detached_payments()));
-    bootstrap.listener.routes = Routes::Anchored(VirtualHost::default());
-    with_execution(bootstrap, Execution { routes: Routes::Alias, ..Execution::default() })
+    example(about!("detached"), wasm(plugins::payments_and_streams()))
 }
 
 pub fn detached_rds() -> Bootstrap {
     let path = Scalar::plain("envoy/rds/routes.yaml");
     let routes = Routes::File { name: RDS_ROUTES, path, names_api_version: true };
-    let mut bootstrap = example(about!("detached-rds"), wasm(plugins::detached_payments()));
+    let mut bootstrap = example(about!("detached-rds"), wasm(plugins::payments_and_streams()));
     bootstrap.node = Some(Node::ForRds);
     bootstrap.listener.routes = routes.clone();
-    with_execution(bootstrap, Execution { routes, ..Execution::default() })
+    if let Some(execution) = &mut bootstrap.execution {
+        execution.routes = routes;
+    }
+    bootstrap
 }
 
 pub fn rds_routes() -> String {
-    format!("{}\n{}", about!("routes"), RoutesFile { name: RDS_ROUTES, host: VirtualHost::default() })
+    format!("{}\n{}", about!("routes"), RoutesFile { name: RDS_ROUTES, host: payments_host() })
 }
 
 pub fn redis() -> Bootstrap {
@@ -122,10 +132,22 @@ pub fn apis() -> Result<Bootstrap, ScanError> {
     Ok(bootstrap)
 }
 
-/// One filter in front of a service on the same machine.
+/// A filter for payments in front of a service on the same machine.
 fn example(about: &str, filter: HttpFilter) -> Bootstrap {
-    let listener = Listener::new(Socket::local(PORT), vec![filter], Routes::Inline(VirtualHost::default()));
+    let idle_timeout = (LATE_EXECUTION + Duration::from_secs(10)).into();
+    let execution = Execution { idle_timeout, routes: Routes::Alias, ..Execution::default() };
+    with_execution(plain(about, filter, Routes::Anchored(payments_host())), execution)
+}
+
+fn plain(about: &str, filter: HttpFilter, routes: Routes) -> Bootstrap {
+    let listener = Listener::new(Socket::local(PORT), vec![filter], routes);
     Bootstrap::new(about, listener, Service::new(Socket::local(SERVICE_PORT)))
+}
+
+fn payments_host() -> VirtualHost {
+    let mut host = VirtualHost::default();
+    host.action.timeout = Timeout::BelowExecution(route_timeout(LATE_EXECUTION).into());
+    host
 }
 
 fn wasm(plugin: Plugin) -> HttpFilter {
@@ -133,7 +155,7 @@ fn wasm(plugin: Plugin) -> HttpFilter {
 }
 
 fn embedded_filter() -> WasmFilter {
-    WasmFilter::new(Vm::default(), plugins::payments(JsonStore::EMBEDDED))
+    WasmFilter::new(Vm::default(), plugins::payments(JsonStore::for_payments()))
 }
 
 fn link(redis: Socket) -> Link {
@@ -153,11 +175,10 @@ fn with_execution(mut bootstrap: Bootstrap, execution: Execution) -> Bootstrap {
 }
 
 fn with_recipes(about: &str, recipes: &Recipes, host: VirtualHost) -> Bootstrap {
-    let mut bootstrap = example(about, wasm(recipes.plugin()));
-    if recipes.is_detached {
-        bootstrap.listener.routes = Routes::Anchored(host);
-        return with_execution(bootstrap, Execution { routes: Routes::Alias, ..Execution::default() });
+    let filter = wasm(recipes.plugin());
+    if !recipes.is_detached {
+        return plain(about, filter, Routes::Inline(host));
     }
-    bootstrap.listener.routes = Routes::Inline(host);
-    bootstrap
+    let execution = Execution { routes: Routes::Alias, ..Execution::default() };
+    with_execution(plain(about, filter, Routes::Anchored(host)), execution)
 }

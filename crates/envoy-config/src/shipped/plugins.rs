@@ -4,7 +4,7 @@ use askama::Template;
 use saphyr::ScanError;
 
 use crate::blocks::{Link, Nodes, Platform, Plugin, Socket, Topology};
-use crate::defaults::Size;
+use crate::defaults::{RATE, RECORD_TTL, Size};
 use crate::recipe::{self, Recipe};
 
 /// The `store` of a configuration in JSON.
@@ -21,6 +21,11 @@ pub enum JsonStore {
 
 impl JsonStore {
     pub const EMBEDDED: Self = Self::Embedded(Size { max_records: 1 << 17, max_bytes: 128 << 20 });
+
+    /// The embedded store of `init`.
+    pub fn for_payments() -> Self {
+        Self::Embedded(Size::sustaining(RATE, RECORD_TTL))
+    }
 }
 
 /// The configuration of most bootstraps.
@@ -28,26 +33,30 @@ impl JsonStore {
 #[template(path = "shipped/plugin/payments.json", escape = "none")]
 struct Payments {
     store: JsonStore,
-    is_detached: bool,
+    has_inline_rule: bool,
 }
 
 #[derive(Template)]
 #[template(path = "shipped/plugin/payments-notes.yaml", escape = "none")]
 struct PaymentsNotes {
-    is_detached: bool,
+    is_embedded: bool,
+    has_inline_rule: bool,
 }
 
 pub fn payments(store: JsonStore) -> Plugin {
-    Payments { store, is_detached: false }.plugin()
+    Payments { store, has_inline_rule: false }.plugin()
 }
 
-pub fn detached_payments() -> Plugin {
-    Payments { store: JsonStore::EMBEDDED, is_detached: true }.plugin()
+pub fn payments_and_streams() -> Plugin {
+    Payments { store: JsonStore::for_payments(), has_inline_rule: true }.plugin()
 }
 
 impl Payments {
     fn plugin(&self) -> Plugin {
-        let notes = PaymentsNotes { is_detached: self.is_detached };
+        let notes = PaymentsNotes {
+            is_embedded: matches!(self.store, JsonStore::Embedded(_)),
+            has_inline_rule: self.has_inline_rule,
+        };
         Plugin::new(&self.to_string()).with_notes(&notes.to_string())
     }
 }
@@ -59,8 +68,10 @@ struct Grpc {
 }
 
 pub fn grpc() -> Plugin {
-    Plugin::new(&Grpc { store: JsonStore::EMBEDDED }.to_string())
-        .with_notes(include_str!("../../templates/shipped/plugin/grpc-notes.yaml"))
+    Plugin::new(&Grpc { store: JsonStore::for_payments() }.to_string()).with_notes(concat!(
+        include_str!("../../templates/shipped/plugin/for-payments-notes.yaml"),
+        include_str!("../../templates/shipped/plugin/grpc-notes.yaml")
+    ))
 }
 
 #[derive(Template)]

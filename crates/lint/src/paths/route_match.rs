@@ -66,6 +66,29 @@ impl<'a> MatchReader<'a> {
         (requests, takes_all)
     }
 
+    /// Takes from a route the methods of earlier ones that differ from it in nothing else. `taken` has those by their other conditions.
+    pub fn leave_to_earlier(
+        &mut self,
+        condition: RouteCondition<'_>,
+        requests: &mut Requests<'a>,
+        taken: &mut HashMap<String, Vec<&'a str>>,
+    ) {
+        let on_method: Vec<_> = condition.headers().filter(|header| header.name() == ":method").collect();
+        if on_method.is_empty() && taken.is_empty() {
+            return;
+        }
+        let others = condition.without_methods().to_string();
+        if let Some(earlier) = taken.get(&others) {
+            let left = self.methods.iter().filter(|it| requests.has_method(it) && !earlier.contains(it));
+            requests.methods = Some(left.copied().collect());
+        }
+        if !on_method.is_empty()
+            && on_method.into_iter().all(|header| self.accepted_methods(header).is_some())
+        {
+            taken.entry(others).or_default().extend(requests.methods.iter().flatten());
+        }
+    }
+
     fn accepted_methods(&mut self, header: HeaderCondition<'_>) -> Option<Vec<&'a str>> {
         let pattern = header.to_regex()?;
         let taken = self.by_pattern.entry(pattern).or_insert_with_key(|pattern| {

@@ -1,6 +1,6 @@
 //! Goes through a route table as Envoy does: the closest domain wins, and then the first route that matches.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use idempotency::config::{Config, Rule};
 
@@ -60,8 +60,10 @@ fn walk_with<'m>(
     for (host_path, virtual_host) in table.hosts_with_paths() {
         let hosts = Hosts::new(virtual_host.domains());
         let mut host = VisitedHost { hosts, domains: &domains, earlier: Vec::new(), index: Trie::default() };
+        let mut taken = HashMap::new();
         for (path, route) in virtual_host.routes_with_paths() {
-            let (requests, takes_all) = reader.read(route.condition());
+            let (mut requests, takes_all) = reader.read(route.condition());
+            reader.leave_to_earlier(route.condition(), &mut requests, &mut taken);
             let levels = [route.node(), virtual_host.node(), table.node()];
             visit(&VisitedRoute {
                 levels,
@@ -93,6 +95,15 @@ impl<'m> VisitedRoute<'_, 'm> {
         self.levels[0].into()
     }
 
+    pub fn host(&self) -> VirtualHost<'m> {
+        self.levels[1].into()
+    }
+
+    /// Whether a request with this method can take it.
+    pub fn has_method(&self, method: &str) -> bool {
+        self.requests.has_method(method)
+    }
+
     /// The settings of the route, its virtual host and its table.
     pub fn settings(&self) -> [RouteLevel<'m>; 3] {
         self.levels.map(RouteLevel::from)
@@ -115,6 +126,13 @@ impl<'m> VisitedRoute<'_, 'm> {
         found
             .filter(|(overlap, _)| *overlap > Overlap::No && !self.is_shadowed())
             .unwrap_or((Overlap::No, None))
+    }
+
+    /// Whether a path such as `/static/../payments` can lead from this route to a rule.
+    pub fn takes_detours(&self, config: &Config) -> bool {
+        let has_host = |rule: &Rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&self.host.hosts);
+        let route = self.route();
+        route.condition().exact_path().is_none() && !route.is_off() && config.active_rules().any(has_host)
     }
 
     /// Whether an earlier route takes all its requests.

@@ -5,8 +5,6 @@ use idempotency_manifest::Span;
 use crate::codes::Code;
 use crate::report::Report;
 
-/// Retry conditions that resend only requests that never reached the upstream.
-pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];
 pub const MIRRORED: &str = "requests are mirrored behind the filter: the mirror also executes each of them";
 pub const MIRROR_ADVICE: &str = "mirror covered routes only to something without side effects";
 

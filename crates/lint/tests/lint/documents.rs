@@ -12,6 +12,8 @@ use crate::harness::Check;
 const EXPECTED: &[(&str, &str, &[&str])] = &[
     // Checked as a part of envoy/detached-rds.yaml.
     ("envoy/rds/routes.yaml", "", &["no-filter"]),
+    // Checked as a part of envoy/ecds.yaml.
+    ("envoy/ecds/idempotency.yaml", "", &["execute-cluster"]),
     // The filter always warns that Webdis must be 0.1.20 or newer.
     ("envoy/envoy-gateway/backends.yaml", "", &["config"]),
     // Values of the chart, which the suite `mesh` renders and then validates.

@@ -8,6 +8,7 @@ mod absent;
 mod against;
 mod codes;
 mod documents;
+mod execution;
 mod files;
 mod harness;
 mod matcher;

@@ -60,15 +60,15 @@ const MISTAKES: &[Mistake] = &[
     ),
     (
         "embedded",
-        "timeout: 15s",
-        "timeout: 15s\n                  hedge_policy: { hedge_on_per_try_timeout: true }",
+        "timeout: 119.9s",
+        "timeout: 119.9s\n                  hedge_policy: { hedge_on_per_try_timeout: true }",
         "error",
         "hedging",
     ),
     (
         "embedded",
-        "timeout: 15s",
-        "timeout: 15s\n                  request_mirror_policies: [{ cluster: payments }]",
+        "timeout: 119.9s",
+        "timeout: 119.9s\n                  request_mirror_policies: [{ cluster: payments }]",
         "warning",
         "mirroring",
     ),
@@ -207,12 +207,12 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "execute-retries",
     ),
-    ("detached", "stream_idle_timeout: 40s", "stream_idle_timeout: 30s", "error", "stream-idle-timeout"),
+    ("detached", "stream_idle_timeout: 130s", "stream_idle_timeout: 30s", "error", "stream-idle-timeout"),
     (
         "detached",
         "virtual_hosts: *payments_hosts",
         "virtual_hosts: [{ name: other, domains: [\"*\"], routes: [] }]",
-        "warning",
+        "error",
         "execute-routes",
     ),
     (
@@ -241,14 +241,8 @@ const MISTAKES: &[Mistake] = &[
     ("embedded", "\"on_failure\": \"retain\"", "\"on_failure\": \"retain\",", "error", "config"),
     ("embedded", "\"prefix\": \"/atomic/\" }", "\"prefix\": \"/atomic/\", }", "error", "config"),
     ("embedded", "\"record_ttl\": \"24h\"", "\"record_ttl\": \"90s\"", "error", "config"),
-    (
-        "embedded",
-        "\"record_ttl\": \"24h\"",
-        "\"record_ttl\": \"24h\", \"wait_timeout\": \"30s\", \"in_flight\": \"wait\"",
-        "error",
-        "stream-idle-timeout",
-    ),
-    ("detached", "timeout: 15s", "timeout: 45s", "error", "execute-timeout"),
+    ("embedded", "\"wait_timeout\": \"30s\"", "\"wait_timeout\": \"3m\"", "error", "stream-idle-timeout"),
+    ("detached", "timeout: 119.9s", "timeout: 145s", "error", "execute-timeout"),
     // Referenced xDS files.
     (
         "ecds",
@@ -347,10 +341,11 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("capabilities", "", "allowed_capabilities: {"),
     ("rule-unreachable", "\"path\": { \"regex\": \"/.*\" } },", "\"name\": \"payments\""),
     ("rule-unrouted", "match: { prefix: \"/orders\" }", "\"prefix\": \"/atomic/\""),
+    ("stream-idle-timeout", "\"wait_timeout\": \"3m\"", "stream_idle_timeout: 130s"),
     (
-        "stream-idle-timeout",
-        "\"record_ttl\": \"24h\", \"wait_timeout\": \"30s\", \"in_flight\": \"wait\"",
-        "stream_idle_timeout: 20s",
+        "execute-routes",
+        "virtual_hosts: [{ name: other, domains: [\"*\"], routes: [] }]",
+        "- match: { prefix: \"/\" }",
     ),
     ("redis-op-timeout", "timeout: 150ms", "op_timeout: 0.1s"),
 ];
@@ -418,11 +413,12 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
 #[test]
 fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout() {
     let with = |respond: &str| {
-        let limits = format!(r#""execute_timeout": "30s", "respond_timeout": "{respond}""#);
-        read("envoy/detached.yaml").replace(r#""execute_timeout": "30s""#, &limits)
+        let (text, limit) = (read("envoy/detached.yaml"), format!(r#""respond_timeout": "{respond}""#));
+        text.replace(r#""respond_timeout": "30s""#, &limit)
+            .replace(r#""wait_timeout": "30s""#, r#""wait_timeout": "5s""#)
     };
     let shorten = |text: &str, listeners| {
-        text.replacen("stream_idle_timeout: 40s", "stream_idle_timeout: 20s", listeners)
+        text.replacen("stream_idle_timeout: 130s", "stream_idle_timeout: 20s", listeners)
     };
     let allowing =
         with("5s").replace(r#""execute_cluster""#, r#""on_store_error": "allow", "execute_cluster""#);
@@ -430,6 +426,6 @@ fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout()
     cases.add(shorten(&with("5s"), 1), &[]);
     cases.add(shorten(&with("25s"), 1), &["error/stream-idle-timeout respond_timeout of 25 s"]);
     cases.add(shorten(&with("5s"), 2), &["error/stream-idle-timeout cancels the execution"]);
-    cases.add(shorten(&allowing, 1), &["error/stream-idle-timeout execute_timeout of 30 s"]);
+    cases.add(shorten(&allowing, 1), &["error/stream-idle-timeout execute_timeout of 120 s"]);
     cases.check();
 }

@@ -64,7 +64,8 @@ fn a_plugin_configuration_is_told_what_the_filter_would_say() {
 fn two_filters_on_one_prefix_and_a_loop_are_found() {
     for (file, code) in [("envoy/redis.yaml", "same-prefix"), ("envoy/detached.yaml", "execute-loop")] {
         let text = read(file);
-        let (before, after) = text.rsplit_once(ROUTER).unwrap();
+        let split = if code == "same-prefix" { text.split_once(ROUTER) } else { text.rsplit_once(ROUTER) };
+        let (before, after) = split.unwrap();
         let ended = validate(&[before, filter_in(&text), ROUTER, after].concat()).expect(1, "");
         assert!(findings(&ended).iter().any(|finding| finding["code"] == code), "{ended:?}");
     }
@@ -170,10 +171,7 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
     );
     let ended = validate(&map).expect(1, "write \\\"60s\\\" for seconds");
     let line = findings(&ended)[0]["line"].as_u64().unwrap() as usize;
-    assert!(
-        map.lines().skip(line - 3).take(6).any(|line| line.contains("value: |") || line.contains('{')),
-        "{line}"
-    );
+    assert!(map.lines().nth(line - 1).unwrap().contains("\"lock_ttl\": 60"), "{line}");
 }
 
 /// The route's limit overrides the listener's limit and the stream window.
@@ -234,11 +232,10 @@ fn only_detached_executions_need_the_capability_proxy_on_done() {
         let own = all.filter(|finding| finding["code"] == "capabilities");
         own.map(|finding| finding["severity"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    let inline = read("envoy/least-privilege.yaml").replace(" proxy_on_done: {},", "");
+    let detached = read("envoy/least-privilege.yaml").replace(" proxy_on_done: {},", "");
+    let inline = detached
+        .replace(r#""execute_cluster": "idempotency-execute","#, "")
+        .replace("\"detached\"", "\"inline\"");
     assert_eq!(findings(&inline), [""; 0]);
-    let detached = inline.replace(
-        r#""defaults": {"#,
-        r#""execute_cluster": "execute", "defaults": { "execution": "detached", "execute_timeout": "30s","#,
-    );
     assert_eq!(findings(&detached), ["warning"]);
 }

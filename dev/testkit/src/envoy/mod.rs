@@ -12,6 +12,7 @@ mod logs;
 pub mod native;
 mod reload;
 pub mod shipped;
+pub mod table;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

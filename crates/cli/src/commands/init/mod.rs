@@ -17,10 +17,10 @@ use idempotency_settings::{
 use serde_json::json;
 
 use self::recipe::Rules;
-use crate::args::rules::RuleArgs;
 use crate::config_file::NAME;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::rule_args::RuleArgs;
 
 /// The limit of `shared_data.max_records`.
 const MOST_RECORDS: u64 = 1 << 24;

@@ -11,8 +11,8 @@ use envoy_configuration::timeouts::Timeouts;
 use idempotency::config::{LabelWord, shown};
 use idempotency_settings::parse_duration;
 
-use crate::args::rules::{OnAbandoned, RuleArgs};
 use crate::exit::Failure;
+use crate::rule_args::{OnAbandoned, RuleArgs};
 
 /// The part of a recipe's scope that `--scope` replaces.
 const CALLER: &str = "{ header: x-account-id }";

@@ -14,10 +14,10 @@ use idempotency_runner::{Event, Options, Reporter as _};
 use idempotency_settings::{Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy};
 
 use self::report::Report;
-use crate::args::rules::RuleArgs;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::rule_args::RuleArgs;
 use crate::wasm;
 
 /// The options that make the rules, in place of a file.

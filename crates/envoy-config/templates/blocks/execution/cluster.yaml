@@ -1,4 +1,4 @@
-name: {{ name }}
+name: {{ execution.cluster_name }}
 # Requests stay here for as long as the service works, so the default of 1,024 is low. limits.detached_bytes of the
 # filter limits them.
 {% include "blocks/many-requests.yaml" %}
@@ -9,9 +9,9 @@ typed_extension_protocol_options:
     common_http_protocol_options: { max_headers_count: 1000 }
     explicit_http_config: { http2_protocol_options: {} }
 load_assignment:
-  cluster_name: {{ name }}
+  cluster_name: {{ execution.cluster_name }}
   endpoints:
   - lb_endpoints:
     - endpoint:
         address:
-          {{ address }}
+          {{ execution.endpoint() }}

@@ -1,18 +1,18 @@
-name: idempotency_execute
+name: {{ name }}
 {%- if address.is_internal() %}
 internal_listener: {}
 {%- else %}
 # A socket that only Envoy's user can open. Envoy sends detached requests of a native module from its main thread, which can't reach
 # internal listeners.
 address:
-  {{ address }}
+  {{ self.endpoint() }}
 {%- endif %}
 filter_chains:
 - filters:
   - name: envoy.filters.network.http_connection_manager
     typed_config:
       "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
-      stat_prefix: idempotency_execute
+      stat_prefix: {{ name }}
       # The main listener has set the request id and the forwarding headers.
       generate_request_id: false
       forward_client_cert_details: ALWAYS_FORWARD_ONLY
@@ -20,19 +20,20 @@ filter_chains:
       stream_idle_timeout: {{ idle_timeout }}
       # The main listener has checked the number of headers, and the filter adds a few.
       common_http_protocol_options: { max_headers_count: 1000 }
+      {%- if !matches!(self.log_format, LogFormat::Off) %}
       access_log:
       - name: envoy.access_loggers.stdout
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
           log_format:
-            {%- match log_format %}
-            {%- when LogFormat::Text %}
+            {%- if let LogFormat::Text = log_format %}
             text_format_source:
               inline_string: "[%START_TIME%] execution %REQ(:METHOD)% %PATH(NQ)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %DURATION%ms %UPSTREAM_HOST%\n"
-            {%- when LogFormat::Json %}
+            {%- else %}
             json_format:
               {% filter indent(14) %}{% include "run/access-log-execution.yaml" %}{% endfilter %}
-            {%- endmatch %}
+            {%- endif %}
+      {%- endif %}
       http_filters:
       # Tells the filter how the execution ended. It stands first, so that it sees every response, and removes what
       # the service sends under these names. The filter removes the headers again.
@@ -59,8 +60,7 @@ filter_chains:
             - append:
                 append_action: OVERWRITE_IF_EXISTS_OR_ADD
                 header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
-      # Add the filters that stand between the idempotency filter and the service in the main listener. Never add
-      # the idempotency filter itself.
+      # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
       - name: envoy.filters.http.router
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

@@ -5,7 +5,7 @@ name: {{ link.platform.cluster_prefix() }}redis
 # 1. The address of Redis. Envoy resolves the name regularly: the failover of a managed Redis changes its address.
 {%- else %}
 {%- match link.platform %}
-{%- when Platform::Envoy %}
+{%- when Platform::Envoy | Platform::OwnEnvoy %}
 # One Redis or Valkey. envoy/redis-tls.yaml adds a password and TLS.
 {%- when Platform::Istio %}
 # One Redis or Valkey without a sidecar: this cluster does not use Istio's mTLS. envoy/redis-tls.yaml shows how to add a password

@@ -15,6 +15,7 @@ route_config:
   name: ingress
   virtual_hosts: &payments_hosts
   {{ host|indent(2) }}
+{%- when Self::Copied -%}
 {%- when Self::Alias -%}
 route_config:
   name: idempotency_execute

@@ -6,6 +6,7 @@ use idempotency_manifest::{Manifest, Node, Placed, Span};
 
 use super::address::{Address, host_and_port};
 use super::http_filter::HttpFilter;
+use super::needs::{Need, Source, needs};
 use super::redis::{self, DataSource};
 use super::route::{RetryPolicy, RouteLevel};
 use super::{Field, enabled_settings, find_all, members, typed_config};
@@ -178,6 +179,29 @@ impl<'m> Cluster<'m> {
 
     pub fn retry_policy(self) -> Option<RetryPolicy<'m>> {
         RouteLevel::from(self.http_options()?).retry_policy()
+    }
+
+    pub fn mirrors_span(self) -> Option<Span> {
+        RouteLevel::mirrors_span(&[self.http_options()?.into()])
+    }
+
+    /// What it reads besides the request.
+    pub fn needs(self) -> Vec<Need> {
+        let (cluster, mut all) = (&self.0.node, needs(&self.0.node));
+        let is_by_header =
+            cluster.at(&["original_dst_lb_config", "use_http_header"]).is_some_and(Node::is_true);
+        for (setting, value) in [("type", "ORIGINAL_DST"), ("protocol_selection", "USE_DOWNSTREAM_PROTOCOL")]
+        {
+            if cluster.text_field(setting).is_some_and(|own| own.eq_ignore_ascii_case(value)) && !is_by_header
+            {
+                all.push(Need {
+                    name: value.to_owned(),
+                    source: Source::Connection,
+                    span: cluster.span_at(&[setting]),
+                });
+            }
+        }
+        all
     }
 
     /// Whether a retry policy stands on the cluster itself rather than in its `HttpProtocolOptions`.

@@ -70,8 +70,48 @@ impl<'m> ConnectionManager<'m> {
         manifest.route_table(self.0)
     }
 
+    /// That table. With scopes, their own tables, and those that no manager has inline.
+    pub fn possible_tables(self, manifest: &Manifest) -> Vec<Placed> {
+        if let Some(table) = self.routes(manifest) {
+            return vec![table];
+        }
+        let is_scoped = self.0.manager.get("scoped_routes").is_some();
+        let is_free =
+            |table: &Placed| !manifest.chains.iter().any(|chain| table.path.starts_with(&chain.path));
+        let is_own = |table: &&Placed| is_scoped && (table.path.starts_with(self.path()) || is_free(table));
+        manifest.routes.iter().filter(is_own).cloned().collect()
+    }
+
+    /// Whether any of its filters or early mutations names this header.
+    pub fn may_set_header(self, header: &str) -> bool {
+        let names = |node: &Node| {
+            node.text().is_some_and(|text| text.to_ascii_lowercase().contains(&header.to_ascii_lowercase()))
+        };
+        let parts = ["http_filters", "early_header_mutation_extensions"].map(|name| self.0.manager.get(name));
+        parts.into_iter().flatten().any(|part| part.any(&names))
+    }
+
+    /// Envoy takes no caller for an internal one unless it is told to.
+    pub fn has_internal_callers(self) -> bool {
+        self.0.manager.get("internal_address_config").is_some()
+    }
+
     pub fn inline_routes(self) -> Option<RouteTable<'m>> {
         self.0.manager.get("route_config").map(RouteTable::from)
+    }
+
+    /// The member that has its routes, or says where they are.
+    fn route_source(self) -> Option<&'m Node> {
+        ["route_config", "rds", "scoped_routes"].into_iter().find_map(|name| self.0.manager.get(name))
+    }
+
+    pub fn route_source_span(self) -> Span {
+        self.route_source().map_or(self.span(), Node::span)
+    }
+
+    pub fn has_route_source_of(self, other: Self) -> bool {
+        let source = |manager: Self| manager.route_source().map(Node::to_json);
+        source(self) == source(other)
     }
 
     pub fn uses_rds(self) -> bool {
@@ -90,6 +130,15 @@ impl<'m> ConnectionManager<'m> {
     /// Zero turns the timeout off.
     pub fn stream_idle_seconds(self) -> Field<f64> {
         Field::new(&self.0.manager, &["stream_idle_timeout"]).read(Node::seconds).or(STREAM_IDLE_SECONDS)
+    }
+
+    pub fn uses_remote_address(self) -> Field<bool> {
+        Field::new(&self.0.manager, &["use_remote_address"]).flag()
+    }
+
+    /// What it does with `x-forwarded-client-cert`.
+    pub fn client_certificate_details(self) -> Field<&'m str> {
+        Field::new(&self.0.manager, &["forward_client_cert_details"]).read(Node::text).or("SANITIZE")
     }
 
     pub fn normalizes_path(self) -> Field<bool> {

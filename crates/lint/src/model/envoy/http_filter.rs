@@ -4,7 +4,7 @@ use idempotency_manifest::{Node, Span};
 
 use super::matcher::Matcher;
 use super::route::{Levels, RouteLevel};
-use super::{Field, enabled_settings, members, text_with_span, typed_config};
+use super::{Field, VERDICT, enabled_settings, members, text_with_span, typed_config};
 
 /// The configuration types of filters that can change the route without a setting that says so.
 const REROUTING: [&str; 9] = [
@@ -18,6 +18,12 @@ const REROUTING: [&str; 9] = [
     ".JsonToMetadata",
     ".grpc_http1_reverse_bridge.v3.FilterConfig",
 ];
+const RATE_LIMITS: [&str; 3] = ["RateLimit", "LocalRateLimit", "RateLimitQuotaFilterConfig"];
+/// The packages of the filters that write the metadata or filter state which their settings name.
+const STATE_WRITERS: [&str; 4] =
+    ["header_to_metadata", "json_to_metadata", "set_filter_state", "set_metadata"];
+/// The beginnings of the filter state that the router and the clusters read.
+const ROUTER_STATE: [&str; 3] = ["envoy.network.", "envoy.router.", "envoy.upstream."];
 const DISCOVERY: &str = "config_discovery";
 const DISABLED: &str = "disabled";
 const PROVIDERS: &str = "providers";
@@ -66,6 +72,47 @@ impl<'m> HttpFilter<'m> {
         self.0.any(&|node| node.text().is_some_and(|value| value.contains(text)))
     }
 
+    pub fn is_router(self) -> bool {
+        ["Router", "envoy.filters.http.router"].contains(&self.kind())
+    }
+
+    pub fn is_rate_limit(self) -> bool {
+        RATE_LIMITS.contains(&self.kind())
+    }
+
+    /// Whether both do the same, whatever their names are.
+    pub fn has_config_of(self, other: Self) -> bool {
+        let config = |filter: Self| filter.raw_config().unwrap_or(filter.0).to_json();
+        config(self) == config(other)
+    }
+
+    /// Whether it writes the metadata of this namespace, or the filter state of this key.
+    pub fn writes_state(self, key: &str) -> bool {
+        let package = self.package().unwrap_or_default();
+        let is_named = || self.0.any(&|node| node.text() == Some(key));
+        key.strip_prefix("envoy.filters.http.") == Some(package)
+            || (STATE_WRITERS.contains(&package) && is_named())
+            || ['"', '\''].iter().any(|quote| self.mentions(&format!(":set({quote}{key}{quote}")))
+    }
+
+    /// Whether it is the filter by which `run` gives the verdict to its routes.
+    pub fn writes_verdict(self) -> bool {
+        self.writes_state(VERDICT)
+    }
+
+    /// Whether it chooses the host or the connection to it, by other means than a header.
+    pub fn steers_router(self) -> bool {
+        let is_for_router = |key: &str| ROUTER_STATE.iter().any(|start| key.starts_with(start));
+        self.contains_type(".StatefulSession")
+            || self.contains_type(".OriginalSrc")
+            || self.mentions("envoy.lb")
+            || self.0.any(&|node| node.text_field("object_key").is_some_and(is_for_router))
+    }
+
+    pub fn clears_route_cache(self) -> bool {
+        self.0.any(&|node| node.flag("clear_route_cache"))
+    }
+
     /// Whether Envoy gets its configuration later, by ECDS.
     pub fn is_discovered(self) -> bool {
         self.0.get(DISCOVERY).is_some()
@@ -79,6 +126,18 @@ impl<'m> HttpFilter<'m> {
     pub fn route_setting<'r>(self, levels: &Levels<'r>) -> Option<&'r Node> {
         let name = self.name()?;
         levels.iter().find_map(|level| RouteLevel::from(*level).filter_setting(name))
+    }
+
+    /// All that one level tells this filter.
+    pub fn settings_in(self, level: RouteLevel<'_>) -> Vec<&Node> {
+        let limits = level.rate_limits().filter(|_| self.is_rate_limit());
+        self.name().and_then(|name| level.filter_setting(name)).into_iter().chain(limits).collect()
+    }
+
+    /// Whether a route, or anything in it, has a setting for this filter.
+    pub fn has_setting_below(self, part: &Node) -> bool {
+        self.name()
+            .is_some_and(|name| part.any(&|node| RouteLevel::from(node).filter_setting(name).is_some()))
     }
 
     /// Any setting of a route enables a filter that is disabled by default.
@@ -112,8 +171,12 @@ impl<'m> HttpFilter<'m> {
 
     /// The metadata keys under which `jwt_authn` puts verified claims.
     pub fn jwt_payload_keys(self) -> impl Iterator<Item = &'m str> {
-        let providers = members(self.config().and_then(|config| config.get(PROVIDERS)));
-        providers.iter().filter_map(|(_, provider)| provider.text_field("payload_in_metadata"))
+        self.jwt_providers().filter_map(|(_, provider)| provider.text_field("payload_in_metadata"))
+    }
+
+    /// The issuers of `jwt_authn`, by their names.
+    pub fn jwt_providers(self) -> impl Iterator<Item = &'m (String, Node)> {
+        members(self.setting(&[PROVIDERS])).iter()
     }
 
     /// The formats that `set_filter_state` writes under a key.

@@ -50,7 +50,9 @@ mod http_filter;
 mod listener;
 mod matcher;
 mod module;
+mod needs;
 mod redis;
+mod request_changes;
 mod route;
 mod route_condition;
 
@@ -65,9 +67,11 @@ pub use self::http_filter::HttpFilter;
 pub use self::listener::Listener;
 pub use self::matcher::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
 pub use self::module::{ModuleLocation, ModuleSettings};
+pub use self::needs::{Need, Source, needs, routing_needs};
 pub use self::redis::{DataSource, RedisProxy};
+pub use self::request_changes::RequestChanges;
 pub use self::route::{
-    Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, VirtualHost,
+    Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES, VirtualHost,
 };
 pub use self::route_condition::{HeaderCondition, RouteCondition};
 
@@ -75,6 +79,9 @@ pub use self::route_condition::{HeaderCondition, RouteCondition};
 pub const BUFFER: &str = "per_connection_buffer_limit_bytes";
 /// The field of a connection manager's HTTP/2 options that limits a request.
 pub const WINDOW: &str = "initial_stream_window_size";
+
+/// The filter state in which `run` gives the filter's verdict to its routes.
+const VERDICT: &str = "idempotency.verdict";
 
 /// A field that a finding can point at, whether it is set or not.
 #[derive(Debug, Clone, Copy)]

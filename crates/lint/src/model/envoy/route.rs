@@ -4,8 +4,10 @@ use envoy_configuration::ROUTE_SECONDS;
 use idempotency_manifest::{Node, Span};
 
 use super::route_condition::RouteCondition;
-use super::{Field, children, enabled_settings, find_all};
+use super::{Field, VERDICT, children, enabled_settings, find_all, text_with_span};
 
+/// Retry conditions that resend only requests that never reached the upstream.
+pub const SAFE_RETRIES: [&str; 3] = ["connect-failure", "refused-stream", "reset-before-request"];
 const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
 const OWN_METADATA: [&str; 2] = ["filter_metadata", "idempotency"];
@@ -102,8 +104,40 @@ impl<'m> RouteTable<'m> {
     }
 
     /// The virtual hosts in a form that can be compared.
-    pub fn hosts_as_json(self) -> Option<Field<serde_json::Value>> {
-        Field::new(self.0, &[HOSTS]).read(|hosts| Some(hosts.to_json())).present()
+    pub fn hosts_as_json(self) -> Option<serde_json::Value> {
+        self.0.get(HOSTS).map(Node::to_json)
+    }
+
+    /// The line of the headers that it removes from the requests of external callers, if there are any.
+    pub fn internal_only_headers_span(self) -> Option<Span> {
+        enabled_settings(self.0, &["internal_only_headers"]).pop().map(|(_, span)| span)
+    }
+
+    pub fn is_internal_only(self, header: &str) -> bool {
+        self.0
+            .list("internal_only_headers")
+            .iter()
+            .filter_map(Node::text)
+            .any(|it| it.eq_ignore_ascii_case(header))
+    }
+
+    /// The header that chooses the virtual host in place of `:authority`.
+    pub fn host_header(self) -> Option<(&'m str, Span)> {
+        text_with_span(self.0.get("vhost_header")?)
+    }
+
+    /// The headers that name the cluster of a request, or of its mirror.
+    pub fn cluster_headers(self) -> Vec<(&'m str, Span)> {
+        find_all([self.0], |node| {
+            text_with_span(node.get("cluster_header").filter(|_| !mirrors_nothing(node))?)
+        })
+    }
+
+    /// The headers by which its routes choose the cluster of a request.
+    pub fn routing_headers(self) -> Vec<(&'m str, Span)> {
+        let weighted =
+            find_all([self.0], |node| text_with_span(node.at(&["weighted_clusters", "header_name"])?));
+        [self.cluster_headers(), weighted].concat()
     }
 
     /// Whether it is a table, a virtual host or a whole route, not only some settings of one.
@@ -153,6 +187,11 @@ impl<'m> VirtualHost<'m> {
         listed.chain(own.map(|route| (String::new(), route)))
     }
 
+    /// The line that asks only external callers for TLS.
+    pub fn tls_for_external_span(self) -> Option<Span> {
+        self.0.get("require_tls").filter(|it| it.text() == Some("EXTERNAL_ONLY")).map(Node::span)
+    }
+
     /// The line of the matcher that chooses the routes in place of a list.
     pub fn matcher_span(self) -> Option<Span> {
         self.matcher().map(Node::span)
@@ -168,6 +207,11 @@ impl<'m> VirtualHost<'m> {
     fn matcher(self) -> Option<&'m Node> {
         self.0.get("matcher")
     }
+}
+
+fn mirrors_nothing(mirror: &Node) -> bool {
+    mirror.at(&["runtime_fraction", "default_value", "numerator"]).and_then(Node::integer) == Some(0)
+        && mirror.at(&["runtime_fraction", "runtime_key"]).is_none()
 }
 
 fn collect_routes<'m>(node: &'m Node, found: &mut Vec<Route<'m>>) {
@@ -213,6 +257,21 @@ impl<'m> Route<'m> {
         self.metadata().is_some_and(RouteMetadata::is_off)
     }
 
+    /// Whether it is the route by which `run` tells the requests that the filter has let pass.
+    pub fn reads_verdict(self) -> bool {
+        self.0
+            .list_at(&["match", "filter_state"])
+            .iter()
+            .any(|state| state.text_field("key") == Some(VERDICT))
+    }
+
+    /// The line of each random choice that it has, with the parts among which that chooses.
+    pub fn chances(self, host: VirtualHost<'m>) -> Vec<(Span, &'m [Node])> {
+        let of_routes = self.0.at(&["match", "runtime_fraction"]).map(|it| (it.span(), host.0.list(ROUTES)));
+        let weighted = self.action().and_then(RouteAction::weighted);
+        of_routes.into_iter().chain(weighted.map(|it| (it.span(), it.list("clusters")))).collect()
+    }
+
     /// The rule that its metadata names.
     pub fn named_rule(self) -> Option<&'m str> {
         self.metadata()?.rule().value
@@ -238,6 +297,13 @@ impl<'m> RouteAction<'m> {
     /// Zero turns the timeout off.
     pub fn timeout_seconds(self) -> Field<f64> {
         Field::new(self.0, &["timeout"]).read(Node::seconds).or(ROUTE_SECONDS)
+    }
+
+    pub fn internal_redirect_span(self) -> Option<Span> {
+        let legacy = || {
+            self.0.get("internal_redirect_action").filter(|it| it.text() == Some("HANDLE_INTERNAL_REDIRECT"))
+        };
+        self.0.get("internal_redirect_policy").or_else(legacy).map(Node::span)
     }
 
     pub const fn destination(self) -> Destination<'m> {
@@ -302,9 +368,15 @@ impl<'m> RouteLevel<'m> {
         self.0.get("hedge_policy").map(HedgePolicy)
     }
 
-    /// The line of its mirror policies, if it has any.
-    pub fn mirrors_span(self) -> Option<Span> {
-        self.0.get("request_mirror_policies").filter(|mirrors| !mirrors.items().is_empty()).map(Node::span)
+    /// The line of the mirror policies that apply. The first level that has any decides, also by one that mirrors nothing.
+    pub fn mirrors_span(levels: &[Self]) -> Option<Span> {
+        let lists = levels.iter().filter_map(|level| level.0.get("request_mirror_policies"));
+        let mirrors = lists.into_iter().find(|mirrors| !mirrors.items().is_empty())?;
+        (!mirrors.items().iter().all(mirrors_nothing)).then(|| mirrors.span())
+    }
+
+    pub(super) fn rate_limits(self) -> Option<&'m Node> {
+        self.0.get("rate_limits")
     }
 
     /// The settings that add or remove headers.
@@ -321,6 +393,17 @@ impl<'m> RetryPolicy<'m> {
     /// The conditions, separated by commas.
     pub fn retry_on(self) -> Field<&'m str> {
         Field::new(self.0, &["retry_on"]).read(Node::text).or("")
+    }
+
+    /// Those that can resend a request that the service has executed.
+    pub fn unsafe_conditions(self) -> Vec<&'m str> {
+        let conditions = self.retry_on().value.split(',').map(str::trim);
+        conditions.filter(|one| !one.is_empty() && !SAFE_RETRIES.contains(one)).collect()
+    }
+
+    /// Whether it can end a try that is executing.
+    pub fn limits_tries(self) -> bool {
+        self.per_try_timeout_span().is_some() || self.0.get("per_try_idle_timeout").is_some()
     }
 
     pub fn allows_retries(self) -> bool {

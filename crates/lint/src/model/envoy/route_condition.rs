@@ -1,5 +1,6 @@
 //! The `match` of a route.
 
+use idempotency::config::camel_case;
 use idempotency_manifest::Node;
 use regex_syntax::escape;
 
@@ -67,6 +68,21 @@ impl<'m> RouteCondition<'m> {
     /// Whether it asks for more than the path, headers and gRPC.
     pub fn has_other_conditions(self) -> bool {
         OTHER_CONDITIONS.iter().any(|name| self.0.get(name).is_some())
+    }
+
+    /// Whether it asks for nothing but the method.
+    pub fn takes_every_path(self) -> bool {
+        matches!(self.prefix(), Some("" | "/"))
+            && self.without_methods().as_object().is_some_and(|it| it.len() == 1)
+    }
+
+    /// All but its conditions on the method, in a form that can be compared.
+    pub fn without_methods(self) -> serde_json::Value {
+        let others = self.headers().filter(|header| header.name() != ":method");
+        let others: Vec<_> = others.map(|header| header.0.to_json()).collect();
+        let members = self.0.members().iter().filter(|(name, _)| name != "headers");
+        let members = members.map(|(name, member)| (camel_case(name), member.to_json()));
+        members.chain((!others.is_empty()).then(|| ("headers".to_owned(), others.into()))).collect()
     }
 
     pub fn to_json(self) -> serde_json::Value {

@@ -1,6 +1,7 @@
 //! Checks what surrounds the filter in a configuration of Envoy.
 
 pub mod buffers;
+pub mod client_choices;
 pub mod matcher;
 pub mod native;
 pub mod order;

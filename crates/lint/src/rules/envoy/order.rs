@@ -22,7 +22,6 @@ const GATES: [&str; 9] = [
     "CsrfPolicy",
     "GcpAuthnFilterConfig",
 ];
-const RATE_LIMITS: [&str; 3] = ["RateLimit", "LocalRateLimit", "RateLimitQuotaFilterConfig"];
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
@@ -65,7 +64,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put CORS before the idempotency filter",
         );
     }
-    for (kind, span) in with_kinds(before, &RATE_LIMITS) {
+    for (kind, span) in
+        before.iter().filter(|entry| entry.is_rate_limit()).map(|entry| (entry.kind(), entry.span()))
+    {
         report.warn(
             Code::FilterOrder,
             (manager.path(), span),

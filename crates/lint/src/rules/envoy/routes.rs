@@ -1,7 +1,7 @@
 //! Checks retries, hedging and mirroring, which copy a request behind the filter.
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Manifest, Placed};
+use idempotency_manifest::{Chain, Filter, Manifest, Placed};
 
 use crate::codes::Code;
 use crate::model::envoy::{
@@ -11,7 +11,7 @@ use crate::model::istio::PatchContent;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
-use crate::rules::resending::{SAFE_RETRIES, mirrored};
+use crate::rules::resending::mirrored;
 
 const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
                     trust_route_retries: true";
@@ -19,10 +19,7 @@ const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-be
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let manager = ConnectionManager::containing(manifest, filter);
     let rules = &RuleSet::new(config);
-    let distrusting =
-        config.rules.iter().position(|rule| rule.mode != Mode::Off && !rule.trust_route_retries);
-    let entry = ConnectionManager::entry(manifest, filter);
-    let check = Check { manifest, filter, entry, config, rules, distrusting };
+    let check = Check::new(manifest, (filter, config), rules);
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
         check.table((&table.node).into(), &table.path, report);
     } else {
@@ -31,8 +28,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
                 // The rules of `mesh` check these.
                 "VirtualService" | "HTTPRoute" | "BackendTrafficPolicy" => {}
                 _ => {
-                    let is_another_chains =
-                        manifest.chains.iter().any(|chain| table.path.starts_with(&chain.path));
+                    let is_anothers = |chain: &Chain| {
+                        table.path.starts_with(&chain.path)
+                            && manager.is_none_or(|(own, _)| own.path() != chain.path)
+                    };
+                    let is_another_chains = manifest.chains.iter().any(is_anothers);
                     if !is_another_chains {
                         check.separate(table, report);
                     }
@@ -40,6 +40,17 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             }
         }
     }
+}
+
+/// Checks another table that the requests of these rules take.
+pub fn check_table(
+    manifest: &Manifest,
+    own: (&Filter, &Config),
+    rules: &RuleSet<'_>,
+    table: &Placed,
+    report: &mut Report,
+) {
+    Check::new(manifest, own, rules).table((&table.node).into(), &table.path, report);
 }
 
 struct Check<'a> {
@@ -53,7 +64,24 @@ struct Check<'a> {
     distrusting: Option<usize>,
 }
 
-impl Check<'_> {
+impl<'a> Check<'a> {
+    fn new(
+        manifest: &'a Manifest,
+        (filter, config): (&'a Filter, &'a Config),
+        rules: &'a RuleSet<'a>,
+    ) -> Self {
+        let distrusting =
+            config.rules.iter().position(|rule| rule.mode != Mode::Off && !rule.trust_route_retries);
+        Self {
+            manifest,
+            filter,
+            entry: ConnectionManager::entry(manifest, filter),
+            config,
+            rules,
+            distrusting,
+        }
+    }
+
     /// Checks a table or a patch that is not tied to a chain.
     fn separate(&self, placed: &Placed, report: &mut Report) {
         let patch = PatchContent::new(&placed.node);
@@ -134,7 +162,7 @@ impl Check<'_> {
                 "take hedge_policy out of covered routes",
             );
         }
-        if let Some(span) = levels.iter().find_map(|level| level.mirrors_span()) {
+        if let Some(span) = RouteLevel::mirrors_span(levels) {
             mirrored(path, span, report);
         }
     }
@@ -143,6 +171,9 @@ impl Check<'_> {
         let Some(cluster) = Cluster::named(self.manifest, name) else { return };
         if let Some(policy) = cluster.retry_policy() {
             self.retries(policy, cluster.path(), overlap, report);
+        }
+        if let Some(span) = cluster.mirrors_span() {
+            mirrored(cluster.path(), span, report);
         }
         if !cluster.has_explicit_http2() && !cluster.has_idle_timeout() {
             report.warn(
@@ -158,13 +189,8 @@ impl Check<'_> {
     }
 
     fn retries(&self, policy: RetryPolicy<'_>, path: &str, overlap: &Overlap, report: &mut Report) {
-        let retry_on = policy.retry_on();
+        let (retry_on, unsafe_ones) = (policy.retry_on(), policy.unsafe_conditions());
         let (at, retry_on) = ((path, retry_on.span), retry_on.value);
-        let unsafe_ones: Vec<&str> = retry_on
-            .split(',')
-            .map(str::trim)
-            .filter(|one| !one.is_empty() && !SAFE_RETRIES.contains(one))
-            .collect();
         let retries = policy.allows_retries();
         if retries && !unsafe_ones.is_empty() {
             overlap.report(
@@ -185,7 +211,10 @@ impl Check<'_> {
             "set trust_route_retries: true, and keep retry_on as it is",
         );
         }
-        if retries && let Some(span) = policy.per_try_timeout_span() {
+        if retries
+            && !retry_on.is_empty()
+            && let Some(span) = policy.per_try_timeout_span()
+        {
             report.warn(
             Code::RouteRetries,
             (path, span),

@@ -85,7 +85,7 @@ struct Check<'a> {
 impl Check<'_> {
     fn later_filters(&mut self, manager: ConnectionManager<'_>, place: usize) {
         let entries = manager.http_filters();
-        for later in entries.iter().skip(place + 1).filter(|entry| !is_router(entry.kind())) {
+        for later in entries.iter().skip(place + 1).filter(|entry| !entry.is_router()) {
             let kind = later.kind();
             self.report.error(
                 Code::DirectFilters,
@@ -267,10 +267,6 @@ impl Check<'_> {
             }
         }
     }
-}
-
-fn is_router(kind: &str) -> bool {
-    ["Router", "envoy.filters.http.router"].contains(&kind)
 }
 
 fn removes_internal(cluster: Cluster<'_>) -> bool {

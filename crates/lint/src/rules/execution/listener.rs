@@ -6,11 +6,13 @@ use envoy_configuration::client_limit;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
+use super::detour::Detour;
+use super::{choice, context, likeness};
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener, RouteTable};
-use crate::paths::overlap::RuleSet;
 use crate::paths::route_table;
 use crate::report::Report;
+use crate::rules::envoy::routes;
 use crate::rules::redis::link;
 use crate::spelling::did_you_mean;
 
@@ -58,13 +60,19 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     };
     check_chain(manifest, manager, report);
-    if let Some(table) = manager.routes(manifest) {
-        check_route_timeouts(&table, config, report);
+    let detour = Detour::new(manifest, filter, config, manager);
+    for table in &detour.tables {
+        choice::check(&detour, table, report);
+        check_route_timeouts(table, &detour, report);
+        let main_table = main.and_then(|main| main.routes(manifest));
+        let hosts = |table: &Placed| RouteTable::from(&table.node).hosts_as_json();
+        if main_table.is_some_and(|own| hosts(&own) != hosts(table)) {
+            routes::check_table(manifest, (filter, config), &detour.rules, table, report);
+        }
     }
     check_idle(manager, longest, "Envoy then cancels the execution", report);
-    if let Some(main) = main {
-        check_same_routes(main, manager, report);
-    }
+    likeness::check(&detour, report);
+    context::check(&detour, report);
 }
 
 /// Finds the cluster's target: an internal listener, or a socket listener for the native module.
@@ -97,10 +105,10 @@ fn listener_behind<'a>(
 }
 
 /// The route must time out first, or the outcome of the execution is unknown.
-fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
+fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report) {
+    let Detour { config, rules, .. } = detour;
     let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
     let shortest = config.rules_through_listener().map(seconds).fold(f64::INFINITY, f64::min);
-    let rules = RuleSet::filtered(config, |rule| rule.execute_timeout().is_some() && !rule.is_direct);
     route_table::walk(&table.node, config, |visited| {
         let Some(action) = visited.route().action() else { return };
         let Field { value: timeout, span, .. } = action.timeout_seconds();
@@ -108,7 +116,7 @@ fn check_route_timeouts(table: &Placed, config: &Config, report: &mut Report) {
         if !outlasts(shortest) {
             return;
         }
-        let (overlap, rule) = visited.find(&rules, |rule| outlasts(seconds(rule)));
+        let (overlap, rule) = visited.find(rules, |rule| outlasts(seconds(rule)));
         let limit = rule.map_or_else(
             || format!("{shortest} s"),
             |rule| format!("{} s of rule {}", seconds(rule), rule.name),
@@ -209,20 +217,6 @@ fn check_idle(
                 longest.as_secs_f64()
             ),
             format!("raise stream_idle_timeout above every {name}"),
-        );
-    }
-}
-
-fn check_same_routes(main: ConnectionManager<'_>, execution: ConnectionManager<'_>, report: &mut Report) {
-    let hosts = [main, execution].map(|manager| manager.inline_routes().and_then(RouteTable::hosts_as_json));
-    if let [Some(main_hosts), Some(own)] = hosts
-        && main_hosts.value != own.value
-    {
-        report.warn(
-            Code::ExecuteRoutes,
-            (execution.path(), own.span),
-            "the execution listener's routes are not those of the main listener: a detached request may go elsewhere than an inline one",
-            "use one table for both (a YAML alias, or RDS)",
         );
     }
 }

@@ -3,9 +3,10 @@
 use idempotency_manifest::Span;
 
 use crate::codes::Code;
+use crate::model::envoy::SAFE_RETRIES;
 use crate::model::gateway::{BackendTrafficPolicy, RouteRule};
 use crate::model::istio::VirtualRoute;
-use crate::rules::resending::{MIRROR_ADVICE, MIRRORED, SAFE_RETRIES};
+use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};
 
 const CODE: Code = Code::RouteRetries;
 const MAY_HAVE_RUN: &str = "these retries may send a request again that the service has executed";

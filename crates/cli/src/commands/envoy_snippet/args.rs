@@ -1,0 +1,103 @@
+//! The arguments of `idempotency envoy-snippet`.
+
+use std::path::PathBuf;
+
+const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// Print the Envoy configuration that a plugin configuration needs.
+///
+/// With --into: your own bootstrap with all that the filter needs, and on standard error what else is different in it. With
+/// --whole: a new bootstrap in front of one service. Without either: one YAML document with the parts to paste, under
+/// http_filters, bootstrap_extensions, listeners and clusters.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    idempotency envoy-snippet idempotency.yaml --into envoy.yaml > protected.yaml\n  \
+    idempotency envoy-snippet plugin.json --redis redis.internal:6379 --tls\n  \
+    idempotency envoy-snippet plugin.json --whole --upstream 127.0.0.1:8080 > envoy.yaml && envoy -c envoy.yaml")]
+pub struct Args {
+    /// A plugin configuration, or a file that contains one: see `validate`; - is standard input.
+    pub file: PathBuf,
+    /// Print this bootstrap of Envoy with the filter added; - is standard input. The file is not changed. Exit code 4 says that
+    /// it has the filter already, or that a route would lose its meaning.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["whole", "upstream", "port", "admin_port"])]
+    pub into: Option<PathBuf>,
+    /// The listener that gets the filter, if the file of --into has several for HTTP. May be repeated.
+    #[arg(long, value_name = "NAME|PORT", requires = "into")]
+    pub listener: Vec<String>,
+    /// The filter to use, if the file has several.
+    #[arg(long, value_name = "NAME")]
+    pub filter: Option<String>,
+    /// The build of the filter; the default is native if the store has a `url`.
+    #[arg(long, value_enum)]
+    pub host: Option<Build>,
+    /// The kind of store; by default that of the configuration.
+    #[arg(long, value_enum)]
+    pub topology: Option<Topology>,
+    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster. It replaces a store in memory, and that of
+    /// the member `run` [default: 127.0.0.1:6379, for a configuration with store.redis].
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    pub redis: Vec<String>,
+    /// The address of `idempotency serve-store`, for a configuration with store.redis.service.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["redis", "tls", "password_file", "topology"])]
+    pub store_service: Option<String>,
+    /// Connect to Redis with TLS.
+    #[arg(long)]
+    pub tls: bool,
+    /// The certificate authorities that Envoy trusts for Redis, and for an https:// service [default: /etc/ssl/certs/ca-certificates.crt].
+    #[arg(long, value_name = "FILE")]
+    pub ca: Option<String>,
+    /// A file that holds the password of Redis, without a line break.
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<String>,
+    /// The user of Redis, together with --password-file.
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    pub user: Option<String>,
+    /// Has no effect: the link to Redis listens on no socket.
+    #[arg(long, value_name = "PATH")]
+    pub socket: Option<String>,
+    /// The path from which Envoy loads the module [default: the one beside this command, or in dist/].
+    #[arg(long, value_name = "FILE")]
+    pub module: Option<String>,
+    /// Also skip the filter for paths that no rule covers, not only for safe methods. Don't use it if routes name a rule in
+    /// their metadata.
+    #[arg(long)]
+    pub skip_uncovered: bool,
+    /// Print a complete bootstrap.
+    #[arg(long)]
+    pub whole: bool,
+    /// The address or URL of the service, with --whole.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8080")]
+    pub upstream: String,
+    /// The port for clients, with --whole.
+    #[arg(long, default_value_t = 10000)]
+    pub port: u16,
+    /// The port of the admin interface, with --whole.
+    #[arg(long, default_value_t = 9901)]
+    pub admin_port: u16,
+}
+
+/// The two builds of the filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Build {
+    /// The Wasm module.
+    Wasm,
+    /// The native module, for Envoy 1.39 or newer: docs/native.md.
+    Native,
+}
+
+/// Where the records are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Topology {
+    /// In the Envoy process.
+    Embedded,
+    /// In one Redis or Valkey.
+    Redis,
+    /// In a Redis Cluster.
+    RedisCluster,
+}
+
+impl Args {
+    pub fn authorities(&self) -> &str {
+        self.ca.as_deref().unwrap_or(DEFAULT_CA)
+    }
+}

@@ -1,0 +1,140 @@
+//! `idempotency envoy-snippet`: the filter, the links and the clusters for a plugin configuration.
+
+mod args;
+mod into;
+mod store;
+mod warnings;
+
+use std::path::Path;
+
+use envoy_configuration::address::{Address, Protocol};
+use envoy_configuration::snippet::{Entries, Snippet};
+use idempotency_insert::Insertion;
+use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
+use idempotency_manifest::Loaded;
+use idempotency_settings::{self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions};
+
+pub use self::args::Args;
+use self::args::{Build, Topology};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let Loaded { json, config } = load(args, output)?;
+    let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
+    let is_native = args.host.map_or(has_url, |host| host == Build::Native);
+    let file = args.file.display().to_string();
+    if has_url && !is_native {
+        let message = "store.redis.url is for the native module: give store.redis.cluster, or --host native";
+        return Err(Failure::usage(format!("{file}: {message}")));
+    }
+    if is_native && !has_url && config.redis().is_some() {
+        return Err(Failure::usage(format!("{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}")));
+    }
+    let store = store::way(args, &config, is_native, output)?;
+    let built = if is_native { "libidempotency.so" } else { "idempotency.wasm" };
+    let module = args.module.clone().unwrap_or_else(|| module(built));
+    let upstream = Address::verbatim(&args.upstream, Protocol::Http);
+    let upstream = upstream.map_or_else(|| Address::parse_upstream(&args.upstream), Ok);
+    let upstream = upstream.map_err(|why| Failure::usage(format!("--upstream: {why}")))?;
+    warnings::of_unused_options(args, store.as_ref(), is_native, &upstream, output);
+    let filter = Entries {
+        config: &config,
+        json: &json,
+        is_native,
+        module: &module,
+        skips_uncovered: args.skip_uncovered,
+    };
+    if let Some(path) = &args.into {
+        return into::print(path, &Insertion { filter, store, listeners: &args.listener }, output);
+    }
+    warnings::of_missing_parts(args, &config, output);
+    let snippet = Snippet {
+        filter,
+        store,
+        upstream,
+        authorities: args.authorities(),
+        port: args.port,
+        admin_port: args.admin_port,
+    };
+    let text = if args.whole { snippet.whole() } else { snippet.excerpt() };
+    if output.json {
+        output.print_json(&serde_json::json!({ "yaml": text }));
+    } else {
+        output.print(&text);
+    }
+    Ok(Exit::Ok)
+}
+
+/// The configuration that the filter gets. `--redis` puts the records into Redis, as it does for `run`.
+fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
+    let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
+    let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
+    output.warn_of(settings.warnings.iter().chain(&file.warning()));
+    // Under `--into`, the command adds what the file leaves to it, as `run` does.
+    let loaded = match settings.load(&file) {
+        Err(_) if args.into.is_some() => None,
+        loaded => Some(loaded?),
+    };
+    let is_on_database = matches!(settings.store, resolved::Store::Database(_));
+    let moves_to_redis = !args.redis.is_empty()
+        && args.topology != Some(Topology::Embedded)
+        && (is_on_database || loaded.as_ref().is_none_or(|loaded| loaded.config.redis().is_none()));
+    if args.into.is_some() && args.redis.is_empty() && args.store_service.is_none() {
+        check_store_of_run(&settings.store)?;
+    }
+    if file.run.is_some() {
+        let tokens = if settings.options.jwks.is_some() && args.into.is_none() {
+            ", and put a jwt_authn filter in front"
+        } else {
+            ""
+        };
+        eprintln!("note: the member `run` is left out: give the addresses as options{tokens}");
+        if is_on_database && !moves_to_redis {
+            eprintln!("note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`");
+        }
+    }
+    if args.redis.is_empty() && args.store_service.is_none() {
+        output.warn_of(StoreArgs::unread_variables("envoy-snippet"));
+    }
+    if !moves_to_redis {
+        return Ok(loaded.map_or_else(|| settings.complete(&file), Ok)?);
+    }
+    if args.host == Some(Build::Native) {
+        return Err(Failure::usage(
+            "--redis: the native module has its own client: put the address into store.redis.url",
+        ));
+    }
+    args.redis.iter().try_for_each(|text| store::redis_address(text).map(drop))?;
+    let cluster = args.topology.map_or(args.redis.len() > 1, |topology| topology == Topology::RedisCluster);
+    let flags =
+        StoreArgs::from_flags(StoreOptions { redis: args.redis.clone(), cluster, ..StoreOptions::default() });
+    let store = Settings::resolve(&Given::from(&flags), None, Client::Service)?.store;
+    Ok(settings.with_store(store).complete(&file)?)
+}
+
+/// The store of `run` has a login and paths of its own, so Envoy's way to it is not guessed.
+fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
+    let options = match store {
+        resolved::Store::Unnamed => return Ok(()),
+        resolved::Store::Redis(_) => "--redis HOST:PORT, and its login with --password-file",
+        resolved::Store::Database(_) => {
+            "--redis HOST:PORT, or --store-service with the address of `serve-store --store`"
+        }
+    };
+    Err(Failure::usage(format!("the store under `run` is for that command: give Envoy {options}")))
+}
+
+/// The module's absolute path, because Envoy may have another working directory.
+fn module(name: &str) -> String {
+    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(name)));
+    let built = Path::new("dist").join(name);
+    let found = beside.filter(|path| path.is_file()).or_else(|| built.canonicalize().ok());
+    if found.is_none() && built.extension().is_some_and(|extension| extension == "wasm") {
+        eprintln!(
+            "note: there is no {}: write the module with `idempotency module FILE`, and add --module FILE",
+            built.display()
+        );
+    }
+    found.unwrap_or(built).display().to_string()
+}

@@ -1,0 +1,132 @@
+//! Envoy's way to the records, from the options.
+
+use std::path::Path;
+
+use envoy_configuration::address::{Address, Protocol};
+use envoy_configuration::blocks::{
+    self, Endpoints, Link, Login, Nodes, Password, Peer, Platform, Scalar, Store, Tls,
+};
+use idempotency::config::{Config, RedisConfig, StoreConfig};
+use idempotency_manifest as manifest;
+use idempotency_settings::envoy_address;
+
+use super::args::{Args, Topology};
+use crate::exit::Failure;
+use crate::output::Output;
+
+const DEFAULT_REDIS: &str = "127.0.0.1:6379";
+
+/// `None` for the embedded store, and for the native module, which has its own client.
+pub fn way(args: &Args, config: &Config, is_native: bool, output: &Output) -> Result<Option<Store>, Failure> {
+    let topology = if is_native { Topology::Embedded } else { topology(args, config)? };
+    let service = store_service(args.store_service.as_deref(), config)?;
+    Ok(match (config.redis().filter(|_| !is_native), service) {
+        (None, _) => None,
+        (Some(redis), Some(address)) => Some(Store::Service {
+            name: redis.cluster.clone(),
+            nodes: Endpoints::Nodes(Nodes::new([&address])),
+        }),
+        (Some(redis), None) => Some(redis_store(args, redis, topology, output)?),
+    })
+}
+
+/// The way to Redis or to its HTTP gateway, with the addresses, the password and TLS.
+fn redis_store(
+    args: &Args,
+    redis: &RedisConfig,
+    topology: Topology,
+    output: &Output,
+) -> Result<Store, Failure> {
+    let has_gateway = redis.gateway.is_some();
+    let parse = |text: &str| match Address::verbatim(text, Protocol::Http) {
+        _ if !has_gateway => redis_address(text),
+        Some(address) => Ok(address),
+        None => parse_http("--redis", text),
+    };
+    let texts = args.redis.iter().map(String::as_str).chain(args.redis.is_empty().then_some(DEFAULT_REDIS));
+    let addresses: Vec<Address> = texts.map(parse).collect::<Result<_, _>>()?;
+    if addresses.iter().any(|address| address.password.is_some()) {
+        return Err(Failure::usage(
+            "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
+        ));
+    }
+    let user = args.user.as_deref().or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
+    let login = match &args.password_file {
+        Some(file) => {
+            warn_of_line_break(file, output);
+            Some(Login { user: user.map(Scalar::quoted), password: Password::File(Scalar::quoted(file)) })
+        }
+        None if user.is_some() => return Err(Failure::usage("--redis has a user: add --password-file")),
+        None => None,
+    };
+    let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
+    let nodes = Nodes::new(&addresses);
+    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(args.authorities())));
+    if has_gateway {
+        return Ok(Store::Gateway { name: redis.cluster.clone(), nodes, tls });
+    }
+    let is_cluster = topology == Topology::RedisCluster;
+    if !is_cluster && addresses.len() > 1 {
+        output.warn("--topology redis: Envoy sends each command to any of these addresses, so retries run again unless all lead to one Redis");
+    }
+    let topology = if is_cluster { blocks::Topology::CLUSTER } else { blocks::Topology::Single };
+    let platform = if args.into.is_some() { Platform::OwnEnvoy } else { Platform::Envoy };
+    Ok(Store::Link(Link { platform, login, tls, ..Link::from_config(redis, topology, nodes) }))
+}
+
+/// Envoy sends the whole file as the password, and has no setting to trim it.
+fn warn_of_line_break(file: &str, output: &Output) {
+    if Path::new(file).is_file()
+        && manifest::limits::read(file.as_ref()).is_ok_and(|password| password.ends_with(b"\n"))
+    {
+        let quoted = shlex::try_quote(file).unwrap_or(file.into());
+        output.warn(&format!("{file} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
+             run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"));
+    }
+}
+
+fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
+    let asked = args.topology;
+    match (&config.store, asked) {
+        (StoreConfig::SharedData(_), None | Some(Topology::Embedded)) => Ok(Topology::Embedded),
+        (StoreConfig::Redis(_), None) if args.redis.len() > 1 => Ok(Topology::RedisCluster),
+        (StoreConfig::Redis(_), None) => Ok(Topology::Redis),
+        (StoreConfig::Redis(_), Some(topology @ (Topology::Redis | Topology::RedisCluster))) => Ok(topology),
+        (StoreConfig::SharedData(_), Some(_)) => Err(Failure::usage(
+            "the configuration's store is shared_data, and the topology asked for needs store.redis",
+        )),
+        (StoreConfig::Redis(_), Some(Topology::Embedded)) => Err(Failure::usage(
+            "the configuration's store is redis, and the topology asked for needs store.shared_data",
+        )),
+    }
+}
+
+/// The address in `--store-service`, which a configuration with `store.redis.service` needs and no other takes.
+fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>, Failure> {
+    const OPTION: &str = "--store-service";
+    let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
+    match (given, has_service) {
+        (None, false) => Ok(None),
+        (None, true) => {
+            Err(Failure::usage(format!("the configuration has store.redis.service: add {OPTION} HOST:PORT")))
+        }
+        (Some(_), false) => {
+            Err(Failure::usage(format!("{OPTION} needs a configuration with store.redis.service")))
+        }
+        (Some(text), true) => match parse_http(OPTION, text)? {
+            address if address.is_tls => {
+                Err(Failure::usage(format!("{OPTION}: the store service has no TLS: give HOST:PORT")))
+            }
+            address => Ok(Some(address)),
+        },
+    }
+}
+
+pub fn redis_address(text: &str) -> Result<Address, Failure> {
+    let address = Address::verbatim(text, Protocol::Redis).map_or_else(|| envoy_address(text), Ok);
+    address.map_err(|why| Failure::usage(format!("--redis: {why}")))
+}
+
+fn parse_http(option: &str, text: &str) -> Result<Address, Failure> {
+    Address::parse_http(text).map_err(|why| Failure::usage(format!("{option}: {why}")))
+}

@@ -1,0 +1,64 @@
+//! The options without an effect, and what the printed parts leave to the user.
+
+use envoy_configuration::address::Address;
+use envoy_configuration::blocks::Store;
+use envoy_configuration::snippet;
+use idempotency::config::{Config, shown};
+
+use super::args::{Args, Topology};
+use crate::output::Output;
+
+/// `store` is Envoy's way to the records, if it needs one.
+pub fn of_unused_options(
+    args: &Args,
+    store: Option<&Store>,
+    is_native: bool,
+    upstream: &Address,
+    output: &Output,
+) {
+    if args.socket.is_some() {
+        output.warn("--socket has no effect: the link to Redis listens on no socket");
+    }
+    let (has_address, has_login, has_tls) = match store {
+        Some(Store::Link(link)) => (true, true, link.tls.is_some()),
+        Some(Store::Gateway { tls, .. }) => (true, false, tls.is_some()),
+        Some(Store::Service { .. }) | None => (false, false, false),
+    };
+    let why = match store {
+        Some(Store::Gateway { .. }) => "the store is an HTTP gateway",
+        Some(Store::Link(_) | Store::Service { .. }) => "no connection has TLS",
+        None if is_native => "the native module takes its store from the configuration",
+        None => "the records are in Envoy's memory",
+    };
+    let has_nodes = args.topology == Some(Topology::RedisCluster)
+        || (is_native && args.topology == Some(Topology::Redis));
+    let unused = [
+        ("--redis", !args.redis.is_empty() && !has_address),
+        ("--tls", args.tls && !has_address),
+        ("--password-file", args.password_file.is_some() && !has_login),
+        ("--user", args.user.is_some() && !has_login),
+        ("--topology", has_nodes && !has_login),
+        ("--ca", args.ca.is_some() && !has_tls && !upstream.is_tls),
+    ];
+    for (flag, _) in unused.iter().filter(|(_, is_unused)| *is_unused) {
+        output.warn(&format!("{flag} has no effect: {why}"));
+    }
+}
+
+/// For a snippet, which knows neither the user's routes nor their clusters.
+pub fn of_missing_parts(args: &Args, config: &Config, output: &Output) {
+    if snippet::has_direct_rule(config) && !args.whole {
+        output.warn("detached_direct also needs a change of the service's cluster: --whole shows it");
+    }
+    if config.protects_grpc() && !args.whole {
+        eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
+    }
+    let Some(shortest) = snippet::shortest_execution(config) else { return };
+    for rule in config.rules_through_listener().filter(|rule| rule.execute_timeout() > Some(shortest)) {
+        output.warn(&format!(
+            "the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
+            shown(shortest),
+            rule.name
+        ));
+    }
+}

@@ -1,0 +1,49 @@
+//! `envoy-snippet --into`, on the file of a shop with `jwt_authn`, CORS and `retry_on: 5xx`.
+
+mod running;
+mod text;
+
+use testkit::Wasm;
+
+use super::Scratch;
+use crate::records::command::{Ended, run_in};
+
+const SHOP: &str = include_str!("shop.yaml");
+const RULES: &str = "defaults:
+  scope: [{ jwt_claim: sub, metadata_key: jwt }]
+  execution: detached
+  execute_timeout: 2m
+  respond_timeout: 30s
+  in_flight: wait
+  wait_timeout: 30s
+rules:
+- { name: payments, match: { path: { prefix: /payments } } }
+";
+
+/// Runs the command, and checks that it leaves the user's file alone.
+fn insert(rules: &str, bootstrap: &str, more: &[&str]) -> Ended {
+    let (scratch, module) =
+        (Scratch::with_files(&[("idempotency.yaml", rules), ("envoy.yaml", bootstrap)]), Wasm::Dist.path());
+    let line =
+        ["envoy-snippet", "idempotency.yaml", "--into", "envoy.yaml", "--module", module.to_str().unwrap()];
+    let ended = run_in(scratch.path(), &[&line, more].concat());
+    assert_eq!(std::fs::read_to_string(scratch.path().join("envoy.yaml")).unwrap(), bootstrap);
+    assert!(ended.code == 0 || ended.out.is_empty(), "{ended:#?}");
+    ended
+}
+
+#[track_caller]
+fn edit(text: &str, from: &str, to: &str) -> String {
+    assert!(text.contains(from), "{from}");
+    text.replacen(from, to, 1)
+}
+
+/// The shop with a second listener, whose first route denies the payments.
+fn with_public_listener(port: u16) -> String {
+    let listener = &SHOP[SHOP.find("  - name: ingress").unwrap()..SHOP.find("\n  clusters:").unwrap()];
+    let denial =
+        "routes:\n              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n";
+    let public =
+        edit(listener, "routes:\n", denial).replace("ingress", "public").replace("10000", &port.to_string());
+    edit(SHOP, "\n  clusters:", &format!("{public}\n  clusters:"))
+}

@@ -1,0 +1,122 @@
+//! The result on a real Envoy.
+
+use std::net::SocketAddr;
+
+use serde_json::Value;
+use testkit::merge::value_of;
+use testkit::table::{SHORT_TIMES, Table};
+use testkit::{
+    Envoy, Origin, Port, Protocol, Redis, Reply, Request, Response, eventually, move_cluster, new_payment,
+    send_once,
+};
+
+use super::{RULES, SHOP, edit, insert, with_public_listener};
+
+/// Alice's token for the key in `shop.yaml`.
+const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";
+
+fn protected(rules: &str, bootstrap: &str, more: &[&str], service: SocketAddr) -> Value {
+    let mut result = value_of(&insert(rules, bootstrap, more).expect(0, "").out);
+    move_cluster(&mut result, "shop", service);
+    result
+}
+
+async fn ask(address: SocketAddr, protocol: Protocol, request: &Request) -> Response {
+    send_once(address, protocol, &request.clone().header("authorization", ALICE)).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_envoys_on_redis_give_the_table_of_the_readme() {
+    let (service, redis) = (Port::new(), Redis::start().await);
+    let rules = edit(RULES, "rules:\n", &format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")));
+    let rules = edit(&rules, "prefix: /payments", "prefix: /");
+    let bootstrap = protected(&rules, SHOP, &["--redis", &redis.addr().to_string()], service.addr());
+    let start = || Envoy::shipped(bootstrap.clone()).native(false).start();
+    let (mut one, mut other) = tokio::join!(start(), start());
+    let table = Table::new(&[one.addr(), other.addr()]).authorization(ALICE);
+    let origin = table.start_service(service.addr()).await;
+    table.assert_rows_without_a_crash(&origin).await;
+    let crash = async || {
+        one.kill9();
+        other.kill9();
+        tokio::join!(one.restart(), other.restart());
+    };
+    table.assert_crash_runs_nothing_again(&origin, crash).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_before() {
+    let (origin, mirror, public) = (Origin::start().await, Origin::start().await, Port::new());
+    let shop = with_public_listener(public.number());
+    let shop = edit(
+        &shop,
+        "domains: [\"*\"]",
+        "domains: [\"*\"]\n              request_mirror_policies: [{ cluster: mirror }]",
+    );
+    let cluster = &SHOP[SHOP.find("  - name: shop\n    load").unwrap()..];
+    let shop = shop + &cluster.replace("shop", "mirror");
+    let mut bootstrap =
+        protected(RULES, &shop, &["--listener", "ingress", "--listener", "public"], origin.addr());
+    move_cluster(&mut bootstrap, "mirror", mirror.addr());
+    let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+
+    origin.respond("/", Reply::status(500));
+    for path in [
+        "/payments",
+        "/Payments",
+        "//payments",
+        "/./payments",
+        "/%70ayments",
+        "/search/../payments",
+        "/search/%2e%2e;/payments",
+    ] {
+        for has_trailers in [false, true] {
+            let (key, request) = new_payment(path);
+            // The filter can't send trailers itself, so such a request runs inline.
+            let request = if has_trailers { request.trailer("x-sum", "1") } else { request };
+            let statuses = [
+                ask(envoy.addr(), Protocol::Http2, &request).await,
+                ask(envoy.addr(), Protocol::Http2, &request).await,
+            ];
+            assert_eq!((statuses.map(|it| it.status), origin.executions_of(&key)), ([500, 424], 1), "{path}");
+        }
+    }
+    for (request, runs) in [
+        (Request::get("/payments"), 3),
+        (Request::post("/search/.a?q=a%2Fb"), 3),
+        (Request::post("/other"), 1),
+    ] {
+        let key = testkit::unique_key();
+        assert_eq!(ask(envoy.addr(), Protocol::Http1, &request.key(&key)).await.status, 500);
+        assert_eq!(origin.executions_of(&key), runs);
+    }
+    eventually("the mirror has the GET and the search", async || mirror.executions(|_| true) >= 2).await;
+    assert_eq!(mirror.executions(|_| true), 2);
+
+    for (path, reply) in
+        [("/payments/made", Reply::ok([0xff, b'%', 0].to_vec())), ("/payments/empty", Reply::status(204))]
+    {
+        origin.respond(path, reply);
+        let (key, request) = new_payment(path);
+        let request = request.header("x-user", "mallory").header("origin", "https://shop.test");
+        let denied = ask(public.addr(), Protocol::Http1, &request).await;
+        assert_eq!((denied.status, origin.executions_of(&key)), (403, 0));
+        let (first, retry) = (
+            ask(envoy.addr(), Protocol::Http1, &request).await,
+            ask(envoy.addr(), Protocol::Http1, &request).await,
+        );
+        assert!(retry.replays(&first) && origin.executions_of(&key) == 1, "{first:?} {retry:?}");
+        assert_eq!(origin.requests().last().unwrap().header_lines("x-user"), [b"alice"]);
+        for response in [first, retry] {
+            assert_eq!(response.body, if response.status == 204 { &[][..] } else { &[0xff, b'%', 0] });
+            assert_eq!(response.header_lines("x-shop"), [b"one"]);
+            assert_eq!(response.header_lines("access-control-allow-origin"), [b"https://shop.test"]);
+        }
+    }
+    let preflight = Request::new("OPTIONS", "/payments").header("origin", "https://shop.test");
+    let preflight =
+        ask(envoy.addr(), Protocol::Http1, &preflight.header("access-control-request-method", "POST")).await;
+    assert_eq!(preflight.header("access-control-allow-headers"), Some("authorization,idempotency-key"));
+    let anonymous = send_once(envoy.addr(), Protocol::Http1, &new_payment("/payments").1).await.unwrap();
+    assert_eq!((anonymous.status, anonymous.json()["error"].as_str()), (401, Some("Jwt is missing")));
+}

@@ -1,0 +1,210 @@
+//! What the command prints, and what it refuses.
+
+use serde_json::Value;
+use testkit::merge::value_of;
+
+use super::{RULES, SHOP, Scratch, edit, insert, with_public_listener};
+use crate::records::command::{command, run};
+
+const ROUTER: &str = "          - name: envoy.filters.http.router";
+const LAST_ROUTE: &str = "- match: { prefix: / }\n                route: *shop";
+
+fn codes(bootstrap: &str) -> Vec<String> {
+    let scratch = Scratch::new();
+    let report = run(&["--json", "validate", &scratch.put("envoy.yaml", bootstrap)]).expect(0, "").json();
+    let findings = report["files"][0]["findings"].as_array().unwrap().iter();
+    let mut codes: Vec<String> =
+        findings.map(|finding| finding["code"].as_str().unwrap().to_owned()).collect();
+    codes.dedup();
+    codes
+}
+
+fn line_of(text: &str, words: &str) -> usize {
+    text.lines().position(|line| line.contains(words)).unwrap() + 1
+}
+
+fn manager(bootstrap: &Value, listener: usize) -> &Value {
+    &bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
+}
+
+fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
+    let filters = manager(&value_of(bootstrap), listener)["http_filters"].clone();
+    let name = |filter: &Value| filter["name"].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
+    filters.as_array().unwrap().iter().map(name).collect()
+}
+
+fn with_filter(name: &str, kind: &str) -> String {
+    let filter = format!(
+        "{{ name: {name}, typed_config: {{ '@type': type.googleapis.com/envoy.extensions.filters.http.{kind} }} }}"
+    );
+    edit(SHOP, ROUTER, &format!("          - {filter}\n{ROUTER}"))
+}
+
+#[test]
+fn every_line_stays_but_those_that_it_lists() {
+    let ended = insert(RULES, SHOP, &[]).expect(0, "");
+    let mut rest = ended.out.lines();
+    let missing = SHOP.lines().filter(|own| {
+        let mut after = rest.clone();
+        after.any(|line| line == *own).then(|| rest = after).is_none()
+    });
+    let missing: Vec<&str> = missing.map(|line| line.trim().split(':').next().unwrap()).collect();
+    assert_eq!(missing, ["per_connection_buffer_limit_bytes", "stream_idle_timeout", "allow_headers"]);
+    assert!(ended.out.contains("2097152  # As Envoy advises"), "{}", ended.out);
+    for (place, says) in [
+        ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
+        ("10s", "stream_idle_timeout is 130s, not 10s"),
+        ("local_reply_config", "local_reply_config has a first mapper"),
+        (
+            "prefix: /search",
+            "the route is split: PATCH and POST requests lose their retries if their path has a dot",
+        ),
+        (
+            "- match: { prefix: / }",
+            "the route is split: its PATCH and POST requests lose their retries, also those that no rule",
+        ),
+        (
+            "- match: { prefix: / }",
+            "a detached request has execute_timeout (2m) in place of the route's timeout (15s)",
+        ),
+        ("allow_headers", "CORS also allows the header idempotency-key"),
+        ("login:", "the provider login has payload_in_metadata: jwt"),
+    ] {
+        let said = format!("changed: envoy.yaml: line {}: {says}", line_of(SHOP, place));
+        assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
+    }
+    assert!(!ended.out.contains("normalize_path") && ended.err.contains("normalize_path is not set"));
+    assert!(ended.err.contains("shared data forgets its records at a restart"), "{}", ended.err);
+    assert_eq!(filter_names(&ended.out, 0), ["cors", "jwt_authn", "idempotency", "router"]);
+    assert_eq!(codes(&ended.out), ["path-normalization", "idle-connections"]);
+    insert(RULES, &ended.out, &[]).expect(4, "has the idempotency filter already");
+}
+
+#[test]
+fn json_gives_json_and_every_spelling_gives_the_same_tree() {
+    let redis = ["--redis", "127.0.0.1:6379"];
+    let (shop, expected) = (value_of(SHOP), value_of(&insert(RULES, SHOP, &redis).expect(0, "").out));
+    for json in [shop.to_string(), format!("{shop:#}\n")] {
+        assert_eq!(
+            serde_json::from_str::<Value>(&insert(RULES, &json, &redis).expect(0, "").out).unwrap(),
+            expected
+        );
+    }
+    for yaml in [
+        format!("\u{feff}{}", SHOP.replace('\n', "\r\n")),
+        format!("---\n{SHOP}---\n# The end.\n"),
+        format!("# Flow.\n{shop:#}"),
+    ] {
+        let out = insert(RULES, &yaml, &redis).expect(0, "").out;
+        assert_eq!(value_of(&out), expected);
+    }
+    let camel = [
+        "static_resources",
+        "filter_chains",
+        "typed_config",
+        "route_config",
+        "http_filters",
+        "virtual_hosts",
+    ]
+    .iter()
+    .fold(SHOP.to_owned(), |text, name| text.replace(name, &idempotency::config::camel_case(name)));
+    assert_eq!(
+        codes(&insert(RULES, &camel, &redis).expect(0, "").out),
+        ["path-normalization", "idle-connections"]
+    );
+    let with_fraction = edit(&shop.to_string(), "\"num_retries\":2", "\"num_retries\":2.0");
+    assert!(insert(RULES, &with_fraction, &[]).expect(0, "").out.contains("\"num_retries\": 2.0"));
+    let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
+    assert_eq!(told["changes"][0]["line"], line_of(SHOP, "32768"));
+    assert!(told["yaml"].as_str().unwrap().starts_with("# A shop's own Envoy"));
+}
+
+#[test]
+fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
+    let both = with_public_listener(10001);
+    insert(RULES, &both, &[]).expect(2, "choose with --listener, among ingress (line 4), public (line");
+    insert(RULES, &both, &["--listener", "other"]).expect(2, "the listeners for HTTP are ingress");
+    let one = insert(RULES, &both, &["--listener", "10001"]).expect(0, "").out;
+    assert_eq!(manager(&value_of(&one), 0), manager(&value_of(&both), 0));
+    assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
+    let alike = both
+        .replace("              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n", "");
+    for (text, executions) in [(&both, 2), (&alike, 1)] {
+        let out = insert(RULES, text, &["--listener", "ingress", "--listener", "public"]).expect(0, "").out;
+        assert_eq!(out.matches("internal_listener: {}").count(), executions);
+        assert!(!codes(&out).contains(&"execute-routes".to_owned()));
+    }
+}
+
+#[test]
+fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution() {
+    let limited = with_filter("limit", "local_ratelimit.v3.LocalRateLimit");
+    assert_eq!(
+        filter_names(&insert(RULES, &limited, &[]).expect(0, "").out, 0)[2..],
+        ["limit", "idempotency", "router"]
+    );
+    let inline = "store: { shared_data: {} }\nrules: [{ name: all, scope: [{ header: x-user }] }]";
+    let ended =
+        insert(inline, &limited, &[]).expect(0, "set on_abandoned: retain").expect(0, "its retry gets 424");
+    insert(&inline.replace("x-user", "x-own"), SHOP, &[]).expect(0, "no filter sets x-own");
+    assert!(!ended.err.contains("no filter sets"), "{}", ended.err);
+    assert_eq!(filter_names(&ended.out, 0)[2..], ["idempotency", "limit", "router"]);
+    assert!(!ended.out.contains("internal_listener"));
+
+    let ended =
+        insert(RULES, &with_filter("json", "grpc_json_transcoder.v3.GrpcJsonTranscoder"), &[]).expect(0, "");
+    assert_eq!(filter_names(&ended.out, 1), ["execution_report", "json", "router"]);
+    // It changes the path, so any route can get the call.
+    assert_eq!(ended.err.matches("also those that no rule covers").count(), 3, "{}", ended.err);
+}
+
+#[test]
+fn what_would_lose_its_meaning_is_refused_with_its_line_and_a_remedy() {
+    let route = |more: &str| edit(SHOP, LAST_ROUTE, &format!("{LAST_ROUTE}\n                {more}"));
+    let cluster =
+        |more: &str| edit(SHOP, "    load_assignment:", &format!("    {more}\n    load_assignment:"));
+    let claim = "request_headers_to_add: [{ header: { key: x-user, value: '%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:jwt:sub)%' } }]";
+    let retries = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { retry_policy: { retry_on: reset } } }";
+    let upgrade =
+        "upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: envoy.filters.http.router }] }]";
+    for (text, place, remedy) in [
+        (route(claim), "DYNAMIC_METADATA", "claim_to_headers"),
+        (cluster("type: ORIGINAL_DST"), "ORIGINAL_DST", "\"execution\": \"inline\""),
+        (cluster(retries), "retry_on: reset", "allow only retry_on"),
+        (edit(SHOP, "stream_idle_timeout: 10s", upgrade), "websocket", "remove filters"),
+        (
+            edit(SHOP, "issuer: issuer", "payload_in_metadata: own"),
+            "payload_in_metadata",
+            "set metadata_key: own",
+        ),
+        (
+            edit(SHOP, "providers:", "providers:\n                other: { issuer: other }"),
+            "other:",
+            "jwt_claim: iss",
+        ),
+        (
+            edit(SHOP, "  - name: shop\n    load", "  - name: idempotency-execute\n    load"),
+            "idempotency-execute",
+            "rename yours",
+        ),
+    ] {
+        insert(RULES, &text, &[])
+            .expect(4, &format!("envoy.yaml: line {}: ", line_of(&text, place)))
+            .expect(4, remedy);
+    }
+    insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[]).expect(4, "no listener for HTTP");
+    insert(RULES, "", &[]).expect(2, "the file is empty");
+    insert(RULES, "static_resources: [", &[]).expect(2, "neither JSON nor YAML");
+    let of_run =
+        "run: { upstream: '127.0.0.1:1', redis: '127.0.0.1:2' }\nrules: [{ name: all, scope: shared }]";
+    insert(of_run, SHOP, &[]).expect(2, "give Envoy --redis");
+}
+
+#[test]
+fn the_source_is_not_its_own_output() {
+    let scratch = Scratch::new();
+    let (rules, source) = (scratch.put("idempotency.yaml", RULES), scratch.put("envoy.yaml", SHOP));
+    let appending = std::fs::OpenOptions::new().append(true).open(&source).unwrap();
+    let ended = command(&["envoy-snippet", &rules, "--into", &source]).stdout(appending).output().unwrap();
+    assert_eq!((ended.status.code(), std::fs::read_to_string(source).unwrap().as_str()), (Some(2), SHOP));
+}

@@ -1,0 +1,98 @@
+//! Adds the filter to a user's bootstrap. This is the library under `idempotency envoy-snippet --into`.
+//!
+//! [`insert`] reads the file twice: as the checks of `validate` see it, to decide, and as a text to change. For each connection
+//! manager of the chosen listeners:
+//!
+//! 1. `chain` puts the filter at its place, and `limits` raises what is too low for it.
+//! 2. `routes` gives covered requests a route without retries, hedging and mirrors.
+//! 3. `execution` makes an execution listener with a copy of those routes.
+//!
+//! `resources` then adds the listeners and clusters. Last, `verdict` validates the result: an error there is a refusal, with the
+//! line of the user's file.
+
+#![forbid(unsafe_code)]
+
+mod advice;
+mod chain;
+mod cors;
+mod execution;
+mod limits;
+mod listeners;
+mod remark;
+mod resources;
+mod routes;
+mod source;
+mod verdict;
+
+use envoy_configuration::blocks::Store;
+use envoy_configuration::snippet::Entries;
+use idempotency_lint::envoy::ConnectionManager;
+use idempotency_manifest::edit::Document;
+use idempotency_manifest::{File, Manifest};
+
+use self::execution::Executions;
+pub use self::remark::{Error, Remark};
+use self::routes::Routes;
+
+/// What to add, and where.
+pub struct Insertion<'a> {
+    pub filter: Entries<'a>,
+    pub store: Option<Store>,
+    /// Each by its name or its port. Without any, the file must have one listener for HTTP.
+    pub listeners: &'a [String],
+}
+
+/// A bootstrap with the filter. The lines of the remarks are those of the user's file.
+#[derive(Debug, Default)]
+pub struct Inserted {
+    pub text: String,
+    /// What is different outside the filter's own parts.
+    pub changes: Vec<Remark>,
+    pub warnings: Vec<Remark>,
+}
+
+pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error> {
+    let source = source::read(file)?;
+    let manifest = source.manifest()?;
+    let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
+    let managers = listeners::choose(&manifest, insertion.listeners)?;
+    let (mut result, mut executions) = (Inserted::default(), Executions::default());
+    for manager in managers {
+        protect(&manifest, manager, insertion.filter, &mut document, &mut executions, &mut result)?;
+    }
+    resources::add(&manifest, &mut document.root, executions, insertion.store.as_ref())?;
+    let printed = document.print()?;
+    for line in &printed.written_out {
+        result
+            .changes
+            .push(Remark::at(*line, "the alias is written out, because only one of its places changes"));
+    }
+    advice::on_rules(insertion.filter.config, &mut result.warnings);
+    result.warnings.extend(verdict::judge(&file.name, &printed)?);
+    remark::tidy(&mut result.changes);
+    remark::tidy(&mut result.warnings);
+    Ok(Inserted { text: printed.text, ..result })
+}
+
+fn protect(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    filter: Entries<'_>,
+    document: &mut Document,
+    executions: &mut Executions,
+    result: &mut Inserted,
+) -> Result<(), Error> {
+    let config = filter.config;
+    let place = chain::place(manager, config)?;
+    limits::raise(manager, config, &mut document.root, &mut result.changes)?;
+    let part = remark::found(document.root.find_mut(manager.path()), manager.span())?;
+    cors::allow_keys(config, part, &mut result.changes);
+    let routes = Routes::plan(manifest, manager, place, config);
+    let cluster = executions.serve(part, place, &routes, filter, result)?;
+    routes.split(part, &mut result.changes)?;
+    chain::provide_claims(manager, config, part, &mut result.changes)?;
+    chain::keep_own_replies(manager, part, &mut result.changes)?;
+    chain::insert(part, place, filter, cluster.as_deref())?;
+    advice::on_listener(manifest, (manager, place), config, &mut result.warnings);
+    Ok(())
+}

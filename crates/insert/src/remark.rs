@@ -1,0 +1,70 @@
+//! What the user is told about a line of their file.
+
+use std::fmt;
+
+use idempotency_manifest::edit::EditError;
+use idempotency_manifest::{InputError, Span};
+use serde::Serialize;
+
+/// The field names are those of the `--json` output.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Remark {
+    pub line: Option<usize>,
+    pub message: String,
+}
+
+#[derive(Debug)]
+pub enum Error {
+    /// The file can't be read, or the arguments don't fit it.
+    Input(InputError),
+    /// The arguments must name a listener. It says which there are.
+    Choice(String),
+    /// The result would be unsafe, or would change the meaning of the file.
+    Refused(Vec<Remark>),
+}
+
+impl Remark {
+    pub(crate) fn at(line: usize, message: impl Into<String>) -> Self {
+        Self { line: Some(line), message: message.into() }
+    }
+
+    pub(crate) fn general(message: impl Into<String>) -> Self {
+        Self { line: None, message: message.into() }
+    }
+}
+
+impl fmt::Display for Remark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.line.iter().try_for_each(|line| write!(f, "line {line}: "))?;
+        f.write_str(&self.message)
+    }
+}
+
+impl From<Remark> for Error {
+    fn from(remark: Remark) -> Self {
+        Self::Refused(vec![remark])
+    }
+}
+
+impl From<InputError> for Error {
+    fn from(error: InputError) -> Self {
+        Self::Input(error)
+    }
+}
+
+impl From<EditError> for Error {
+    fn from(error: EditError) -> Self {
+        Remark::general(error.to_string()).into()
+    }
+}
+
+/// The part of the text for something that the checks have found.
+pub fn found<T>(part: Option<T>, span: Span) -> Result<T, EditError> {
+    part.ok_or(EditError::Unfit(span.line))
+}
+
+/// Sorts by line, and drops the repeats that aliases and copies cause.
+pub fn tidy(remarks: &mut Vec<Remark>) {
+    remarks.sort();
+    remarks.dedup();
+}

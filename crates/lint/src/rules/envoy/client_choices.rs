@@ -1,0 +1,58 @@
+//! Finds the headers by which a client steers Envoy past the filter.
+
+use idempotency::config::Config;
+use idempotency_manifest::{Filter, Manifest};
+
+use crate::codes::Code;
+use crate::model::envoy::{ConnectionManager, RouteTable};
+use crate::report::Report;
+
+pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    let Some((own, _)) = ConnectionManager::containing(manifest, filter) else { return };
+    check_clusters(manifest, filter, config, report);
+    if let Some(prefix) = manifest.header_prefix.as_ref().filter(|_| own.has_internal_callers()) {
+        report.warn(
+            Code::RouteRetries,
+            (&prefix.path, prefix.node.span()),
+            "with a header_prefix, the filter doesn't remove the headers by which an internal caller asks for retries",
+            "remove header_prefix, or the listener's internal_address_config",
+        );
+    }
+}
+
+/// Any listener can reach the filter's clusters, also one without the filter.
+fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    let link = config
+        .redis()
+        .filter(|redis| redis.service.is_none() && !filter.is_native)
+        .map(|redis| &redis.cluster);
+    let Some(cluster) = link.or(config.execute_cluster.as_ref()) else { return };
+    let managers =
+        (0..manifest.chains.len()).filter_map(|index| ConnectionManager::from_index(manifest, index));
+    let is_executions =
+        |manager: &ConnectionManager<'_>| manager.listener().is_some_and(|it| it.is_internal());
+    for manager in managers.filter(|manager| !is_executions(manager)) {
+        for table in manager.possible_tables(manifest) {
+            let routes = RouteTable::from(&table.node);
+            for (header, span) in routes.cluster_headers() {
+                if routes.is_internal_only(header) || manager.may_set_header(header) {
+                    continue;
+                }
+                let message = format!(
+                    "with the header {header}, a client can send its request to the filter's cluster {cluster}"
+                );
+                let advice = "name the cluster in the route, or list the header in internal_only_headers";
+                if link.is_some() {
+                    report.error(
+                        Code::ClusterHeader,
+                        (&table.path, span),
+                        message + ", and change the records",
+                        advice,
+                    );
+                } else {
+                    report.warn(Code::ClusterHeader, (&table.path, span), message, advice);
+                }
+            }
+        }
+    }
+}
