@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::control::{Control, NotProcessed};
 use super::event_streams::EventStreams;
+use super::execute_if::Condition;
 use super::fingerprint::FingerprintSpec;
 use super::grpc::GrpcCalls;
 use super::key_source::KeySource;
@@ -29,6 +30,8 @@ pub struct Config {
     pub rules: Vec<Rc<Rule>>,
     /// The Envoy cluster for detached executions; set if any rule is detached.
     pub execute_cluster: Option<String>,
+    /// What must hold for a request to go there.
+    pub execute_if: Vec<Condition>,
     /// Where the filter gets the body of a request that it holds.
     pub body_from: BodyFrom,
     /// The HTTP statuses of the filter's own refusals.

@@ -12,6 +12,7 @@ mod checked;
 mod control;
 mod cors;
 mod event_streams;
+mod execute_if;
 mod fingerprint;
 mod grpc;
 mod key_source;
@@ -33,6 +34,7 @@ pub use checked::{
 pub use control::{Control, NotProcessed};
 pub use cors::Cors;
 pub use event_streams::EventStreams;
+pub use execute_if::Condition;
 pub use fingerprint::{AuthorityPart, BodyPart, FingerprintSpec};
 pub use grpc::GrpcCalls;
 pub use key_source::{KeyPart, KeySource};

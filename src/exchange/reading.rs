@@ -94,7 +94,7 @@ pub(super) fn on_head(
         is_body_open: false,
         upload: (rule.takes_any_size() && !end)
             .then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
-        target: Target::of(&rule, head),
+        target: Target::of(&rule, &cx.env.config.execute_if, head),
         rule,
     };
     if end || !hasher.takes_body() {

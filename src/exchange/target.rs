@@ -1,6 +1,6 @@
 //! Where a detached execution goes, and what the response from there says about it.
 
-use crate::config::{Execution, Rule};
+use crate::config::{Condition, Execution, Rule};
 use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER};
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::request::policy::takes_detour;
@@ -18,7 +18,7 @@ pub enum Target {
 
 impl Target {
     /// Returns `None` for a request that has to run inline.
-    pub(super) fn of(rule: &Rule, head: &RequestHead<'_>) -> Option<Self> {
+    pub(super) fn of(rule: &Rule, conditions: &[Condition], head: &RequestHead<'_>) -> Option<Self> {
         if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
             return None;
         }
@@ -27,12 +27,17 @@ impl Target {
             return None;
         }
         if !rule.is_direct {
-            return Some(Self::Listener);
+            return conditions.iter().all(|condition| holds(condition, head)).then_some(Self::Listener);
         }
         // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
         let name = head.attributes.attribute(&["xds", "cluster_name"]).filter(|name| !name.is_empty())?;
         String::from_utf8(name).ok().map(Self::Cluster)
     }
+}
+
+fn holds(condition: &Condition, head: &RequestHead<'_>) -> bool {
+    let path: Vec<_> = condition.property.iter().map(String::as_str).collect();
+    head.attributes.attribute(&path).is_some_and(|value| value == condition.equals.as_bytes())
 }
 
 /// Whether the headers are UTF-8 and within the host's limits.

@@ -426,6 +426,28 @@ fn a_path_that_reaches_its_rule_only_by_a_detour_is_executed_inline() {
     }
 }
 
+#[test]
+fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() {
+    let conditions = json!({"execute_if": [
+        {"property": ["xds", "filter_chain_name"], "equals": "public"},
+        {"property": ["xds", "node", "metadata", "table"], "equals": "public"},
+    ]});
+    let configuration = Kind::Listener.configuration(&conditions, &json!({}));
+    for (chain, table, is_inline) in
+        [("public", Some("public"), false), ("public-2", Some("public"), true), ("public", None, true)]
+    {
+        let mut proxy = Proxy::new(&Memory::default(), &configuration);
+        let mut request = Request::post("k", "amount=1").attribute("xds/filter_chain_name", chain);
+        if let Some(table) = table {
+            request = request.attribute("xds/node/metadata/table", table);
+        }
+        proxy.send(&request);
+        let runs = (proxy.executions.len(), proxy.host().callouts_sent);
+        assert_eq!(runs, if is_inline { (1, 0) } else { (0, 1) }, "{chain} {table:?}");
+        assert_eq!(proxy.count(Counter::DetachedInline), u64::from(is_inline));
+    }
+}
+
 /// An earlier decompressor adds trailers.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {

@@ -2,6 +2,7 @@
 
 use super::conflicts::most_specific;
 use super::rule::key_sources;
+use crate::config::execute_if::Condition;
 use crate::config::fingerprint::BodyPart;
 use crate::config::key_source::KeyPart;
 use crate::config::reader::field::Field;
@@ -29,13 +30,15 @@ pub(super) fn has_key_in_body(rule: &SharedSettings) -> bool {
 /// Checks the other settings that detached rules require.
 pub(super) fn check_detached(
     cluster: &Field<String>,
+    conditions: &Field<Vec<Condition>>,
     detached_bytes: &Field<u64>,
     rules: &[RuleSettings],
     problems: &mut Problems,
 ) {
     let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
     let has_listener = rules.iter().any(|rule| needs_listener(&rule.shared));
-    if let (false, Some((_, at))) = (has_listener, cluster.given()) {
+    let given = [cluster.given().map(|(_, at)| at), conditions.given().map(|(_, at)| at)];
+    for at in given.into_iter().flatten().filter(|_| !has_listener) {
         problems.warn(at, "has no effect without execution \"detached\"");
     }
     if has_listener && cluster.is_absent() {

@@ -69,7 +69,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     let limits = settings.limits.take().unwrap_or_default();
     warn_about_keys(&settings.protect, &rules, problems);
     let protect = check_protect(&settings.protect, problems);
-    check_detached(&settings.execute_cluster, &limits.detached_bytes, &rules, problems);
+    check_detached(&settings.execute_cluster, &settings.execute_if, &limits.detached_bytes, &rules, problems);
     check_grpc(&rules, problems);
     warn_about_waiting(&rules, problems);
     warn_about_limits(&limits, &rules, problems);
@@ -94,6 +94,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         store: check_store(settings.store.get()?)?,
         on_store_error: settings.on_store_error.value()?,
         execute_cluster: settings.execute_cluster.value(),
+        execute_if: settings.execute_if.value().unwrap_or_default(),
         body_from: settings.body_from.value()?,
         rules,
         key_headers,

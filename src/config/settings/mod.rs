@@ -14,6 +14,7 @@ pub use self::{policy::*, protect::*, rule::*, store::*};
 
 use std::ops::RangeInclusive;
 
+use crate::config::execute_if::{CONDITIONS, Condition};
 use crate::config::reader::field::{Field, Object};
 use crate::config::reader::json::Json;
 use crate::config::reader::problem::Problems;
@@ -72,6 +73,9 @@ settings! {
         /// The Envoy cluster of the execution listener, see [Detached execution](detached.md). It is required if the
         /// `execution` of a rule is `"detached"`.
         execute_cluster: String [Text::Cluster];
+        /// A request goes to the execution listener only if all of these hold, and runs inline otherwise. It is for a filter that
+        /// covers more listeners than the one whose routes the execution listener has, as in a mesh. The native module refuses it.
+        execute_if: Vec<Condition> [CONDITIONS];
         body_from: BodyFrom = "envoy";
     }
 }

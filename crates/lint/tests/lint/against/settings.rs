@@ -186,7 +186,7 @@ fn record_cases() -> Vec<Case> {
         [{}, { "route_metadata": false }, "warning changed-route"],
         [{}, {
             "statuses": statuses, "problem_type_base": "urn:a/", "log_fields": true, "metrics": { "per_rule": true },
-            "execute_cluster": "a", "body_from": "reader",
+            "execute_cluster": "a", "execute_if": [{ "property": ["a"], "equals": "a" }], "body_from": "reader",
             "limits": { "captured_bytes": 1, "detached_bytes": 1, "held_bytes": 9_000_000, "waiters": 1 },
         }, ""],
         [{}, { "refusals": formats() }, ""],
