@@ -10,8 +10,8 @@ use crate::response::reply::fit_a_reply;
 /// The receiver of a detached execution's callout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// The execution listener, behind `execute_cluster`.
-    Listener,
+    /// The execution listener, behind `execute_cluster`. With `execute_if`, it learns the name of the request's route.
+    Listener { route: Option<String> },
     /// The cluster that Envoy chose for the request's route.
     Cluster(String),
 }
@@ -27,11 +27,22 @@ impl Target {
             return None;
         }
         if !rule.is_direct {
-            return conditions.iter().all(|condition| holds(condition, head)).then_some(Self::Listener);
+            return Self::listener(conditions, head);
         }
         // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
         let name = head.attributes.attribute(&["xds", "cluster_name"]).filter(|name| !name.is_empty())?;
         String::from_utf8(name).ok().map(Self::Cluster)
+    }
+
+    fn listener(conditions: &[Condition], head: &RequestHead<'_>) -> Option<Self> {
+        if conditions.is_empty() {
+            return Some(Self::Listener { route: None });
+        }
+        if !conditions.iter().all(|condition| holds(condition, head)) {
+            return None;
+        }
+        let name = head.attributes.attribute(&["xds", "route_name"]).unwrap_or_default();
+        Some(Self::Listener { route: Some(String::from_utf8(name).ok()?) })
     }
 }
 

@@ -20,6 +20,8 @@ pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
 /// `%RESP(server)%` of the execution listener, before it replaces that header with its own. Listeners of 0.3.0 and earlier don't send it.
 pub const SERVER_HEADER: &str = "x-idempotency-execution-server";
+/// With `execute_if`: the name of the route that the filters in front have authorized, for the execution listener to compare.
+pub const ROUTE_HEADER: &str = "x-idempotency-execution-route";
 /// Envoy's router adds it to every response of an upstream, and to none of its own.
 pub const SERVICE_TIME_HEADER: &str = "x-envoy-upstream-service-time";
 /// Selects the host of an `ORIGINAL_DST` cluster.
@@ -128,6 +130,7 @@ pub const TABLE: &[Row] = &[
         "Envoy, `source/extensions/clusters/original_dst/original_dst_cluster.cc`",
     ),
     row(&[ATTEMPT_HEADER], &[NotExecuted, Removed], "this filter"),
+    row(&[ROUTE_HEADER], &[NotExecuted], "this filter"),
     row(&[PROTECTION_HEADER, NEEDS_BODY], &[NotKept, NotExecuted, Removed], "this filter"),
     row(
         &[DETAILS_HEADER, ATTEMPTS_HEADER, REDIRECTED_HEADER, SERVER_HEADER],

@@ -13,6 +13,7 @@ use crate::{SECOND, configuration};
 pub const DETAILS: &str = "x-idempotency-execution-details";
 pub const ATTEMPTS: &str = "x-idempotency-execution-attempts";
 const REDIRECTED: &str = "x-idempotency-execution-redirected";
+const ROUTE: &str = "x-idempotency-execution-route";
 pub const SERVICE_TIME: &str = "x-envoy-upstream-service-time";
 
 /// A kind of detached execution.
@@ -437,7 +438,10 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         [("public", Some("public"), false), ("public-2", Some("public"), true), ("public", None, true)]
     {
         let mut proxy = Proxy::new(&Memory::default(), &configuration);
-        let mut request = Request::post("k", "amount=1").attribute("xds/filter_chain_name", chain);
+        let mut request = Request::post("k", "amount=1")
+            .attribute("xds/filter_chain_name", chain)
+            .attribute("xds/route_name", "pay")
+            .with(ROUTE, "forged");
         if let Some(table) = table {
             request = request.attribute("xds/node/metadata/table", table);
         }
@@ -445,6 +449,11 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         let runs = (proxy.executions.len(), proxy.host().callouts_sent);
         assert_eq!(runs, if is_inline { (1, 0) } else { (0, 1) }, "{chain} {table:?}");
         assert_eq!(proxy.count(Counter::DetachedInline), u64::from(is_inline));
+        if !is_inline {
+            let lines = proxy.host().callouts[0].lines.clone();
+            let routes = lines.iter().filter(|(name, _)| *name == ROUTE.as_bytes()).map(|(_, route)| route);
+            assert_eq!(Vec::from_iter(routes), [b"pay"]);
+        }
     }
 }
 

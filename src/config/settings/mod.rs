@@ -74,7 +74,9 @@ settings! {
         /// `execution` of a rule is `"detached"`.
         execute_cluster: String [Text::Cluster];
         /// A request goes to the execution listener only if all of these hold, and runs inline otherwise. It is for a filter that
-        /// covers more listeners than the one whose routes the execution listener has, as in a mesh. The native module refuses it.
+        /// covers more listeners than the one whose routes the execution listener has, as in a mesh. The request then has the
+        /// name of its route in `x-idempotency-execution-route`, which that listener compares with its own choice, and removes.
+        /// The native module refuses this setting.
         execute_if: Vec<Condition> [CONDITIONS];
         body_from: BodyFrom = "envoy";
     }

@@ -2,7 +2,7 @@
 
 use crate::exchange::target::Target;
 use crate::http::header_names::{
-    ATTEMPT_HEADER, NOT_EXECUTED, ORIGINAL_DST_HEADER, PROTECTION_HEADER, is_listed,
+    ATTEMPT_HEADER, NOT_EXECUTED, ORIGINAL_DST_HEADER, PROTECTION_HEADER, ROUTE_HEADER, is_listed,
 };
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
@@ -15,7 +15,7 @@ use crate::response::replay::HopByHop;
 #[must_use]
 pub fn execution_lines<'a>(
     headers: &'a HeaderBlock,
-    target: &Target,
+    target: &'a Target,
     attempt: Option<&'a str>,
     protected: bool,
     has_body: bool,
@@ -26,7 +26,7 @@ pub fn execution_lines<'a>(
     for (name, value) in headers.iter() {
         let empty_length = name == b"content-length" && !has_body;
         // The execution listener has the route, which may remove or set this header. A direct callout has none.
-        let selects_host = *target != Target::Listener && name == ORIGINAL_DST_HEADER.as_bytes();
+        let selects_host = matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
         let ends_here = hop_by_hop.has(name) && !(name == b"te" && value.eq_ignore_ascii_case(b"trailers"));
         // The service would give up when the client does. `execute_timeout` is the deadline.
         let is_deadline = name == b"grpc-timeout" && is_grpc;
@@ -36,6 +36,9 @@ pub fn execution_lines<'a>(
         lines.push((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?));
     }
     lines.extend(attempt.map(|attempt| (ATTEMPT_HEADER, attempt)));
+    if let Target::Listener { route: Some(route) } = target {
+        lines.push((ROUTE_HEADER, route));
+    }
     if !protected {
         lines.push((PROTECTION_HEADER, "none"));
     }
@@ -46,14 +49,15 @@ pub fn execution_lines<'a>(
 mod tests {
     use super::*;
 
+    static LISTENER: Target = Target::Listener { route: None };
+
     #[test]
     fn what_goes_to_the_execution_listener_is_the_request_without_what_ends_here_or_steers_a_router() {
         let sent = |headers: &[(&str, &str)], attempt: u32, protected, has_body| {
             let attempt = (attempt > 1).then(|| attempt.to_string());
             let pseudo = [(":method", "POST"), (":path", "/pay"), (":authority", "a.example")];
             let block = HeaderBlock::from_pairs(pseudo.iter().chain(headers).copied());
-            let lines =
-                execution_lines(&block, &Target::Listener, attempt.as_deref(), protected, has_body).unwrap();
+            let lines = execution_lines(&block, &LISTENER, attempt.as_deref(), protected, has_body).unwrap();
             lines
                 .into_iter()
                 .skip(3)
@@ -94,11 +98,10 @@ mod tests {
     #[test]
     fn a_map_that_is_no_request_or_no_text_is_not_sent() {
         assert!(
-            execution_lines(&HeaderBlock::from_pairs([("x", "1")]), &Target::Listener, None, true, true)
-                .is_none()
+            execution_lines(&HeaderBlock::from_pairs([("x", "1")]), &LISTENER, None, true, true).is_none()
         );
         let lines: [(&[u8], &[u8]); 2] = [(b":path", b"/"), (b"x", b"caf\xe9")];
         let block = HeaderBlock::parse(crate::http::headers::serialize_pairs(&lines)).unwrap();
-        assert!(execution_lines(&block, &Target::Listener, None, true, true).is_none());
+        assert!(execution_lines(&block, &LISTENER, None, true, true).is_none());
     }
 }
