@@ -181,6 +181,16 @@ impl<'m> SecurityPolicy<'m> {
         self.spec(gate.field).is_some()
     }
 
+    /// The headers that it sets on a request whose route stays as it was chosen before.
+    pub fn late_headers(self) -> impl Iterator<Item = (&'m str, Span)> {
+        let keeps_route = |setting: &&Node| !setting.flag("recomputeRoute");
+        let providers = self.node().list_at(&["spec", "jwt", "providers"]).iter().filter(keeps_route);
+        let of_claims = providers.flat_map(|it| it.list("claimToHeaders")).filter_map(|it| it.get("header"));
+        let server = self.spec("extAuth").filter(keeps_route).into_iter();
+        let of_server = server.flat_map(|it| it.list_at(&["http", "headersToBackend"]));
+        of_claims.chain(of_server).filter_map(|name| Some((name.text()?, name.span())))
+    }
+
     pub fn jwt_providers(self) -> impl Iterator<Item = &'m str> {
         self.node().list_at(&["spec", "jwt", "providers"]).iter().filter_map(|it| it.text_field("name"))
     }
@@ -202,6 +212,12 @@ pub struct RetryOn<'m> {
 
 impl<'m> BackendTrafficPolicy<'m> {
     pub(super) const RETRY: &'static str = "retry";
+
+    /// The type of the filter of each of its rate limits.
+    pub fn rate_limits(self) -> impl Iterator<Item = (&'static str, Span)> {
+        let kinds = [("local", "local_ratelimit"), ("global", "ratelimit")].into_iter();
+        kinds.filter_map(move |(field, filter)| Some((filter, self.spec("rateLimit")?.get(field)?.span())))
+    }
 
     /// `None` if the policy doesn't retry.
     pub fn retry(self) -> Option<Retry<'m>> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use idempotency_manifest::{Node, Span};
 
 use super::target::{Target, TargetRef};
-use crate::model::kubernetes::{Location, Resource, parse_duration, view};
+use crate::model::client_needs::client_needs;
+use crate::model::kubernetes::{Id, Location, Resource, parse_duration, view};
 
 view!(
     /// A route of either kind.
@@ -86,6 +87,19 @@ impl<'m> RouteRule<'m> {
         typed.filter(|(kind, _)| CHANGING.contains(kind)).collect()
     }
 
+    pub fn client_needs(self) -> Vec<(String, Span)> {
+        client_needs(self.0)
+    }
+
+    /// Its backends, and the resources of its filters. `namespace` is the route's.
+    pub fn references(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
+        let filters = self.0.list("filters").iter().filter_map(|filter| filter.get("extensionRef"));
+        self.0.list("backendRefs").iter().chain(filters).filter_map(move |it| {
+            let kind = it.text_field("kind").unwrap_or("Service");
+            Some((kind, it.text_field("name")?, it.text_field("namespace").unwrap_or(namespace)))
+        })
+    }
+
     fn filter(self, kind: &str) -> Option<&'m Node> {
         self.0.list("filters").iter().find(|filter| filter.text_field("type") == Some(kind))
     }
@@ -118,6 +132,11 @@ impl<'m> RuleMatch<'m> {
 
     pub fn method(self) -> Option<&'m str> {
         self.0.text_field("method")
+    }
+
+    pub fn reads_header(self, name: &str) -> bool {
+        let mut names = self.0.list("headers").iter().filter_map(|header| header.text_field("name"));
+        names.any(|own| own.eq_ignore_ascii_case(name))
     }
 
     pub fn is_path_only(self) -> bool {

@@ -48,6 +48,10 @@ impl<'m> Extension<'m> {
         nodes.map(move |(index, node)| ConfigPatch::new(self.0, index, node))
     }
 
+    pub fn is_of_the_chart(self) -> bool {
+        self.label("app.kubernetes.io/name") == Some("envoy-idempotency")
+    }
+
     /// Whether it is only for one revision of Istio.
     pub fn has_revision(self) -> bool {
         self.node().at(&["metadata", "labels", "istio.io/rev"]).is_some()

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use idempotency_manifest::{Node, Span};
 
+use crate::model::client_needs::client_needs;
 use crate::model::envoy::enabled_settings;
 use crate::model::gateway::is_path_only;
-use crate::model::kubernetes::{ISTIO_GATEWAY, Id, Kind, Location, Resource, parse_duration, view};
+use crate::model::kubernetes::{
+    ISTIO_GATEWAY, Id, Kind, Location, Resource, is_same_namespace, parse_duration, view,
+};
 
 view!(VirtualService(Resource) = "VirtualService");
 view!(DestinationRule(Resource) = "DestinationRule");
@@ -21,9 +24,27 @@ impl DestinationRule<'_> {
         self.node().any(&|node| node.get("consistentHash").is_some())
     }
 
+    /// `namespace` completes a short host. One that a file leaves open may be any.
+    pub fn may_apply_to(self, host: &str, namespace: &str) -> bool {
+        let own = self.spec("host").and_then(Node::text).unwrap_or_default();
+        let ((name, namespace), (own_name, own_namespace)) =
+            (split_host(host, namespace), split_host(own, self.namespace()));
+        match own.strip_prefix('*') {
+            Some(end) => {
+                host.ends_with(end) || format!("{name}.{namespace}.svc.cluster.local").ends_with(end)
+            }
+            None => name == own_name && is_same_namespace(namespace, own_namespace),
+        }
+    }
+
     pub fn upgrades_to_http2(self) -> bool {
         self.node().any(&|node| node.text_field("h2UpgradePolicy") == Some("UPGRADE"))
     }
+}
+
+fn split_host<'a>(host: &'a str, namespace: &'a str) -> (&'a str, &'a str) {
+    let mut labels = host.split('.');
+    (labels.next().unwrap_or_default(), labels.next().unwrap_or(namespace))
 }
 
 impl<'m> VirtualService<'m> {
@@ -102,6 +123,14 @@ impl<'m> VirtualRoute<'m> {
     pub fn changes(self) -> Vec<(&'static str, Span)> {
         let places = self.0.list("route").iter().chain([self.0]);
         places.flat_map(|node| enabled_settings(node, &["rewrite", "headers"])).collect()
+    }
+
+    pub fn destinations(self) -> impl Iterator<Item = &'m str> {
+        self.0.list("route").iter().filter_map(|it| it.at(&["destination", "host"])?.text())
+    }
+
+    pub fn client_needs(self) -> Vec<(String, Span)> {
+        client_needs(self.0)
     }
 
     pub fn mirror_spans(self) -> impl Iterator<Item = Span> {

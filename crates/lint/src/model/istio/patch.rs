@@ -59,6 +59,24 @@ impl<'m> ConfigPatch<'m> {
         self.node.text_field("applyTo") == Some("HTTP_FILTER")
     }
 
+    /// Whether it merges other headers, another path or another cluster into routes.
+    pub fn changes_what_a_route_sends(self) -> bool {
+        let is_change = |(name, _): &(String, Node)| {
+            let name = name.replace('_', "").to_ascii_lowercase();
+            ["headerstoadd", "headerstoremove", "rewrite", "cluster"].iter().any(|part| name.contains(part))
+        };
+        matches!(self.node.text_field("applyTo"), Some("HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION"))
+            && self.operation() == Some(Operation::Other("MERGE"))
+            && self.value().is_some_and(|value| {
+                let levels = [Some(value), value.get("route")];
+                levels.into_iter().flatten().any(|level| level.members().iter().any(is_change))
+            })
+    }
+
+    pub fn filter_class(self) -> Option<&'m str> {
+        self.node.at(&["patch", "filterClass"])?.text()
+    }
+
     /// `None` for any.
     pub fn context(self) -> Option<Context> {
         match self.node.at(CONTEXT)?.text()? {

@@ -56,6 +56,14 @@ impl<'m> ServicePort<'m> {
         self.0.span_at(&["appProtocol"])
     }
 
+    /// Whether Istio knows its protocol, and needn't take that of each client.
+    pub fn declares_protocol(self) -> bool {
+        const KNOWN: &str = "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
+        let own = self.app_protocol().or_else(|| self.protocol_in_name()).unwrap_or_default();
+        KNOWN.split(' ').any(|known| known.eq_ignore_ascii_case(own))
+            || self.0.text_field("protocol").is_some_and(|protocol| protocol != "TCP")
+    }
+
     pub fn protocol_in_name(self) -> Option<&'m str> {
         self.0.text_field("name")?.split('-').next()
     }

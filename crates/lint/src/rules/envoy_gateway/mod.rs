@@ -3,6 +3,7 @@
 //! For an `EnvoyExtensionPolicy` on a Gateway, for example, `policies` looks for a policy on a route that replaces it, `patches` for
 //! a listener that the `EnvoyPatchPolicy` misses, and `envoy_proxy` for authentication behind the filter.
 
+mod detached;
 mod envoy_proxy;
 mod jwt;
 mod patch_names;
@@ -42,6 +43,7 @@ pub fn check_filter<'m>(
     hosts::check(own, false, report);
     jwt::check(index, &attachment, own, report);
     envoy_proxy::check(index, &attachment, &settings, own, report);
+    detached::check(index, &attachment, &settings, own.1, report);
     for settings in &settings {
         grpc::check_envoy_gateway(index.manifest, policy, settings, own, report);
     }

@@ -113,7 +113,8 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         let Some(action) = visited.route().action() else { return };
         let Field { value: timeout, span, .. } = action.timeout_seconds();
         let outlasts = |execution: f64| timeout == 0.0 || timeout >= execution;
-        if !outlasts(shortest) {
+        // Istio's routes have no timeout, and a copy of them is for all rules.
+        if !outlasts(shortest) || (timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty()) {
             return;
         }
         let (overlap, rule) = visited.find(rules, |rule| outlasts(seconds(rule)));

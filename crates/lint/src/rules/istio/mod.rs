@@ -3,6 +3,7 @@
 //! For a `WasmPlugin` with a selector and `mode: SERVER`, for example, `selectors` asks whether any pod has those labels, `sidecars`
 //! whether those pods have a proxy, and `listeners` whether that proxy has a listener of this mode.
 
+mod detached;
 mod jwt;
 mod listeners;
 mod ports;
@@ -54,6 +55,7 @@ pub fn check_filter<'m>(
     unread::check(index, &proxies, report);
     waypoint::check(index, &proxies, own, report);
     hosts::check(own, proxies.accepts_any_host(), report);
+    detached::check(index, &proxies, own.1, report);
     jwt::check(index, &proxies, own, report);
     replicas::check(index, &proxies, own, report);
     let longest = routes::check(index, &Reach::Istio(&proxies), own.1, report);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use idempotency::config::{Config, PathMatcher};
 
-use super::hosts;
 use super::matches::{matches, overlap, target_overlap};
 use super::retries::{self, Fault};
 use super::verdict::judge;
+use super::{detached, hosts};
 use crate::codes::Code;
 use crate::model::gateway::{
     BackendTrafficPolicy, GrpcRoute, HttpRoute, Route, RuleMatch, effective_hostnames,
@@ -28,6 +28,8 @@ struct Walk<'a, 'm> {
     reach: &'a Reach<'a, 'm>,
     config: &'a Config,
     rules: RuleSet<'a>,
+    /// Those whose requests take the routes in an execution listener of the mesh's proxies.
+    detached: RuleSet<'a>,
     /// How the paths of all rules begin.
     beginning: &'a str,
     /// Whether a segment ends there in all of them.
@@ -82,6 +84,9 @@ pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, repo
         reach,
         config,
         rules,
+        detached: RuleSet::filtered(config, |rule| {
+            rule.execute_timeout().is_some() && !rule.is_direct && !matches!(reach, Reach::Unknown)
+        }),
         beginning,
         ends_segment,
         longest: None,
@@ -126,6 +131,9 @@ impl<'m> Walk<'_, 'm> {
         let (list, mut is_shadowed) = (HostList::from_virtual_service(root), false);
         for (number, route) in service.routes().enumerate() {
             let matches = matches(route.conditions(), &hosts);
+            if self.may_detach(&matches) {
+                detached::check_virtual_route(self.index, service, route, report);
+            }
             let overlap = overlap(&self.rules, &matches).min(is_used.clone());
             if overlap != Overlap::No {
                 let path = service.route_path(number);
@@ -154,6 +162,9 @@ impl<'m> Walk<'_, 'm> {
             if overlap == Overlap::No {
                 continue;
             }
+            if self.may_detach(matches) {
+                detached::check_rule(self.index, route, *rule, report);
+            }
             let is_shadowed = matches.iter().all(|it| prefix(it).is_some_and(|own| Some(own.len()) < cover));
             let path = route.rule_path(number);
             report_faults(retries::http_rule_faults(*rule, &path), &overlap, is_shadowed, report);
@@ -180,6 +191,9 @@ impl<'m> Walk<'_, 'm> {
             });
             let matches: Vec<_> = matches.collect();
             self.check_hosts(&list, &matches, report);
+            if self.may_detach(&matches) {
+                detached::check_rule(self.index, route, rule, report);
+            }
             if let Some(refusing) = matches.iter().find_map(|it| refused::refusing_rule(refusing, it)) {
                 let message = format!("rule {} refuses the gRPC calls of {}", refusing.name, route.title());
                 report.warn(Code::GrpcRefused, (route.path(), rule.span()), message, refused::ADVICE);
@@ -203,6 +217,11 @@ impl<'m> Walk<'_, 'm> {
                 check(other.policy, target_overlap(self.index, &self.rules, other.target).min(is_used));
             }
         }
+    }
+
+    /// A doubt counts, because the client chooses the spelling of its path.
+    fn may_detach(&self, matches: &[RouteMatch<'_>]) -> bool {
+        overlap(&self.detached, matches) != Overlap::No
     }
 
     fn hostnames(&self, route: Route<'m>) -> Vec<&'m str> {

@@ -1,0 +1,57 @@
+//! Finds what a detached request would lose on the routes of a mesh: its caller, a limit or its backend.
+
+use idempotency_manifest::Span;
+
+use crate::codes::Code;
+use crate::model::gateway::{Route, RouteRule};
+use crate::model::istio::{DestinationRule, VirtualRoute, VirtualService};
+use crate::model::kubernetes::{Index, Resource};
+use crate::report::Report;
+
+pub const INLINE: &str = "or let the rule run inline";
+
+pub fn check_virtual_route(
+    index: &Index<'_>,
+    service: VirtualService<'_>,
+    route: VirtualRoute<'_>,
+    report: &mut Report,
+) {
+    report_needs(*service, route.client_needs(), report);
+    route.destinations().for_each(|host| check_backend(index, (host, service.namespace()), report));
+}
+
+pub fn check_rule<'m>(index: &Index<'m>, route: Route<'m>, rule: RouteRule<'m>, report: &mut Report) {
+    report_needs(*route, rule.client_needs(), report);
+    for id @ (kind, name, namespace) in rule.references(route.namespace()) {
+        if kind == "Service" {
+            check_backend(index, (name, namespace), report);
+        } else if let Some(resource) = index.find(id) {
+            check_resource(resource, report);
+        }
+    }
+}
+
+pub fn check_resource(resource: Resource<'_>, report: &mut Report) {
+    report_needs(resource, resource.client_needs(), report);
+}
+
+fn check_backend(index: &Index<'_>, (host, namespace): (&str, &str), report: &mut Report) {
+    for rule in index.all::<DestinationRule>().filter(|rule| rule.may_apply_to(host, namespace)) {
+        check_resource(*rule, report);
+    }
+}
+
+pub fn report_needs(resource: Resource<'_>, needs: Vec<(String, Span)>, report: &mut Report) {
+    for (name, span) in needs {
+        report.error(
+            Code::ExecuteContext,
+            (resource.path(), span),
+            format!(
+                "{name} in {} needs the client's connection or other filters, which the execution listener lacks: a detached \
+                 request may run as another caller, or reach something else",
+                resource.title()
+            ),
+            format!("use a header that authentication sets, as outputClaimToHeaders and claimToHeaders do, {INLINE}"),
+        );
+    }
+}
