@@ -80,7 +80,9 @@ def command_image(commands: Mapping[str, bytes], certifi: pathlib.Path, licences
         **{f"licenses/{name}": text for name, text in licences.items()},
     }
     # A number, because Kubernetes can't tell from a name that the user isn't root.
-    settings = {"User": "65532:65532", "Entrypoint": ["/idempotency"], "Env": [f"SSL_CERT_FILE=/{CERTIFICATES}"]}
+    settings: Json = {"User": "65532:65532", "Entrypoint": ["/idempotency"]}
+    # With this PATH, `kubectl exec POD -- idempotency list` finds the command.
+    settings["Env"] = [f"SSL_CERT_FILE=/{CERTIFICATES}", "PATH=/"]
     layout = Layout(project)
     manifests = []
     for name, command in commands.items():

@@ -62,9 +62,14 @@ redis:
 # `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`: choose `hash` while a filter
 # of version 0.2.0 or earlier uses the same records. `store.redis` also applies to PostgreSQL, for which its `timeout` is 1s.
 filter: {}
-# istio-gateway: the full host names of all services behind the protected paths, such as
+# true finishes a request whose client has left, and lets a retry wait for the response. Not for istio-waypoint.
+detached: false
+# With `detached` on a gateway: Envoy's name of the route table that your clients reach, such as http.8080 on Istio, or
+# NAMESPACE/GATEWAY/LISTENER on Envoy Gateway. If it is wrong, the install lists the names. Requests of other tables run inline.
+routeTable: ""
+# istio-gateway, in place of `detached`: the full host names of all services behind the protected paths, such as
 # payments.default.svc.cluster.local. The filter then sends requests to them itself, and they skip their route.
-# Read "Clients that disconnect" in the guide for Istio first.
+# Read "Direct execution" in the chart's reference first.
 detachedDirect: []
 # The buffer of a connection and of an HTTP/2 stream in the proxies: above every max_request_body_bytes.
 bufferBytes: 2097152
@@ -86,7 +91,7 @@ module:
   tag: ""
   digest: ""
   # An https:// address of idempotency.wasm, and that file's SHA-256. They replace the image, for a registry whose passwords expire.
-  # An upgrade keeps this module until you change both.
+  # An upgrade keeps this module until you change both. Istio also takes file:///PATH without a sum, which needs no registry at a restart.
   url: ""
   sha256: ""
   # envoy-gateway: the name of a Secret with ca.crt, if no public authority signed the certificate of that address or of the registry.

@@ -20,6 +20,9 @@
     {{- fail (printf "the chart would switch off the Wasm extensions of the EnvoyExtensionPolicy %s on its routes: copy them into `envoyGateway.wasmBefore`" .metadata.name) }}
   {{- end }}
 {{- end }}
+{{- if .Values.detached }}
+  {{- include "idempotency.checkDetachedOnEnvoyGateway" (list . $gateway) }}
+{{- end }}
 {{- include "idempotency.checkClientTraffic" (list . $gateway) }}
 {{- include "idempotency.checkEnvoyProxy" (list . $gateway) }}
 {{- end }}
@@ -119,6 +122,9 @@
     {{- if not (contains $text (toJson (get $spec $field))) }}
       {{- fail (printf "the Gateway's EnvoyProxy lacks %s in `%s`: %s" $text $field $advice) }}
     {{- end }}
+  {{- end }}
+  {{- if and $root.Values.detached (not (contains (include "idempotency.execution" $root) (toJson $spec.bootstrap))) }}
+    {{- fail (printf "the Gateway's EnvoyProxy lacks the execution listener in `bootstrap`: %s" $advice) }}
   {{- end }}
   {{- $entries := list }}
   {{- range $spec.filterOrder }}

@@ -7,7 +7,7 @@
 {{- range $pod := (lookup "v1" "Pod" $namespace "").items }}
   {{- $hasEnded := or $pod.metadata.deletionTimestamp (has $pod.status.phase (list "Succeeded" "Failed")) }}
   {{- if and (not $hasEnded) (include "idempotency.matches" (list $selector $pod.metadata.labels)) }}
-    {{- $found = true }}
+    {{- $found = $pod }}
     {{- include "idempotency.checkProxy" (list $ $pod) }}
     {{- $account := $pod.spec.serviceAccountName | default "default" }}
     {{- if not (has $account $accounts) }}
@@ -17,6 +17,9 @@
 {{- end }}
 {{- if not $found }}
   {{- fail (printf "no pod in the namespace %s has the labels %s, so nothing would be protected: correct `selector` or `gateway`, or install the chart in the proxies' namespace" $namespace (toJson $selector)) }}
+{{- end }}
+{{- if .Values.detached }}
+  {{- include "idempotency.checkDetachedOnIstio" (list . $found) }}
 {{- end }}
 {{- if and .Values.selector (eq $namespace "istio-system") }}
   {{- include "idempotency.checkOtherNamespaces" . }}
@@ -101,6 +104,16 @@
 {{- end }}
 {{- if and $root.Values.selector (hasKey $pod.metadata.labels "gateway.networking.k8s.io/gateway-name") }}
   {{- fail (printf "the pod %s belongs to a Gateway, for which Istio may ignore a selector: set `gateway` in place of `selector`" $pod.metadata.name) }}
+{{- end }}
+{{- $file := $root.Values.module.url | default "" }}
+{{- if and $root.Values.enabled (hasPrefix "file://" $file) }}
+  {{- $isMounted := false }}
+  {{- range $proxy.volumeMounts }}
+    {{- $isMounted = or $isMounted (hasPrefix (printf "file://%s/" (trimSuffix "/" .mountPath)) (print $file "/")) }}
+  {{- end }}
+  {{- if not $isMounted }}
+    {{- fail (printf "the container istio-proxy of the pod %s has no volume with %s: add the module to the pods first, as the guide shows" $pod.metadata.name (trimPrefix "file://" $file)) }}
+  {{- end }}
 {{- end }}
 {{- with include "idempotency.missingVariable" (list $root $proxy) }}
   {{- fail (printf "give the container istio-proxy of the pod %s the environment variable %s, from a Secret" $pod.metadata.name .) }}

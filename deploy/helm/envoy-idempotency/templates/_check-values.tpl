@@ -60,8 +60,24 @@
     "envoy-gateway" "no policy except a patch removes x-envoy-internal from the filter's requests" }}
   {{- fail (printf "remove `detachedDirect`, which only istio-gateway supports: %s" (get $reasons $target)) }}
 {{- end }}
+{{- include "idempotency.checkDetached" . }}
 {{- include "idempotency.checkFilter" . }}
 {{- include "idempotency.checkGrpc" . }}
+{{- end }}
+
+{{- define "idempotency.checkDetached" -}}
+{{- $values := .Values }}
+{{- $needsTable := and $values.detached (hasSuffix "-gateway" $values.target) }}
+{{- if and $values.detached (eq $values.target "istio-waypoint") }}
+  {{- fail "remove `detached`: a waypoint's clusters need the state of the client's connection" }}
+{{- else if and $values.detached $values.detachedDirect }}
+  {{- fail "remove `detachedDirect`: `detached` replaces it" }}
+{{- else if and $needsTable (not $values.routeTable) }}
+  {{- $example := ternary "http.8080" (printf "%s/%s/http" (include "idempotency.gatewayNamespace" .) $values.gateway) (eq $values.target "istio-gateway") }}
+  {{- fail (printf "set `routeTable` to the route table of the port that your clients call, such as %s" $example) }}
+{{- else if and $values.routeTable (not (hasSuffix "-gateway" $values.target)) }}
+  {{- fail "remove `routeTable`, which only a gateway has" }}
+{{- end }}
 {{- end }}
 
 {{/* The URLs are not checked in the schema, whose message would show a password. */}}
@@ -99,7 +115,17 @@
 
 {{- define "idempotency.checkModule" -}}
 {{- $module := .Values.module }}
-{{- if $module.url }}
+{{- if hasPrefix "file://" ($module.url | default "") }}
+  {{- if not (has .Values.target (list "istio-gateway" "istio-sidecar" "istio-waypoint")) }}
+    {{- fail "remove `module.url`, or begin it with https://: Envoy Gateway can't load a file" }}
+  {{- end }}
+  {{- if not (regexMatch "^file:///[^ ]*[^/ ]$" $module.url) }}
+    {{- fail "write `module.url` as file:///PATH, with the path of the module in the container istio-proxy" }}
+  {{- end }}
+  {{- if or $module.sha256 $module.tag }}
+    {{- fail "remove `module.sha256` and `module.tag`: the file in the proxies' pods alone decides which module runs" }}
+  {{- end }}
+{{- else if $module.url }}
   {{- if not (regexMatch "^https://[^/@ ]+/[^ ]+$" $module.url) }}
     {{- fail "begin `module.url` with https:// and a host, without a password, and end it with the path of the file" }}
   {{- end }}
@@ -127,19 +153,22 @@
 {{- if and $executions (has $values.target (list "istio-gateway" "istio-waypoint")) (not $values.istio.hasSafeRetries) }}
   {{- fail "by default Istio sends a gRPC call again after UNAVAILABLE or CANCELLED, though it may have run: give its routes `retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }`, and set `istio.hasSafeRetries` to true" }}
 {{- end }}
+{{- if and (eq $values.target "envoy-gateway") (contains "detached" $executions) (not $values.envoyGateway.lua) }}
+  {{- fail "set `envoyGateway.lua`, or give the gRPC rules `execution: inline`: without Lua, a detached call can't get its response" }}
+{{- end }}
 {{- range $values.istio.grpcServices }}
   {{- if not (has . $values.detachedDirect) }}
     {{- fail (printf "remove %s from `istio.grpcServices`, or add it to `detachedDirect`" .) }}
   {{- end }}
 {{- end }}
-{{- if and (contains "detached" $executions) (not $values.istio.grpcServices) }}
+{{- if and (contains "detached_direct" $executions) (not $values.istio.grpcServices) }}
   {{- fail "set `istio.grpcServices` to those of `detachedDirect` that speak gRPC, or give the gRPC rules `execution: inline`: the others are called over HTTP/1.1" }}
 {{- end }}
 {{- end }}
 
 {{- define "idempotency.checkFilter" -}}
 {{- $filter := .Values.filter }}
-{{- range list "role" "body_from" "execute_cluster" }}
+{{- range list "role" "body_from" "execute_cluster" "execute_if" }}
   {{- if hasKey $filter . }}
     {{- fail (printf "remove `filter.%s`: the chart decides it" .) }}
   {{- end }}
@@ -175,8 +204,8 @@
     {{- end }}
   {{- end }}
   {{- $execution := $rule.execution | default "inline" }}
-  {{- if not (or (eq $execution "inline") (and (eq $execution "detached_direct") $.Values.detachedDirect)) }}
-    {{- fail (printf "remove `execution: %s` from `filter`: the chart can detach requests only with `detachedDirect`" $execution) }}
+  {{- if not (or (eq $execution "inline") (and (eq $execution "detached") $.Values.detached) (and (eq $execution "detached_direct") $.Values.detachedDirect)) }}
+    {{- fail (printf "remove `execution: %s` from `filter`: the chart can detach requests only with `detached` or `detachedDirect`" $execution) }}
   {{- end }}
   {{- $body := include "idempotency.bytes" ($rule.max_request_body_bytes | default 1048576) | int64 }}
   {{- if ge $body (int64 $.Values.bufferBytes) }}

@@ -9,6 +9,12 @@
   {{- $_ := set $defaults "execution" "detached_direct" }}
   {{- $_ := set $defaults "execute_timeout" "30s" }}
 {{- end }}
+{{- $config := dict "body_from" "reader" "defaults" $defaults }}
+{{- if .Values.detached }}
+  {{- $_ := merge $defaults (dict "execution" "detached" "execute_timeout" "30s" "in_flight" "wait" "wait_timeout" "30s") }}
+  {{- $_ := set $config "execute_cluster" (include "idempotency.execution" .) }}
+  {{- $_ := set $config "execute_if" (include "idempotency.executeIf" . | fromYamlArray) }}
+{{- end }}
 {{- $service := dict }}
 {{- if .Values.store.tokenSecret.name }}
   {{- $_ := set $service "token_env" "IDEMPOTENCY_STORE_TOKEN" }}
@@ -18,8 +24,7 @@
   {{- /* The filter's own default leaves no time for a flush. */}}
   {{- $_ := set $redis "timeout" "1s" }}
 {{- end }}
-{{- $config := dict "body_from" "reader" "store" (dict "redis" $redis) "defaults" $defaults }}
-{{- $config = mergeOverwrite $config (deepCopy .Values.filter) }}
+{{- $config = mergeOverwrite (set $config "store" (dict "redis" $redis)) (deepCopy .Values.filter) }}
 {{- $rules := $config.rules | default list }}
 {{- range .Values.paths }}
   {{- $name := regexReplaceAll "[^A-Za-z0-9_.]+" . "-" | trimAll "-" | trunc 64 | default "all" }}
@@ -33,10 +38,46 @@
 {{- set $config "rules" $rules | toJson }}
 {{- end }}
 
+{{/* The configuration for the record commands in the store's pods, as JSON: the filter's, with the way to the records. */}}
+{{- define "idempotency.recordsConfiguration" -}}
+{{- $redis := .Values.redis }}
+{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- $options := dict }}
+{{- if $postgres.url }}
+  {{- $password := $postgres.passwordSecret }}
+  {{- $options = dict "store" (include "idempotency.postgresUrl" .) "store_password_file" (and $password.name (print "/etc/postgres/password/" $password.key)) }}
+{{- /* A file takes neither several addresses nor a database. The commands then have only the pod's variables. */}}
+{{- else if regexMatch "^rediss?://[^,/]+/?0?$" $redis.url }}
+  {{- $options = dict
+    "redis" $redis.url
+    "cluster" $redis.cluster
+    "redis_user" $redis.user
+    "redis_ca" (and $redis.caSecret "/etc/redis/ca/ca.crt")
+    "redis_client_cert" (and $redis.clientSecret "/etc/redis/client/tls.crt")
+    "redis_client_key" (and $redis.clientSecret "/etc/redis/client/tls.key") }}
+{{- end }}
+{{- $run := dict }}
+{{- range $name, $value := $options }}
+  {{- if $value }}
+    {{- $_ := set $run $name $value }}
+  {{- end }}
+{{- end }}
+{{- set (include "idempotency.filter" . | fromJson) "run" $run | toJson }}
+{{- end }}
+
 {{/* The filter's place on Envoy Gateway. The entries apply in their order, each only if the listener has both filters. */}}
 {{- define "idempotency.filterOrder" -}}
+{{- if .Values.detached }}
+# A detached request skips the filters behind the filter.
+- { name: envoy.filters.http.wasm, after: envoy.filters.http.dynamic_modules }
+{{- end }}
 # In front of RBAC, a replay would outlive a revoked grant.
 - { name: envoy.filters.http.wasm, after: envoy.filters.http.rbac }
+{{- if .Values.detached }}
+{{- range list "local_ratelimit" "ratelimit" "bandwidth_limit" }}
+- { name: envoy.filters.http.wasm, after: envoy.filters.http.{{ . }} }
+{{- end }}
+{{- end }}
 # Keeps the injector behind the filter, where its credential can't give all callers one scope.
 - { name: envoy.filters.http.credential_injector, after: envoy.filters.http.compressor }
 # In front of the compressor, a replay would keep one client's encoding.

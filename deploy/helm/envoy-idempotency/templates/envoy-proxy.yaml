@@ -5,15 +5,32 @@ metadata:
   name: {{ .Release.Name }}
   namespace: {{ include "idempotency.gatewayNamespace" . | quote }}
   labels: {{- include "idempotency.labels" . | nindent 4 }}
+  annotations:
+    # A Gateway that names a missing EnvoyProxy keeps its last configuration, with a filter whose store is gone.
+    helm.sh/resource-policy: keep
 spec:
   # Keeps the settings of the GatewayClass.
   mergeType: StrategicMerge
-  filterOrder: {{- include "idempotency.filterOrder" . | nindent 2 }}
+  filterOrder: {{- include "idempotency.filterOrder" . | trim | nindent 2 }}
   bootstrap:
     type: Merge
     value: |
+      {{- if .Values.detached }}
+      node:
+        metadata: { {{ include "idempotency.execution" . }}: {{ quote .Values.routeTable }} }
+      bootstrap_extensions:
+      - name: envoy.bootstrap.internal_listener
+        typed_config: { "@type": type.googleapis.com/envoy.extensions.bootstrap.internal_listener.v3.InternalListener }
+      {{- end }}
       static_resources:
+        {{- if .Values.detached }}
+        listeners:
+        - {{ include "idempotency.executionListener" . | indent 10 | trim }}
+        {{- end }}
         clusters:
+        {{- if .Values.detached }}
+        - {{ include "idempotency.executionCluster" . | indent 10 | trim }}
+        {{- end }}
         - name: {{ include "idempotency.storeCluster" . }}
           type: STRICT_DNS
           connect_timeout: 1s
@@ -22,7 +39,8 @@ spec:
               "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
               explicit_http_config:
                 http2_protocol_options:
-                  connection_keepalive: { interval: 5s, timeout: 5s }
+                  # Until this closes the connection to a pod that is cut off, the requests of that worker get 503.
+                  connection_keepalive: { interval: 0.5s, timeout: 1.5s }
           load_assignment:
             cluster_name: {{ include "idempotency.storeCluster" . }}
             endpoints:

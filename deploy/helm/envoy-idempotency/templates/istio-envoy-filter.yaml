@@ -61,6 +61,9 @@ spec:
           default_source_code: { inline_string: {{ $code }} }
   {{- end }}
   {{- end }}
+  {{- if .Values.detached }}
+  {{- include "idempotency.executionPatches" . | trim | nindent 2 }}
+  {{- end }}
   {{- range .Values.detachedDirect }}
   # Envoy marks the filter's requests as internal. Istio replaces the cluster's HTTP options as a whole with these.
   - applyTo: CLUSTER

@@ -29,7 +29,9 @@ spec:
   {{- end }}
   {{- if $.Values.module.url }}
   url: {{ quote $.Values.module.url }}
-  sha256: {{ quote $.Values.module.sha256 }}
+  {{- with $.Values.module.sha256 }}
+  sha256: {{ quote . }}
+  {{- end }}
   {{- else }}
   url: oci://{{ include "idempotency.moduleImage" $ }}
   {{- with $.Values.module.digest }}
@@ -45,10 +47,15 @@ spec:
   phase: UNSPECIFIED_PHASE
   priority: {{ .priority }}
   failStrategy: FAIL_RELOAD
-  {{- with .variables }}
+  {{- $isFile := hasPrefix "file://" ($.Values.module.url | default "") }}
+  {{- if or .variables $isFile }}
   vmConfig:
     env:
-    {{- range . }}
+    {{- if $isFile }}
+    # For a file, Istio passes this resource's version to Envoy. Each new value would start another VM, and end the old one's executions.
+    - { name: ISTIO_META_WASM_PLUGIN_RESOURCE_VERSION, value: file }
+    {{- end }}
+    {{- range .variables }}
     - { name: {{ quote . }}, valueFrom: HOST }
     {{- end }}
   {{- end }}

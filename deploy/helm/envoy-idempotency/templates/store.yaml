@@ -4,6 +4,8 @@
 {{- $store := .Values.store }}
 {{- $hasSidecar := include "idempotency.storeHasSidecar" . }}
 {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9001" "prometheus.io/path" "/metrics" }}
+{{- $_ := set $annotations "envoy-idempotency/records" (include "idempotency.recordsConfiguration" .) }}
+{{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "store" }}
 {{- if $hasSidecar }}
   {{- /* By default a sidecar ends after 5 seconds, before the store has drained. */}}
   {{- $_ := set $annotations "proxy.istio.io/config" (toJson (dict "terminationDrainDuration" "30s" "holdApplicationUntilProxyStarts" true)) }}
@@ -101,21 +103,24 @@ spec:
           timeoutSeconds: 3
         readinessProbe:
           httpGet: { path: /readyz, port: 9001 }
-          periodSeconds: 2
-          timeoutSeconds: 2
+          # Proxies connect to a pod that is cut off until three of these have failed.
+          periodSeconds: 1
+          timeoutSeconds: 1
       {{- $folder := "/etc/redis" }}
       {{- $secrets := dict "ca" $redis.caSecret "client" $redis.clientSecret }}
       {{- if $postgres.url }}
         {{- $folder = "/etc/postgres" }}
         {{- $secrets = dict "ca" $postgres.caSecret "client" $postgres.clientSecret "password" $postgres.passwordSecret.name }}
       {{- end }}
-      {{- if values $secrets | compact }}
+        # For the record commands, by `kubectl exec`.
+        workingDir: /etc/idempotency
         volumeMounts:
         {{- range $volume, $secret := $secrets }}
         {{- if $secret }}
         - { name: {{ $volume }}, mountPath: {{ $folder }}/{{ $volume }}, readOnly: true }
         {{- end }}
         {{- end }}
+        - { name: records, mountPath: /etc/idempotency, readOnly: true }
       volumes:
       {{- range $volume, $secret := $secrets }}
       {{- if $secret }}
@@ -128,7 +133,11 @@ spec:
       {{- end }}
       {{- end }}
       {{- end }}
-      {{- end }}
+      - name: records
+        downwardAPI:
+          items:
+          - path: records.json
+            fieldRef: { fieldPath: "metadata.annotations['envoy-idempotency/records']" }
 ---
 apiVersion: v1
 kind: Service

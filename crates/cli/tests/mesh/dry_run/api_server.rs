@@ -16,13 +16,21 @@ use super::helm::{helm, output, tool};
 const KINDS: [(&str, &str, &[&str]); 6] = [
     ("extensions.istio.io", "v1alpha1", &["WasmPlugin", "TrafficExtension"]),
     ("networking.istio.io", "v1alpha3", &["EnvoyFilter"]),
-    ("networking.istio.io", "v1", &["Sidecar", "VirtualService"]),
+    ("networking.istio.io", "v1", &["DestinationRule", "Gateway", "Sidecar", "VirtualService"]),
     ("security.istio.io", "v1", &["AuthorizationPolicy", "PeerAuthentication"]),
     ("gateway.networking.k8s.io", "v1", &["Gateway", "GatewayClass", "GRPCRoute", "HTTPRoute"]),
     (
         "gateway.envoyproxy.io",
         "v1alpha1",
-        &["ClientTrafficPolicy", "EnvoyExtensionPolicy", "EnvoyPatchPolicy", "EnvoyProxy"],
+        &[
+            "BackendTrafficPolicy",
+            "ClientTrafficPolicy",
+            "EnvoyExtensionPolicy",
+            "EnvoyPatchPolicy",
+            "EnvoyProxy",
+            "HTTPRouteFilter",
+            "SecurityPolicy",
+        ],
     ),
 ];
 

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::api_server::ApiServer;
+use super::detached::the_install_refuses;
 use super::helm::assert_refused;
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
@@ -38,6 +39,11 @@ pub fn istio(server: &ApiServer) {
             "Secret redis with the key other",
         ),
         ("istio-sidecar", super::ON_POSTGRES, "Secret db with the key secret"),
+        (
+            "istio-gateway",
+            r#"{"module": {"url": "file:///module/a.wasm"}}"#,
+            "has no volume with /module/a.wasm",
+        ),
         ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
         ("istio-gateway", r#"{"imagePullSecret": "pull"}"#, "Secret pull with the key .dockerconfigjson"),
         ("istio-waypoint", r#"{"services": ["headless"]}"#, "is headless"),
@@ -56,9 +62,11 @@ pub fn istio(server: &ApiServer) {
     server.apply(&[waypoint_for("all")]);
     for target in ["istio-gateway", "istio-sidecar"] {
         server.render(target, "{}").unwrap();
+        the_install_refuses(server, target);
     }
     let notes = server.install("istio-waypoint", "{}").unwrap();
     assert!(notes.contains("The store asks for no token") && !notes.contains("not compared"), "{notes}");
+    assert!(notes.contains("the pod waypoint drains for only 5 seconds"), "{notes}");
     a_selector_of_the_root_namespace_reaches_all_others(server);
 }
 
@@ -138,6 +146,7 @@ pub fn envoy_gateway(server: &ApiServer) {
     refuses("{}", "the pod old lacks the variable IDEMPOTENCY_STORE_TOKEN");
     server.kubectl(&["delete", "pod", "old", "--namespace=envoy-gateway-system"], "").unwrap();
     server.install("envoy-gateway", "{}").unwrap();
+    the_install_refuses(server, "envoy-gateway");
     only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
     // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
     server.render("envoy-gateway", r#"{"envoyGateway": {"createEnvoyProxy": false}}"#).unwrap();

@@ -2,6 +2,7 @@
 
 mod api_server;
 mod cluster_checks;
+mod detached;
 pub mod helm;
 mod manual;
 mod values;
@@ -68,6 +69,8 @@ fn accepts_each_target(server: &ApiServer) {
         .chain([
             ("istio-gateway", direct),
             ("istio-sidecar", ON_POSTGRES),
+            ("istio-sidecar", r#"{"detached": true, "module": {"url": "file:///module/idempotency.wasm"}}"#),
+            ("envoy-gateway", r#"{"detached": true, "routeTable": "default/eg/http"}"#),
             ("istio-gateway", &of_istio),
             ("envoy-gateway", &at_address.to_string()),
         ])

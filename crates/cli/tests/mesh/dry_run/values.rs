@@ -195,7 +195,7 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
         (
             gateway,
             r#"{"filter": {"defaults": {"execution": "detached_direct"}}}"#,
-            "only with `detachedDirect`",
+            "only with `detached` or `detachedDirect`",
         ),
         (
             gateway,

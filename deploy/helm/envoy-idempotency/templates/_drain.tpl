@@ -1,0 +1,76 @@
+{{/* Whether a stopping pod of the proxies waits for its requests. */}}
+
+{{/* The whole seconds of a duration such as "1m30s". */}}
+{{- define "idempotency.seconds" -}}
+{{- $units := dict "ms" 0.001 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
+{{- $sum := 0.0 }}
+{{- range regexFindAll "[0-9.]+[a-z]+" (toString . | lower) -1 }}
+  {{- $sum = addf $sum (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .) | default 0)) }}
+{{- end }}
+{{- int $sum }}
+{{- end }}
+
+{{/* The seconds of the longest execute_timeout, or 0 if no rule is detached. */}}
+{{- define "idempotency.longestExecution" -}}
+{{- $config := include "idempotency.filter" . | fromJson }}
+{{- $longest := 0 }}
+{{- range $config.rules }}
+  {{- $rule := merge (deepCopy .) $config.defaults }}
+  {{- if hasPrefix "detached" ($rule.execution | default "") }}
+    {{- $longest = max $longest (include "idempotency.seconds" $rule.execute_timeout) }}
+  {{- end }}
+{{- end }}
+{{- $longest }}
+{{- end }}
+
+{{/* The seconds that Istio's proxy in this pod is sure to keep running once the pod stops. */}}
+{{- define "idempotency.istioDrain" -}}
+{{- $drain := 5 }}
+{{- /* The injection copies the mesh's settings into the pod's variables. */}}
+{{- $settings := list (toJson .spec) (dig "metadata" "annotations" "proxy.istio.io/config" "" .) }}
+{{- range $settings }}
+  {{- with regexFind "terminationDrainDuration[\\\\\"': ]+[0-9][0-9.a-z]*" . }}
+    {{- $drain = include "idempotency.seconds" (regexFind "[0-9].*" .) }}
+  {{- end }}
+{{- end }}
+{{- /* It ends the drain with the last client, though an execution goes on. */}}
+{{- if regexMatch "EXIT_ON_ZERO_ACTIVE_CONNECTIONS[\\\\\"': ,]+(value\":\")?true" (join " " $settings) }}
+  {{- $drain = -1 }}
+{{- end }}
+{{- /* Kubernetes stops a native sidecar after the service. */}}
+{{- range .spec.initContainers }}
+  {{- if eq .name "istio-proxy" }}
+    {{- $drain = $.spec.terminationGracePeriodSeconds }}
+  {{- end }}
+{{- end }}
+{{- min $drain .spec.terminationGracePeriodSeconds }}
+{{- end }}
+
+{{/* A warning for the notes, if a pod's drain is too short. */}}
+{{- define "idempotency.drainWarning" -}}
+{{- $isIstio := ne .Values.target "envoy-gateway" }}
+{{- $execution := include "idempotency.longestExecution" . | int }}
+{{- $selector := include "idempotency.proxySelector" . | fromYaml }}
+{{- if not $isIstio }}
+  {{- $_ := set $selector "gateway.envoyproxy.io/owning-gateway-name" .Values.gateway }}
+{{- end }}
+{{- $warning := "" }}
+{{- range (lookup "v1" "Pod" (ternary .Release.Namespace .Values.envoyGateway.proxyNamespace $isIstio) "").items }}
+  {{- if and (not .metadata.deletionTimestamp) (include "idempotency.matches" (list $selector .metadata.labels)) }}
+    {{- $drain := regexFind "drain-timeout=[0-9a-z]+" (toJson .spec) | default "60s" | include "idempotency.seconds" | int }}
+    {{- if $isIstio }}
+      {{- $drain = include "idempotency.istioDrain" . | int }}
+    {{- end }}
+    {{- if lt $drain 0 }}
+      {{- if $execution }}
+        {{- $warning = printf "WARNING: the pod %s stops with its last client, and cuts off detached executions. Remove its EXIT_ON_ZERO_ACTIVE_CONNECTIONS." .metadata.name }}
+      {{- end }}
+    {{- else if le $drain (max $execution 5) }}
+      {{- $setting := ternary "terminationDrainDuration in the annotation proxy.istio.io/config, and terminationGracePeriodSeconds," "shutdown.drainTimeout of the EnvoyProxy" $isIstio }}
+      {{- $limit := ternary (printf "the execute_timeout of %d seconds" $execution) "your slowest request" (gt $execution 0) }}
+      {{- $warning = printf "WARNING: the pod %s drains for only %d seconds, so a rollout cuts off requests, whose retries get 424.\nSet %s above %s." .metadata.name $drain $setting $limit }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $warning }}
+{{- end }}

@@ -1,0 +1,206 @@
+{{/* The execution listener of `detached`, and what leads a request to it. */}}
+
+{{/* The name of the listener and of its cluster. Several releases may share a proxy. */}}
+{{- define "idempotency.execution" -}}
+idempotency-execute.{{ .Release.Namespace }}.{{ .Release.Name }}
+{{- end }}
+
+{{/*
+The filter's `execute_if`. Each mark comes with the listener, in the same resource, so a proxy without the listener runs requests inline.
+Envoy Gateway gives a filter chain the name of its route table.
+*/}}
+{{- define "idempotency.executeIf" -}}
+{{- $name := include "idempotency.execution" . }}
+{{- if eq .Values.target "envoy-gateway" }}
+- { property: [ xds, filter_chain_name ], equals: {{ quote .Values.routeTable }} }
+- { property: [ xds, node, metadata, {{ $name }} ], equals: {{ quote .Values.routeTable }} }
+{{- else }}
+- { property: [ xds, route_metadata, filter_metadata, {{ $name }}, execution ], equals: detached }
+{{- end }}
+{{- end }}
+
+{{- define "idempotency.executionCluster" -}}
+{{- $name := include "idempotency.execution" . -}}
+name: {{ $name }}
+connect_timeout: 1s
+# The filter's limits.detached_bytes limits the executions.
+circuit_breakers:
+  thresholds:
+  - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
+typed_extension_protocol_options:
+  envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+    "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+    # A stopping pod of Envoy Gateway waits until these connections have closed.
+    common_http_protocol_options: { max_headers_count: 1000, idle_timeout: 5s }
+    explicit_http_config: { http2_protocol_options: {} }
+load_assignment:
+  cluster_name: {{ $name }}
+  endpoints:
+  - lb_endpoints:
+    - endpoint:
+        address:
+          envoy_internal_address: { server_listener_name: {{ $name }} }
+{{- end }}
+
+{{- define "idempotency.executionListener" -}}
+{{- $target := .Values.target -}}
+name: {{ include "idempotency.execution" . }}
+internal_listener: {}
+filter_chains:
+- filters:
+  - name: envoy.filters.network.http_connection_manager
+    typed_config:
+      "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+      stat_prefix: idempotency_execute
+      # The main listener has set the request id and the forwarding headers.
+      generate_request_id: false
+      forward_client_cert_details: ALWAYS_FORWARD_ONLY
+      # The filter ends an execution after execute_timeout.
+      stream_idle_timeout: 0s
+      common_http_protocol_options: { max_headers_count: 1000 }
+      {{- if eq $target "envoy-gateway" }}
+      server_header_transformation: PASS_THROUGH
+      {{- end }}
+      http_filters:
+      - name: execution_report
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+          mutations:
+            request_mutations:
+            - remove: x-envoy-internal
+            response_mutations:
+            {{- range $name, $value := dict "details" "%RESPONSE_CODE_DETAILS%" "attempts" "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" "redirected" "%REQ(x-envoy-original-url)%" "server" "%RESP(server)%" }}
+            - remove: x-idempotency-execution-{{ $name }}
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-{{ $name }}, value: {{ quote $value }} }
+            {{- end }}
+      {{- if eq $target "istio-sidecar" }}
+      # Istio's inbound cluster would take the address from the client's connection.
+      - name: original_destination
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+          on_request_headers:
+          - object_key: envoy.network.transport_socket.original_dst_address
+            format_string: { text_format_source: { inline_string: "%REQ(x-idempotency-inbound-address)%" } }
+      {{- else }}
+      # A header that authentication has set could lead to another route than the one whose policies the request has passed.
+      - name: same_route
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC
+          rules:
+            policies:
+              same_route:
+                permissions: [ { any: true } ]
+                principals: [ { any: true } ]
+                # xds.route_name == request.headers["x-idempotency-execution-route"]
+                condition:
+                  call_expr:
+                    function: _==_
+                    args:
+                    - select_expr: { operand: { ident_expr: { name: xds } }, field: route_name }
+                    - call_expr:
+                        function: _[_]
+                        args:
+                        - select_expr: { operand: { ident_expr: { name: request } }, field: headers }
+                        - const_expr: { string_value: x-idempotency-execution-route }
+      {{- end }}
+      - name: without_route_name
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+          mutations: { request_mutations: [ { remove: x-idempotency-execution-route } ] }
+      {{- if eq $target "istio-gateway" }}
+      # Istio puts these two behind the plugins. Their settings are in the routes.
+      - name: envoy.filters.http.fault
+        typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault }
+      - name: envoy.filters.http.cors
+        typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors }
+      {{- end }}
+      - name: envoy.filters.http.router
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+          suppress_envoy_headers: {{ eq $target "envoy-gateway" }}
+      {{- if eq $target "istio-sidecar" }}
+      # Istio's inbound route, for the port that the request came to.
+      route_config:
+        virtual_hosts:
+        - name: inbound
+          domains: [ "*" ]
+          routes:
+          - match: { prefix: / }
+            request_headers_to_remove: [ x-idempotency-inbound-address, x-idempotency-inbound-cluster ]
+            # Without Istio's retry: after a second attempt, the filter couldn't tell that a refused connection ran nothing.
+            route: { cluster_header: x-idempotency-inbound-cluster, timeout: 0s }
+      {{- else }}
+      rds:
+        route_config_name: {{ quote .Values.routeTable }}
+        config_source: { ads: {}, resource_api_version: V3 }
+      {{- end }}
+{{- end }}
+
+{{/* The patches of the EnvoyFilter. */}}
+{{- define "idempotency.executionPatches" -}}
+{{- $name := include "idempotency.execution" . }}
+{{- $isGateway := eq .Values.target "istio-gateway" }}
+{{- /* A sidecar drains only its inbound listeners, so this one is outbound. */}}
+{{- range $kind, $template := dict "CLUSTER" "idempotency.executionCluster" "LISTENER" "idempotency.executionListener" }}
+- applyTo: {{ $kind }}
+  match: { context: {{ ternary "GATEWAY" "SIDECAR_OUTBOUND" $isGateway }} }
+  patch:
+    operation: ADD
+    value: {{- include $template $ | nindent 6 }}
+{{- end }}
+# Marks the routes that the execution listener has. Requests on any other run inline.
+- applyTo: HTTP_ROUTE
+  match:
+    {{- if $isGateway }}
+    context: GATEWAY
+    routeConfiguration:
+      name: {{ quote .Values.routeTable }}
+      vhost: { route: { action: ROUTE } }
+    {{- else }}
+    context: SIDECAR_INBOUND
+    routeConfiguration:
+      vhost: { route: { name: default, action: ROUTE } }
+    {{- end }}
+  patch:
+    operation: MERGE
+    value:
+      metadata: { filter_metadata: { {{ $name }}: { execution: detached } } }
+{{- if not $isGateway }}
+# No Service declares the protocol of these ports, so Istio would pass on the HTTP/2 of the execution listener.
+- applyTo: HTTP_ROUTE
+  match:
+    context: SIDECAR_INBOUND
+    routeConfiguration: { name: InboundPassthroughCluster }
+  patch:
+    operation: MERGE
+    value:
+      metadata: { filter_metadata: { {{ $name }}: { execution: inline } } }
+# Tells the execution listener where the request was going, in place of anything that the client says.
+- applyTo: HTTP_FILTER
+  match:
+    context: SIDECAR_INBOUND
+    listener:
+      filterChain:
+        filter: { name: envoy.filters.network.http_connection_manager }
+  patch:
+    operation: INSERT_FIRST
+    value:
+      name: {{ $name }}
+      typed_config:
+        "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+        mutations:
+          request_mutations:
+          {{- range $header, $value := dict "address" "%DOWNSTREAM_LOCAL_ADDRESS%" "cluster" "%UPSTREAM_CLUSTER_RAW%" }}
+          - remove: x-idempotency-inbound-{{ $header }}
+          - append: { header: { key: x-idempotency-inbound-{{ $header }}, value: {{ quote $value }} } }
+          {{- end }}
+- applyTo: HTTP_ROUTE
+  match: { context: SIDECAR_INBOUND }
+  patch:
+    operation: MERGE
+    value:
+      request_headers_to_remove: [ x-idempotency-inbound-address, x-idempotency-inbound-cluster ]
+{{- end }}
+{{- end }}
