@@ -59,6 +59,19 @@ native-test: setup setup-redis build build-test-hooks validate-native ## test th
 test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kubernetes API server and Envoy; MESH_CRDS=FOLDER ARGS=… as for e2e
 	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test mesh -- $(ARGS)
 
+.PHONY: cluster-test
+cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CONTEXT=NAME ARGS='sidecar gateway', see docs/dev/testing.md
+	@[ '$(origin CONTEXT)' = 'command line' ] && [ -n '$(CONTEXT)' ] || { echo 'usage: make cluster-test CONTEXT=NAME, with the context of a test cluster' >&2; exit 2; }
+	@$(if $(IMAGES),,$(MAKE) images)
+	@$(if $(RELEASED),,$(MAKE) $(RELEASED_IMAGES))
+	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' --released '$(or $(RELEASED),$(RELEASED_IMAGES))' $(ARGS)
+
+# The chart and the images of 0.4.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
+RELEASED_IMAGES := target/released-images
+$(RELEASED_IMAGES):
+	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive b8c83e8d | tar --extract --directory "$$source"; \
+	env -u IDEMPOTENCY_MODULE -u MAKEFLAGS make -C "$$source" images; mkdir -p target; mv "$$source/dist/images" $@
+
 .PHONY: browser-test
 browser-test: setup setup-redis setup-chromium build ## test the console in Chromium; SCREENSHOTS=1 ARGS=… as for e2e
 	@$(CARGO_TEST) --test browser -- $(ARGS)
@@ -124,6 +137,11 @@ native-asan: setup setup-redis setup-prometheus setup-node build build-test-hook
 	@ENVOY_PATH=$$(scripts/tool.sh envoy) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(SKIP_WASM_ONLY)
 
 # The parts of other targets, which `make help` leaves out.
+
+# For the workflow cluster-test.
+.PHONY: kind-cluster
+kind-cluster:
+	scripts/kind-cluster.sh
 
 .PHONY: small-tests
 small-tests:

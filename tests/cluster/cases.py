@@ -1,0 +1,143 @@
+"""The cases that several targets share."""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import urllib.request
+import uuid
+
+from namespace import MALFORMED_KEY, QUICK, Namespace
+from shell import expect, until
+
+# The VM of the old module may end before its execution does.
+CUT_OFF = ("424, ran 1", "424, ran 0")
+STORE = "deployment/idempotency-store"
+WITH_GRPC = "--set filter.defaults.grpc=protect"
+
+
+class Cases(Namespace):
+    def check_refusal(self, words, flags="", manifests=None):
+        if manifests:
+            self.shell.apply(manifests)
+        ended = self.shell.attempt(self.upgrade(f"--dry-run=server {flags}"))
+        if manifests:
+            self.run("kubectl delete -f -", manifests)
+        expect(ended.returncode != 0 and words in ended.stderr, f"expected the refusal {words!r}, got {ended.stderr!r}")
+        self.report("the install refuses, and names", words)
+
+    def check_the_table(self):
+        large = self.after_a_timeout(body=json.dumps({"note": "x" * 100_000}))
+        expect((large["status"], large["runs"]) == (201, 1), f"a client that timed out: {large}")
+        key = uuid.uuid4().hex
+        answers = [self.send("/payments?status=500", key=key) for _ in range(2)]
+        expect([(it["status"], it["runs"]) for it in answers] == [(500, 1), (424, 1)], f"a failed handler: {answers}")
+        with self.load("M1, clients that time out", [{"delay": 1.5, "leaves": True}]):
+            pass
+
+    def check_inline(self, url, where):
+        answer = self.after_a_timeout(url)
+        expect((answer["status"], answer["runs"]) == (424, 1), f"{where} must run inline: {answer}")
+        self.report(where, "inline, ran 1")
+
+    def check_denied(self, url, **more):
+        answer = self.send(url=url, **more)
+        expect((answer["status"], answer["runs"]) == (403, 0), f"a port that denies the path: {answer}")
+        self.report("a second port that denies the path", "403, ran 0")
+
+    def check_routes(self):
+        """What the route of a gateway adds."""
+        answer = self.after_a_timeout(headers={"origin": "https://shop.example.com", "x-route": "forged"})
+        expect(answer["headers"].get("access-control-allow-origin") == "https://shop.example.com", f"CORS: {answer}")
+        seen = json.loads(answer["body"])["headers"]
+        expect(seen["x-route"] == "payments" and "x-idempotency-execution-route" not in seen, f"the route's header: {answer}")
+        self.report("CORS and the route's header", "kept")
+
+    def check_grpc(self, url, host=None):
+        def call(key, **more):
+            return self.ask("call", url=f"{url}/payments.v1.Payments/Pay", host=host or self.host, key=key, **more)
+
+        until("the proxies protect calls", lambda: all(call(MALFORMED_KEY, delay=0)["status"] == "3" for _ in range(8)))
+        until("a call passes", lambda: all(call(uuid.uuid4().hex, delay=0)["status"] == "0" for _ in range(8)))
+        for _ in range(5):
+            key = uuid.uuid4().hex
+            answers = [call(key, delay=2, timeout=timeout) for timeout in (1, 10, 10)]
+            expect([it["status"] for it in answers] == [None, "0", "0"] and answers[2]["runs"] == 1, f"gRPC: {answers}")
+            expect(answers[1]["body"] and answers[1]["body"] == answers[2]["body"], f"gRPC: {answers}")
+        self.report("gRPC, clients that time out", "5 x OK, ran 1")
+
+    def check_store(self):
+        with self.load("a change of a setting, which rolls out the store"):
+            self.run(self.upgrade("--set filter.defaults.record_ttl=25h"))
+            self.settle(STORE)
+        pod = self.run("kubectl get pods -l app.kubernetes.io/component=store -o name").split()[0]
+        with self.load("M7, a store pod is cut off", QUICK, after=50):
+            self.run(f"kubectl debug {pod} --profile netadmin --image {self.settings.variables['NODE_IMAGE']} -- ip link set eth0 down")
+            self.run(f"kubectl wait --for condition=Ready=false --timeout 1m {pod}")
+        self.run(f"kubectl delete {pod} --grace-period 1; kubectl rollout status {STORE}")
+
+    def check_on_call(self):
+        request = {"path": "/payments?status=500", "key": uuid.uuid4().hex, "body": '{"order_id": "ORD-42"}'}
+        expect([self.send(**request)["status"] for _ in range(2)] == [500, 424], "the failed payment gave no 424")
+        find, resolve, console = (self.guide(name, "howto/resolve.md") for name in ["find", "resolve", "console"])
+        expect(self.run(find.replace("ORD-42", request["key"])).split()[0] == self.run(find).split()[0], "the key and the order name other records")
+        self.check_console(console)
+        self.run(find + resolve)
+        answer = self.send(**request)
+        expect((answer["status"], answer["body"], answer["runs"]) == (201, '{"id": "pay-1"}', 1), f"after resolve: {answer}")
+        self.report("M8", "found by key, by order and in the console; resolved; ran 1")
+
+    def check_console(self, script):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = str(free.getsockname()[1])
+        log = self.shell.folder / "console.log"
+        with log.open("w") as output:
+            options = {"cwd": self.shell.folder, "env": self.shell.env, "stdin": subprocess.PIPE, "stdout": output, "stderr": output}
+            terminal = subprocess.Popen(["bash", "-c", script.replace("9100", port)], start_new_session=True, **options)
+        try:
+            address = until("the console is there", lambda: "Forwarding" in log.read_text() and re.search(r"http://127\S+", log.read_text()))[0]
+            browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+            page = browser.open(address, timeout=30).read().decode()
+            expect("ORD-42" in page, f"the console doesn't show the order: {page}")
+        finally:
+            os.killpg(terminal.pid, signal.SIGTERM)
+            terminal.wait()
+
+    def check_module_change(self, flags=""):
+        with self.load("a change of the module", also=CUT_OFF, after=75):
+            self.run(self.upgrade(f"--set module.url= --set module.digest={self.settings.other_module} {flags}"))
+
+    def check_uninstall(self):
+        self.run("helm uninstall idempotency --wait")
+        self.await_filter(is_there=False)
+        statuses = [self.send()["status"] for _ in range(10)]
+        expect(statuses == [201] * 10, f"after the uninstall: {statuses}")
+        self.report("M5, an uninstall", "10 of 10 pass")
+
+    def check_update(self, settle=lambda: None):
+        """Installs 0.4.0 with the values that it knows, updates it as docs/update.md says, and rolls back."""
+        values = (self.shell.folder / "values.yaml").read_text()
+        self.shell.write("values.yaml", re.sub(r"(?m)^(detached:.*|routeTable:.*|module:\n  url: file.*)\n", "", values))
+        released = f"--set registry={self.settings.registry}/released"
+        self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
+        settle()
+        self.run(self.upgrade(released, self.settings.released_chart))
+        self.await_filter()
+        key = uuid.uuid4().hex
+        first = self.send(key=key)
+
+        def still_replays():
+            answer = self.send(key=key)
+            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.4.0: {answer}")
+
+        with self.load("an upgrade from 0.4.0", QUICK, CUT_OFF, after=50):
+            self.run(self.upgrade(f"--set module.repository=released/envoy-idempotency --set module.digest={self.settings.released_module}"))
+            self.run(self.upgrade())
+            settle()
+        still_replays()
+        with self.load("a rollback to 0.4.0", QUICK, CUT_OFF, after=50):
+            self.run("helm rollback idempotency 2 --wait")
+            settle()
+        still_replays()

@@ -1,0 +1,173 @@
+"""The cases under Istio: in sidecars, on a gateway, and on a Gateway of the Gateway API."""
+
+import json
+import uuid
+
+from cases import WITH_GRPC, Cases
+from namespace import QUICK
+from shell import expect, until
+
+LATER_FILTER = """
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: { name: audit }
+spec:
+  configPatches:
+  - applyTo: HTTP_FILTER
+    match:
+      listener:
+        portNumber: 1
+        filterChain: { filter: { name: envoy.filters.network.http_connection_manager, subFilter: { name: envoy.filters.http.router } } }
+    patch: { operation: INSERT_BEFORE, value: { name: audit } }
+"""
+UNDECLARED_PORT = """
+apiVersion: v1
+kind: Service
+metadata: { name: undeclared }
+spec: { selector: { app: payments }, ports: [ { port: 8083 } ] }
+"""
+BY_CLAIM = """
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: admins }
+spec:
+  hosts: [ payments.example.com ]
+  gateways: [ ingress ]
+  http:
+  - match: [ { uri: { prefix: /payments }, headers: { "@request.auth.claims.group": { exact: admin } } } ]
+    route: [ { destination: { host: payments, port: { number: 8081 } } } ]
+"""
+
+
+class Istio(Cases):
+    page = "howto/istio.md"
+    proxies = ""
+
+    def follow_guide(self, values, pods):
+        self.shell.write("values.yaml", values)
+        without_secrets = "--set redis.passwordSecret.name= --set postgres.passwordSecret.name="
+        notes = self.run(f'helm install idempotency "$CHART" -f values.yaml --set module.url= {without_secrets} --dry-run=server')
+        expect(self.has_sidecars or "drains for only 5 seconds" in notes, "the install doesn't warn of Istio's default drain")
+        printed = self.run("".join(self.guide(name) for name in ["pods", pods, "patch", "install", "test"]))
+        expect("WARNING" not in printed, printed)
+        self.report("the guide", "helm test passes at the first try")
+
+    def check_rollout(self):
+        with self.without_registry(), self.load("M2 and M4, a rollout of the proxies without the registry"):
+            self.restart(self.proxies)
+
+
+class Sidecar(Istio):
+    has_sidecars = True
+    proxies = "deployment/payments"
+    host = "payments"
+
+    def check(self):
+        self.url = "http://payments:8080"
+        self.names["NS=default"] = f"NS={self.namespace}"
+        self.follow_guide(self.guide("sidecar-values"), "sidecar-pods")
+        self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
+        self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
+        self.check_the_table()
+        self.check_identity()
+        self.check_denied("http://payments:8081", headers={"x-idempotency-inbound-cluster": "inbound|8080||"})
+        self.check_closed_port()
+        self.check_on_call()
+        self.check_retries()
+        self.check_rollout()
+        self.check_store()
+        self.run(self.upgrade(WITH_GRPC))
+        self.check_grpc("http://payments:8082")
+        self.check_module_change(WITH_GRPC)
+        self.check_uninstall()
+        self.check_update()
+
+    def check_identity(self):
+        forged = {"x-idempotency-inbound-address": "127.0.0.1:8081"}
+        detached = json.loads(self.after_a_timeout(headers=forged)["body"])
+        plain = json.loads(self.send(method="GET", headers=forged)["body"])
+        for seen in detached, plain:
+            expect("/sa/client" in seen["headers"]["x-forwarded-client-cert"].split("URI=")[-1], f"the caller: {seen}")
+            expect(not [name for name in seen["headers"] if name.startswith("x-idempotency")], f"the headers: {seen}")
+        expect(detached["peer"] == plain["peer"], f"the peer: {detached} and {plain}")
+        self.report("the caller's certificate and address", "kept")
+
+    def check_closed_port(self):
+        key = uuid.uuid4().hex
+        answers = [self.send(url="http://payments:8084", key=key) for _ in range(2)]
+        expect([(it["status"], it["runs"]) for it in answers] == [(503, 0)] * 2, f"a service that is down: {answers}")
+        self.report("a service that is down", "503, and the key stays free")
+
+    def check_retries(self):
+        self.run(self.guide("retry"))
+        until("the mesh retries", lambda: self.send("/payments?status=500")["status"] == 424)
+        with self.load("M1, the route retries after 1 s", [{"delay": 1.5}], after=90):
+            pass
+        with self.load("M1, the same in a rollout", [{"delay": 1.5}]):
+            self.restart(self.proxies)
+        self.run(self.guide("no-retry"))
+        until("the mesh no longer retries", lambda: self.send("/payments?status=500")["status"] == 500)
+
+
+class Gateway(Istio):
+    proxies = "deployment/istio-ingressgateway"
+    database = "postgres"
+
+    def check(self):
+        self.url = "http://istio-ingressgateway"
+        self.names |= {
+            "istio-system": self.namespace,
+            # Istio's Gateway selects pods in all namespaces, so the test's have a label of their own.
+            "istio: ingressgateway": "istio: idempotency-test",
+            "secret generic redis": "secret generic postgres",
+            r"redis:\n  url: .*\n.*\n": "postgres:\n  url: postgres://idempotency@postgres/postgres?sslmode=disable\n  passwordSecret: { name: postgres }\n",
+        }
+        self.apply("istio-gateway.yaml")
+        self.settle(self.proxies)
+        self.follow_guide(self.guide("values"), "gateway-pods")
+        self.check_refusal("http.8080", "--set routeTable=http.80")
+        self.check_refusal(f"VirtualService {self.namespace}/admins", manifests=BY_CLAIM)
+        self.check_the_table()
+        self.check_routes()
+        self.check_denied(f"{self.url}:81")
+        self.check_inline("https://istio-ingressgateway", "HTTPS, another table")
+        self.check_on_call()
+        self.check_rollout()
+        with self.load("a rollout of the service and of istiod"):
+            self.restart("deployment/payments")
+            self.restart("deployment/istiod", "istio-system")
+        self.check_store()
+        self.run(self.upgrade(f"{WITH_GRPC} --set istio.hasSafeRetries=true"))
+        self.check_grpc(self.url)
+        with self.load("a change to a table that doesn't exist", QUICK, after=50):
+            self.run(self.upgrade("--set routeTable=http.1 --set checkCluster=false"))
+        self.check_inline(self.url, "a table that doesn't exist")
+        self.run(self.upgrade())
+        until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
+        self.check_module_change()
+        self.check_uninstall()
+        self.check_update()
+
+
+class GatewayApi(Istio):
+    """The guide's test goes over HTTP. The detached table is that of HTTPS."""
+
+    proxies = "deployment/shop-istio"
+
+    def check(self):
+        self.url = "https://shop-istio"
+        self.names |= {
+            "istio-system": self.namespace,
+            r"selector:.*\nserviceAccounts:.*": "gateway: shop",
+            "istio-ingressgateway": "shop-istio",
+            r"http\.8080": f"https.443.default.shop~istio-autogenerated-k8s-gateway~https.{self.namespace}",
+        }
+        self.apply("istio-gateway-api.yaml")
+        self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
+        self.settle(self.proxies)
+        self.follow_guide(self.guide("values"), "gateway-pods")
+        self.check_the_table()
+        self.check_routes()
+        self.check_inline("http://shop-istio", "HTTP, another table")
+        self.check_rollout()
+        self.check_uninstall()

@@ -1,0 +1,32 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: postgres }
+spec:
+  selector: { matchLabels: { app: postgres } }
+  template:
+    metadata:
+      labels: { app: postgres, sidecar.istio.io/inject: "false" }
+    spec:
+      # The user postgres of the image for Alpine.
+      securityContext: { runAsUser: 70 }
+      volumes: [ { name: password, secret: { secretName: database } } ]
+      containers:
+      - name: postgres
+        image: ${POSTGRES_IMAGE}
+        command:
+        - sh
+        - -ec
+        - |
+          initdb -D /tmp/data -U idempotency --pwfile /secret/password -A scram-sha-256
+          echo 'host all all all scram-sha-256' >> /tmp/data/pg_hba.conf
+          exec postgres -D /tmp/data -c 'listen_addresses=*'
+        volumeMounts: [ { name: password, mountPath: /secret } ]
+        readinessProbe: { tcpSocket: { port: 5432 }, periodSeconds: 2 }
+        resources: { requests: { cpu: 100m } }
+---
+apiVersion: v1
+kind: Service
+metadata: { name: postgres }
+spec:
+  selector: { app: postgres }
+  ports: [ { name: tcp, port: 5432 } ]

@@ -1,0 +1,117 @@
+"""One namespace with the service, its clients and a database, and the ways to act on it."""
+
+import contextlib
+import json
+import re
+import shlex
+import uuid
+
+from shell import ROOT, Shell, block, expect, until
+
+QUICK = [{"delay": 0.3}]
+# The last kind outlasts the others, so that a stopping pod has an execution and no client.
+MIXED = [*QUICK * 3, {"delay": 8}, {"delay": 20, "leaves": True}]
+PAID = "201, ran 1"
+MALFORMED_KEY = '"not closed'
+
+
+class Namespace:
+    page = ""
+    has_sidecars = False
+    database = "redis"
+    host = "payments.example.com"
+
+    def __init__(self, name, settings, folder):
+        self.name, self.settings = name, settings
+        self.namespace = f"idempotency-test-{name}"
+        self.shell = Shell(settings.context, folder / name, self.namespace)
+        self.shell.env |= {"CHART": settings.chart, "NS": self.namespace}
+        self.run = self.shell.run
+        # The guides' sample names, and what they are here.
+        self.names = {r"registry\.example": settings.registry, r"rediss://redis\.example\.com": "redis://redis"}
+        # A node may have an earlier build under the same tag.
+        self.names[r"-command:\S+"] = f"-command@{settings.command}"
+        self.url = ""
+
+    def guide(self, name, page=None):
+        text = block(page or self.page, name)
+        for sample, own in self.names.items():
+            text = re.sub(sample, own, text)
+        return text
+
+    def apply(self, name):
+        text = (ROOT / "tests/cluster/manifests" / name).read_text()
+        values = {"IN_MESH": str(self.has_sidecars).lower(), **self.settings.variables}
+        self.shell.apply(re.sub(r"\$\{(\w+)\}", lambda found: values[found[1]], text))
+
+    def create(self):
+        """Fails if the namespace exists, so that `delete` removes nothing but the test's own."""
+        self.shell.write("password", uuid.uuid4().hex)
+        self.run(f"""
+            kubectl create namespace {self.namespace}
+            kubectl create configmap shop --from-file={shlex.quote(str(ROOT / "tests/cluster/shop"))}
+            kubectl create secret generic database --from-file=password
+            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={self.host} -addext subjectAltName=DNS:{self.host} -keyout tls.key -out tls.crt
+            kubectl create secret tls payments --key tls.key --cert tls.crt""")
+        self.apply("shop.yaml")
+        self.apply(f"{self.database}.yaml")
+        self.run("kubectl wait --for condition=Available --timeout 5m deployments --all")
+
+    def delete(self):
+        self.run(f"kubectl delete namespace {self.namespace} --wait=false")
+
+    def ask(self, command, **arguments):
+        return json.loads(self.run(f"kubectl exec deployment/client -c client -- node /shop/client.js {command} {shlex.quote(json.dumps(arguments))}"))
+
+    def send(self, path="/payments", url=None, key=None, **more):
+        return self.ask("send", url=(url or self.url) + path, host=self.host, key=key or uuid.uuid4().hex, **more)
+
+    def after_a_timeout(self, url=None, **more):
+        """The answer to the retry of a client that has given up."""
+        request = {"path": "/payments?delay=3", "url": url, "key": uuid.uuid4().hex, **more}
+        expect(self.send(timeout=1, **request)["status"] == 0, "the client didn't time out")
+        return until("the key is decided", lambda: (answer := self.send(**request))["status"] != 409 and answer)
+
+    def report(self, case, text):
+        print(f"{self.name}: {case}: {text}", flush=True)
+
+    @contextlib.contextmanager
+    def load(self, case, kinds=MIXED, also=(), after=25):
+        """Pays five times a second, and `after` times more at the end. Each payment must run once and end with 201, or as `also` says."""
+        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=5, kinds=kinds)
+        self.ask("more", count=10)
+        yield
+        self.ask("more", count=after)
+        counts = self.ask("stop")
+        ends = [f"{count} x {end}" for end, count in counts["ends"].items()]
+        self.report(case, "; ".join(ends + [f"on the way {refusal}" for refusal in counts["refusals"]]))
+        expect(PAID in counts["ends"] and set(counts["ends"]) <= {PAID, *also}, f"{case}: {counts}")
+
+    def upgrade(self, flags="", chart='"$CHART"'):
+        return f"helm upgrade idempotency {chart} -f values.yaml --wait --timeout 5m {flags}"
+
+    def restart(self, deployment, namespace=None):
+        self.run(f"kubectl -n {namespace or self.namespace} rollout restart {deployment}")
+        self.settle(deployment, namespace)
+
+    def settle(self, deployment, namespace=None):
+        """Returns when the old pods have ended."""
+        kubectl = f"kubectl -n {namespace or self.namespace}"
+        self.run(f"{kubectl} rollout status --timeout 5m {deployment}")
+        labels = json.loads(self.run(f"{kubectl} get {deployment} -o jsonpath={{.spec.selector.matchLabels}}"))
+        selector = ",".join(f"{name}={value}" for name, value in labels.items())
+        until("the old pods have ended", lambda: not self.run(f"{kubectl} get pods -l {selector} -o jsonpath={{..deletionTimestamp}}"), 180)
+
+    @contextlib.contextmanager
+    def without_registry(self):
+        self.run(self.settings.registry_stop)
+        try:
+            probe = f"skopeo --command-timeout 5s inspect --raw docker://{self.settings.registry}/envoy-idempotency:{self.settings.version}"
+            expect(self.shell.attempt(probe).returncode != 0, "REGISTRY_STOP left the registry running")
+            yield
+        finally:
+            self.run(self.settings.registry_start)
+
+    def await_filter(self, is_there=True):
+        """Only the filter refuses a malformed key. It takes several answers to meet each proxy."""
+        until("the proxies have changed", lambda: all(self.send(key=MALFORMED_KEY)["status"] == (400 if is_there else 201) for _ in range(8)))

@@ -1,0 +1,93 @@
+// The ledger of executions, and clients that retry as an SDK does. The test controls both on port 9090.
+const { randomUUID } = require("node:crypto");
+const http = require("node:http");
+const http2 = require("node:http2");
+const https = require("node:https");
+const { json, text } = require("node:stream/consumers");
+const { setTimeout: sleep } = require("node:timers/promises");
+
+const RETRIED = [0, 409, 500, 502, 503, 504];
+const PATIENCE = 90_000;
+const ledger = new Map();
+const runs = (key) => ledger.get(key)?.size ?? 0;
+let load;
+
+// The status is 0 without a response.
+function send({ url, host, key, method = "POST", headers = {}, body = "{}", timeout = 40 }) {
+  const all = { host, "x-account-id": "alice", "idempotency-key": key, "content-type": "application/json", ...headers };
+  const options = { method, headers: all, agent: false, servername: host, rejectUnauthorized: false, signal: AbortSignal.timeout(timeout * 1000) };
+  return new Promise((resolve) => {
+    const failed = (error) => resolve({ status: 0, headers: {}, body: error.code });
+    const answered = (response) => text(response).then((body) => resolve({ status: response.statusCode, headers: response.headers, body }), failed);
+    (url.startsWith("https") ? https : http).request(url, options, answered).on("error", failed).end(method === "POST" ? body : undefined);
+  });
+}
+
+// The status is that of gRPC, or null without one.
+function call({ url, host, key, delay, timeout = 40 }) {
+  const { origin, pathname } = new URL(url);
+  const session = http2.connect(origin).on("error", () => {});
+  const head = { ":method": "POST", ":path": pathname, ":authority": host, "content-type": "application/grpc", te: "trailers" };
+  const stream = session.request({ ...head, "x-account-id": "alice", "idempotency-key": key, "x-delay": delay }, { signal: AbortSignal.timeout(timeout * 1000) });
+  const answer = { status: null, body: "" };
+  const note = (headers) => (answer.status = headers["grpc-status"] ?? answer.status);
+  stream.on("response", note).on("trailers", note).on("error", () => {});
+  stream.on("data", (data) => (answer.body += data.toString("hex"))).end(Buffer.alloc(5));
+  return new Promise((resolve) => stream.on("close", () => resolve(answer))).finally(() => session.destroy());
+}
+
+// One payment, and later the same again. With `leaves`, the first try ends after a second, and no connection waits for the service.
+async function pay({ url, host }, { delay, leaves }, refusals) {
+  const request = { url: `${url}?delay=${delay}`, host, key: randomUUID() };
+  const ask = async () => {
+    for (const end = Date.now() + PATIENCE; ; await sleep(1000)) {
+      const answer = await send(request);
+      const reason = /problems\/([a-z-]+)/.exec(answer.body)?.[1] ?? answer.body.slice(0, 40);
+      if (answer.status !== 201) (refusals[`${answer.status} ${reason}`] ??= []).push(Date.now());
+      if (!RETRIED.includes(answer.status) || Date.now() > end) return answer;
+    }
+  };
+  if (leaves) await send({ ...request, timeout: 1 }).then(() => sleep(delay * 1000));
+  const first = await ask();
+  await sleep(1000);
+  const second = await ask();
+  const isSame = first.status === second.status && (first.status !== 201 || first.body === second.body);
+  return { key: request.key, end: isSame ? `${first.status}` : `${first.status} and another ${second.status}` };
+}
+
+const commands = {
+  ran: ({ key, id }) => ledger.set(key, (ledger.get(key) ?? new Set()).add(id)).size,
+  send: async (request) => ({ ...(await send(request)), runs: runs(request.key) }),
+  call: async (request) => ({ ...(await call(request)), runs: runs(request.key) }),
+  start({ rate, kinds, ...target }) {
+    clearInterval(load?.timer);
+    const [payments, refusals] = [[], {}];
+    const timer = setInterval(() => payments.push(pay(target, kinds[payments.length % kinds.length], refusals)), 1000 / rate);
+    load = { payments, refusals, timer };
+    return null;
+  },
+  // Answers when this many more payments have begun.
+  async more({ count }) {
+    for (const wanted = load.payments.length + count; load.payments.length < wanted; ) await sleep(100);
+    return null;
+  },
+  async stop() {
+    clearInterval(load.timer);
+    const ends = {};
+    for (const { key, end } of await Promise.all(load.payments)) {
+      const outcome = `${end}, ran ${runs(key)}`;
+      ends[outcome] = (ends[outcome] ?? 0) + 1;
+    }
+    const summary = ([answer, times]) => `${times.length} x ${answer} in ${Math.ceil((times.at(-1) - times[0]) / 1000)} s`;
+    return { ends, refusals: Object.entries(load.refusals).map(summary) };
+  },
+};
+
+const [command, argument] = process.argv.slice(2);
+if (command) {
+  http.request(`http://127.0.0.1:9090/${command}`, { method: "POST", agent: false }, (response) => response.pipe(process.stdout)).end(argument);
+} else {
+  const serve = async (request, response) => response.end(JSON.stringify(await commands[request.url.slice(1)](await json(request))));
+  http.createServer((request, response) => serve(request, response).catch(() => response.destroy())).listen(9090, "0.0.0.0");
+  process.on("SIGTERM", () => process.exit(0));
+}
