@@ -73,7 +73,7 @@ class EnvoyGateway(Cases):
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
             values += "module: { caSecret: registry }\n"
         self.shell.write("values.yaml", values)
-        printed = self.run("".join(self.guide(name) for name in ["secrets", "install", "policies", "test"]))
+        printed = self.run("".join(self.guide(name) for name in ["secrets", "install", "policies", "wait", "test"]))
         expect("WARNING" not in printed and "Overridden" not in printed, printed)
         self.report("M6, the guide", "helm test passes at the first try")
 

@@ -7,6 +7,7 @@ import os
 import pathlib
 import re
 import shlex
+import subprocess
 import sys
 import tempfile
 import types
@@ -95,7 +96,7 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         try:
             check(arguments, pathlib.Path(folder))
-        except Failure as failure:
+        except (Failure, subprocess.TimeoutExpired) as failure:
             sys.exit(f"cluster-test: {failure}")
 
 
