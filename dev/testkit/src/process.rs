@@ -187,12 +187,6 @@ pub fn run(command: &mut Command) -> String {
     out.into_owned()
 }
 
-/// Runs `scripts/tool.sh NAME`, and returns the path that it prints.
-pub async fn installed(name: &str) -> String {
-    let name = name.to_owned();
-    blocking(move || crate::provided::tool(&name).display().to_string()).await
-}
-
 /// Returns a process's CPU time, including exited threads.
 pub fn cpu_time(pid: u32) -> Duration {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::files::project;
-use crate::process::run;
+use crate::process::{blocking, run};
 
 /// The path in `variable`, or else `default` after `make TARGET` has brought it up to date.
 pub fn built(variable: &str, target: &str, default: &str) -> PathBuf {
@@ -27,4 +27,10 @@ pub fn built(variable: &str, target: &str, default: &str) -> PathBuf {
 pub fn tool(name: &str) -> PathBuf {
     let printed = run(Command::new(project("scripts/tool.sh")).arg(name));
     PathBuf::from(printed.lines().next().expect("a path"))
+}
+
+/// [`tool`] for an asynchronous test, as text.
+pub async fn installed(name: &str) -> String {
+    let name = name.to_owned();
+    blocking(move || tool(&name).display().to_string()).await
 }

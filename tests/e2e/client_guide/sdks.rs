@@ -151,7 +151,7 @@ async fn api(origin: &Origin) -> Envoy {
 }
 
 async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
-    let packages = process::installed(sdk).await;
+    let packages = provided::installed(sdk).await;
     let folder = tempfile::tempdir().unwrap();
     let example = format!("from intent import Unsettled\n{}", code(sdk, "python"));
     let driver = include_str!("sdk_driver.py").to_owned();

@@ -9,7 +9,7 @@ use testkit::*;
 async fn python(program: &str) -> Command {
     let mut python = Command::new("python3");
     python.arg(repository().join("tests/e2e/recipes").join(program));
-    python.env("PYTHONPATH", process::installed("mcp").await);
+    python.env("PYTHONPATH", provided::installed("mcp").await);
     python
 }
 

@@ -40,7 +40,7 @@ async fn stream_twice(envoy: &Envoy, keys: &[String]) -> Vec<[Value; 2]> {
     let mut python = std::process::Command::new("python3");
     python.arg(repository().join("tests/e2e/recipes/openai_driver.py"));
     python.arg(format!("http://{}/v1", envoy.addr())).args(keys);
-    python.env("PYTHONPATH", process::installed("openai").await).env("no_proxy", "*");
+    python.env("PYTHONPATH", provided::installed("openai").await).env("no_proxy", "*");
     let output = tokio::task::spawn_blocking(move || process::run(&mut python)).await.unwrap();
     serde_json::from_str(&output).unwrap()
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::process::installed;
+use testkit::provided::installed;
 use testkit::{Port, Process, Protocol, Request, send_once};
 
 const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/applications/apps");

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use testkit::envoy::binary;
 use testkit::files::{project, read};
 use testkit::postgres::Postgres;
-use testkit::process::installed;
+use testkit::provided::installed;
 
 use crate::output::first_missing;
 use crate::ports::Ports;

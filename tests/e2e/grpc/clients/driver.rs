@@ -8,7 +8,7 @@ use std::process::Stdio;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use testkit::envoy::config::repository;
-use testkit::{grpc, process, unique_key};
+use testkit::{grpc, provided, unique_key};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -103,7 +103,7 @@ impl Driver {
             Library::GrpcJs => ("node", "driver.cjs", "NODE_PATH", "grpc-js"),
         };
         let mut command = Command::new(program);
-        command.arg(repository().join(FOLDER).join(script)).env(variable, process::installed(package).await);
+        command.arg(repository().join(FOLDER).join(script)).env(variable, provided::installed(package).await);
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -22,11 +22,11 @@ pub struct Site {
 impl Site {
     pub async fn start() -> Site {
         // Before the drivers, which start at once and would each install it.
-        process::installed("grpc-js").await;
+        provided::installed("grpc-js").await;
         let (port, logs, redis) = (Port::new(), tempfile::tempdir().unwrap(), Redis::start().await);
         let mut python = Command::new("python3");
         python.arg(repository().join(FOLDER).join("service.py")).arg(port.addr().to_string());
-        python.env("PYTHONPATH", process::installed("grpcio-status").await);
+        python.env("PYTHONPATH", provided::installed("grpcio-status").await);
         let service = Process::serving(python, logs.path().join("service.log"), port.addr());
         let (service, envoy) = tokio::join!(service, envoy(port.addr(), &redis));
         Site { envoy, port, _service: service.unwrap(), _redis: redis, _logs: logs }
