@@ -26,7 +26,8 @@ spec:
     spec:
       serviceAccountName: istio-ingressgateway-service-account
       containers:
-      - { name: istio-proxy, image: auto, resources: { requests: { cpu: 50m } } }
+      # An image without a tag is pulled at each start by default, and Istio's may be in the registry that the test stops.
+      - { name: istio-proxy, image: auto, imagePullPolicy: IfNotPresent, resources: { requests: { cpu: 50m } } }
 ---
 apiVersion: v1
 kind: Service
