@@ -68,7 +68,8 @@ fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     let file = scratch.put("pass word", "sesame\r\n");
     let warning = snippet(&scratch, &["--password-file", &file]).expect(0, "ends with a line break").err;
     assert!(!warning.contains("sesame"));
-    process::run(Command::new("sh").args(["-c", warning.rsplit('`').nth(1).unwrap()]));
+    let line = warning.lines().find(|line| line.contains("ends with a line break")).unwrap();
+    process::run(Command::new("sh").args(["-c", line.rsplit('`').nth(1).unwrap()]));
     assert_eq!(std::fs::read_to_string(file).unwrap(), "sesame");
 }
 
