@@ -77,6 +77,9 @@ metrics! {
         /// is probably missing.
         /// Also requests whose body no body reader provides.
         StopIterationMissing = "headers_stop_iteration_missing",
+        /// Executions whose retry may come as another caller, and run again: the response rewrites the scope's cookie, or the
+        /// scope's `authorization` signs each request.
+        ScopeUnstable = "scope_unstable",
         /// Abandoned records that a retry took over.
         Takeovers = "takeovers",
         /// Released claims: the status means "not processed".
@@ -141,7 +144,7 @@ metrics! {
         RespondTimeouts = "respond_timeouts",
         /// Detached executions that ended after their client had disconnected, or had got that 504.
         FinishedWithoutClient = "finished_without_client",
-        /// 503: no memory for the request body, or a detached execution could not start; nothing ran.
+        /// 503: no memory for the request body, no keys to verify its token, or a detached execution could not start; nothing ran.
         ExecutionUnavailable = "execution_unavailable",
         /// Unprotected requests: gRPC.
         BypassedGrpc = "bypassed.grpc",
@@ -193,6 +196,8 @@ metrics! {
         RunningOver60s = "running.over_60s",
         /// Writes waiting in the outboxes, and outcomes that a replaced configuration has left to the next one.
         Outbox = "outbox",
+        /// Those of these writes that only release a key, and hold no result.
+        OutboxReleases = "outbox_releases",
         /// Memory reserved by detached executions, in bytes, without the reserve for responses.
         DetachedBytes = "detached_bytes",
         /// Workers whose Redis may evict records: it has `maxmemory` and a policy other than `noeviction`.

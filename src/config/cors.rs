@@ -1,4 +1,4 @@
-//! The `cors` setting: which pages in a browser may read refusals.
+//! The `cors` setting: which pages in a browser may read the responses that the filter sends.
 
 use super::reader::field::{Field, Object};
 use super::reader::json::{Json, got};
@@ -9,7 +9,7 @@ use super::reader::value::{Items, Kind, Members, Setting, Value, description, li
 /// The longest origin: a scheme, a name of 253 bytes and a port fit.
 const LONGEST_ALLOWED: usize = 300;
 
-/// The origins whose refusals get CORS headers.
+/// The origins that get CORS headers from the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cors {
     /// Whether requests with cookies or other credentials may read them.
@@ -32,9 +32,10 @@ impl Cors {
 const ORIGINS: Items<OriginPattern> = list((), 1, "a list of origins such as [\"https://shop.example\"]");
 
 settings! {
-    /// Adds CORS headers to refusals, for a service that does its own CORS. Leave it out where Envoy adds them.
+    /// Adds CORS headers to each response that the filter sends without any, such as a refusal or a resolution. It is for a service
+    /// that does its own CORS: leave it out where Envoy adds them.
     CorsSettings: Any "an object such as {\"origins\": [\"https://shop.example\"]}" {
-        /// The origins whose pages may read refusals.
+        /// The origins whose pages may read those responses.
         origins: Vec<OriginPattern> [ORIGINS] = required;
         /// Whether they may also do so for requests with cookies. `origins` then can't have `"*"`.
         credentials: bool = false;

@@ -149,6 +149,7 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     {
         problems.warn(at, buffer_warning(at).message);
     }
+    warn_about_failed_ttl(rule, problems);
     warn_about_statuses(rule, problems);
     warn_about_last_event(rule, problems);
     for (field, name) in [(&rule.on_failure, "on_failure"), (&rule.on_unknown, "on_unknown")] {
@@ -160,6 +161,26 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
                 ),
             );
         }
+    }
+}
+
+/// A client that may retry for `record_ttl` does so above all when it got no result.
+fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
+    let keeps_failures =
+        [&rule.on_failure, &rule.on_unknown].iter().any(|it| it.get() == Some(&OnFailure::Retain));
+    if let (Some((record_ttl, at)), Some((failed_ttl, None))) =
+        (rule.record_ttl.given(), rule.failed_ttl.known())
+        && record_ttl > failed_ttl
+        && keeps_failures
+    {
+        let (record_ttl, failed_ttl) = (shown(*record_ttl), shown(*failed_ttl));
+        problems.warn(
+            &format!("{}.failed_ttl", at.rsplit_once('.').map_or(at, |(parent, _)| parent)),
+            format_args!(
+                "not set, so a request that has failed is forgotten after {failed_ttl}, and its retry then runs again: set it \
+                 to the record_ttl of \"{record_ttl}\""
+            ),
+        );
     }
 }
 

@@ -199,8 +199,12 @@ impl Claiming {
         let (outcome, problem, counter) = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let claim = claim(attempt);
-                let counted =
-                    if attempt == 1 { cx.env.records.add(&claim, &request.rule, cx.now) } else { Ok(()) };
+                let labels = request.provenance.labels.len();
+                let counted = if attempt == 1 {
+                    cx.env.records.add(&claim, &request.rule, labels, cx.now)
+                } else {
+                    Ok(())
+                };
                 let Err(why) = counted else { return request.execute(claim, true, asked_at, cx) };
                 cx.push(Effect::Outbox { claim, write: Write::Release, rule: request.rule.clone() });
                 cx.count(Counter::ReleasedNotSent);

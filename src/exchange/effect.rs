@@ -139,6 +139,12 @@ pub enum Warning {
     ScopeNotAScalar,
     /// A part of the scope that the proxy has to provide is missing.
     ScopeMissing,
+    /// A response gives the scope's cookie another value.
+    CookieRewritten,
+    /// The scope's credentials are good for one request.
+    CredentialsSigned,
+    /// `jwt_authn` can't get the keys that verify tokens.
+    TokenKeysMissing,
     ControlMalformed,
     /// A control header releases a 2xx without the rule's consent.
     ControlReleasesSuccess,
@@ -247,6 +253,17 @@ impl Warning {
             }
             Self::ScopeMissing => {
                 "requests are refused, because a part of the scope is missing: the client or an earlier filter has to provide it"
+            }
+            Self::CookieRewritten => {
+                "a retry can run again, because a response gives the scope's cookie a new value, and that is a new caller. Use \
+                 a cookie that stays the same from the login on"
+            }
+            Self::CredentialsSigned => {
+                "a retry can run again, because clients sign each request anew in authorization, and each signature is a new \
+                 caller. Use a header with the account that a gateway has verified"
+            }
+            Self::TokenKeysMissing => {
+                "requests get 503, because jwt_authn can't fetch the keys that verify their tokens"
             }
             Self::ControlMalformed => {
                 "a control header is malformed, and was ignored: expected a dictionary (RFC 9651) of at most 1024 bytes, \

@@ -12,8 +12,11 @@ use crate::request::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
 use crate::request::key_sources::{HeadValues, places};
 use crate::request::payload::CanonicalizeError;
 use crate::request::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
-use crate::request::scope::{ScopeFault, ScopeValues, resolve_scope};
+use crate::request::scope::{ScopeFault, ScopeValues, resolve_scope, token_failure};
 use crate::response::refusal::Problem;
+
+/// What `jwt_authn` says if the issuer doesn't answer.
+const NO_KEYS: &str = "Jwks remote fetch is failed";
 
 /// Why a covered request isn't claimed.
 pub(super) enum Unclaimed {
@@ -93,6 +96,12 @@ pub(super) fn identify(
 /// Returns the request's scope.
 fn caller(rule: &Rule, head: &RequestHead<'_>, cx: &mut StepContext<'_>) -> Result<ScopeValues, Unclaimed> {
     resolve_scope(rule, head).map_err(|error| {
+        let of_token = rule.require_caller.then(|| token_failure(head)).flatten();
+        // The token may be valid, and a client takes 401 for the end of its session.
+        if of_token.as_deref() == Some(NO_KEYS) {
+            cx.push(Effect::Warn(Warning::TokenKeysMissing));
+            return Unclaimed::Refused(Problem::ExecutionUnavailable, Counter::ExecutionUnavailable);
+        }
         // A client that isn't authenticated is no sign of a mistake in the configuration.
         let is_missing = error.fault == ScopeFault::Missing && !rule.require_caller;
         let is_no_scalar = error.fault == ScopeFault::NotAScalar;
@@ -100,7 +109,7 @@ fn caller(rule: &Rule, head: &RequestHead<'_>, cx: &mut StepContext<'_>) -> Resu
         if let Some(warning) = warning.or(is_no_scalar.then_some(Warning::ScopeNotAScalar)) {
             cx.push(Effect::WarnOfRule(warning, format!("rule {}, {error}", rule.name)));
         }
-        let why = error.to_string();
+        let why = of_token.map_or_else(|| error.to_string(), |why| format!("{error} ({why})"));
         let problem = if rule.require_caller {
             Problem::Unauthenticated { why }
         } else {

@@ -24,9 +24,19 @@ pub struct Records {
     shadow: Option<Usage>,
     /// The bytes of the responses.
     bytes: Option<Usage>,
+    /// The bytes of the labels, which only open records have.
+    labels: Option<Usage>,
     /// This worker's claims that have not ended.
-    open: BTreeMap<Owner, (Mode, Charge)>,
+    open: BTreeMap<Owner, Open>,
     next_sweep: Timestamp,
+}
+
+/// What a claim counts until it ends.
+struct Open {
+    mode: Mode,
+    record: Charge,
+    /// With the number of bytes.
+    labels: Option<(Charge, u64)>,
 }
 
 impl fmt::Debug for Records {
@@ -42,12 +52,18 @@ impl Records {
         Self { enforced, shadow, bytes, ..Self::default() }
     }
 
+    /// Also counts labels. A caller chooses their size, which can be several times that of the rest of a record.
+    #[must_use]
+    pub(crate) fn with_labels(self, labels: Option<Usage>) -> Self {
+        Self { labels, ..self }
+    }
+
     /// Shares the counts with the other workers.
     pub fn flush(&mut self, now: Timestamp) {
         self.counters().for_each(|usage| usage.flush(now));
         if now >= self.next_sweep {
             self.next_sweep = now.after(SWEEP_PAUSE);
-            self.open.retain(|_, (_, charge)| !charge.has_expired(now));
+            self.open.retain(|_, open| !open.record.has_expired(now));
         }
     }
 
@@ -83,12 +99,24 @@ impl Records {
     ///
     /// # Errors
     /// Fails if the limit or the caller's share is exceeded.
-    pub(super) fn add(&mut self, claim: &ClaimRef, rule: &Rule, now: Timestamp) -> Result<(), QuotaError> {
+    pub(super) fn add(
+        &mut self,
+        claim: &ClaimRef,
+        rule: &Rule,
+        label_bytes: usize,
+        now: Timestamp,
+    ) -> Result<(), QuotaError> {
         let Some(usage) = self.counter_of(rule.mode) else { return Ok(()) };
-        let charge = Charge::new(claim.key.caller(), 1, rule.record_ttl, now);
-        usage.admit(charge, now)?;
-        self.open.insert(claim.owner, (rule.mode, charge));
-        Ok(())
+        let charge = |amount| Charge::new(claim.key.caller(), amount, rule.record_ttl, now);
+        usage.admit(charge(1), now)?;
+        let bytes = label_bytes as u64;
+        let admitted = match self.labels.as_mut().filter(|_| bytes > 0) {
+            Some(usage) => usage.admit(charge(bytes), now).map(|()| Some((charge(bytes), bytes))),
+            None => Ok(None),
+        };
+        let labels = admitted.unwrap_or_default();
+        self.open.insert(claim.owner, Open { mode: rule.mode, record: charge(1), labels });
+        admitted.map(drop).inspect_err(|_| self.remove(claim, now))
     }
 
     /// Counts a claim's record for as long as its final `write` keeps it.
@@ -98,18 +126,30 @@ impl Records {
             Write::Release => return self.remove(claim, now),
             Write::Renew { .. } => return,
         };
-        let open = self.open.remove(&claim.owner).map(|(_, charge)| charge);
+        let open = self.open.remove(&claim.owner);
         // The first attempt has counted the record of a takeover.
         if let (Some(usage), 1) = (self.counter_of(rule.mode), claim.attempt) {
-            usage.replace(open, Charge::of_ended(claim, 1, ttl, now));
+            usage.replace(open.as_ref().map(|open| open.record), Charge::of_ended(claim, 1, ttl, now));
+        }
+        let Some((usage, (charge, bytes))) = self.labels.as_mut().zip(open.and_then(|open| open.labels))
+        else {
+            return;
+        };
+        if let Write::Fail { error, .. } = write {
+            let bytes = bytes.saturating_add(error.as_ref().map_or(0, |error| error.len() as u64));
+            usage.replace(Some(charge), Charge::of_ended(claim, bytes, ttl, now));
+        } else {
+            usage.give_back(charge, now);
         }
     }
 
     /// Stops counting the record of a claim that is released.
     pub(super) fn remove(&mut self, claim: &ClaimRef, now: Timestamp) {
-        if let Some((mode, charge)) = self.open.remove(&claim.owner)
-            && let Some(usage) = self.counter_of(mode)
-        {
+        let Some(Open { mode, record, labels }) = self.open.remove(&claim.owner) else { return };
+        if let Some(usage) = self.counter_of(mode) {
+            usage.give_back(record, now);
+        }
+        if let Some((usage, (charge, _))) = self.labels.as_mut().zip(labels) {
             usage.give_back(charge, now);
         }
     }
@@ -122,6 +162,6 @@ impl Records {
     }
 
     fn counters(&mut self) -> impl Iterator<Item = &mut Usage> {
-        [&mut self.enforced, &mut self.shadow, &mut self.bytes].into_iter().flatten()
+        [&mut self.enforced, &mut self.shadow, &mut self.bytes, &mut self.labels].into_iter().flatten()
     }
 }

@@ -60,6 +60,7 @@ impl Forwarded {
                 return lease.end_stream(Outcome::Failed(reason), None, true, cx);
             }
         }
+        headers.into_iter().for_each(|headers| cx.watch_scope(&lease.rule, headers));
         let purpose = Purpose::Keep {
             request_origin: request_origin.as_deref(),
             provenance: &lease.provenance,

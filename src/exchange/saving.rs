@@ -156,7 +156,7 @@ impl Lease {
 /// Stores a redirect in a record of its own for retries, because the redirected request will take the key.
 fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
-    if cx.env.records.add(&claim, rule, cx.now).is_ok() {
+    if cx.env.records.add(&claim, rule, 0, cx.now).is_ok() {
         let redirect = cx.env.compress(&claim, redirect);
         let redirect = cx.env.records.fit(&claim, redirect, rule.record_ttl, cx.now);
         let write = complete(&claim, redirect, rule.record_ttl, cx);

@@ -257,7 +257,7 @@ impl Shadow {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let fingerprint = cx.env.protection.fingerprint(taken.current);
                 let claim = ClaimRef { key: self.key, owner: self.owner, fingerprint, attempt };
-                if attempt == 1 && cx.env.records.add(&claim, &self.rule, cx.now).is_err() {
+                if attempt == 1 && cx.env.records.add(&claim, &self.rule, 0, cx.now).is_err() {
                     self.phase = Phase::Ending;
                     cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
                     return cx.count(Counter::ShadowRejected);

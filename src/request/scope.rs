@@ -310,7 +310,7 @@ fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFaul
 }
 
 /// RFC 6265 section 4.2.1. Over HTTP/2, each cookie may have a line of its own (RFC 9113 section 8.2.3).
-fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
+pub(crate) fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
     let pairs = head.headers.lines("cookie").flat_map(|line| line.split(|byte| *byte == b';'));
     let mut values = pairs.filter_map(|pair| {
         let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
@@ -320,9 +320,18 @@ fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], Scop
     if values.next().is_some() {
         return Err(ScopeFault::Repeated);
     }
-    // Services take the quotes off, so `""` is no session.
-    let unquoted = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-    check_length(unquoted.unwrap_or(value), MAX_AUTHORIZATION_LENGTH)
+    check_length(unquoted(value), MAX_AUTHORIZATION_LENGTH)
+}
+
+/// Services take the quotes off a cookie, so `""` is no session.
+pub(crate) fn unquoted(value: &[u8]) -> &[u8] {
+    value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value)
+}
+
+/// Why `jwt_authn` has not accepted the request's token, if it has `failed_status_in_metadata: idempotency-failure`.
+pub(crate) fn token_failure(head: &RequestHead<'_>) -> Option<String> {
+    let path = ["metadata", "filter_metadata", JWT_AUTHN, "idempotency-failure", "message"];
+    String::from_utf8(head.attributes.attribute(&path)?).ok().filter(|why| !why.is_empty())
 }
 
 fn the_one_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {

@@ -10,12 +10,14 @@ use super::outcome::ClaimEnd;
 use super::refusal::{Problem, REFUSAL_HEADER, REFUSED_KEY_HEADER};
 use super::reply::LocalReply;
 use crate::config::{Config, Cors, RefusalValues, Refusals, Rule};
-use crate::http::headers::HeaderBlock;
+use crate::http::headers::{HeaderBlock, serialize_pairs};
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::request::mcp::McpCall;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
 pub const LONGEST_ORIGIN: usize = 1024;
+
+const ALLOW_CREDENTIALS: &[u8] = b"access-control-allow-credentials";
 
 /// The headers of a refusal that a browser hides from scripts unless it is told otherwise.
 const EXPOSED: &[u8] =
@@ -110,9 +112,25 @@ impl RefusalContext {
         config: &Config,
         key: (&IdempotencyKey, &StoreKey),
     ) -> Result<LocalReply, Problem> {
-        let (reply, fallback) = adapt(reply, self.call.as_deref(), end)?;
+        let (mut reply, fallback) = adapt(reply, self.call.as_deref(), end)?;
+        self.make_readable(&mut reply);
         let fallback = fallback.map(|problem| Box::new(self.reply(&problem, config, Some(key))));
         Ok(LocalReply { fallback, ..reply })
+    }
+
+    /// Adds CORS headers to a response without its own: a resolution, a replay for another origin, or an error of Envoy.
+    fn make_readable(&self, reply: &mut LocalReply) {
+        let (Some(rule), Some(origin)) = (&self.rule, &self.origin) else { return };
+        let (Some(cors), Ok(own)) = (&rule.refusals.cors, HeaderBlock::parse(reply.headers.clone())) else {
+            return;
+        };
+        if own.first("access-control-allow-origin").is_none() && cors.allows(origin) {
+            let usual = if self.is_grpc() { EXPOSED_OF_GRPC } else { EXPOSED };
+            let exposed = [rule.replay_header.to_ascii_lowercase().as_bytes(), b", ", usual].concat();
+            let mut pairs = own.iter().filter(|(name, _)| *name != ALLOW_CREDENTIALS).collect();
+            add_cors(&mut pairs, cors, origin, &exposed);
+            reply.headers = serialize_pairs(&pairs);
+        }
     }
 
     /// Builds the local reply.
@@ -258,14 +276,14 @@ fn problem_details(
     serde_json::to_vec(&details).unwrap_or_default()
 }
 
-/// Lets the scripts of an allowed origin read the refusal.
+/// Lets the scripts of an allowed origin read the reply.
 fn add_cors<'a>(pairs: &mut Vec<(&'a [u8], &'a [u8])>, cors: &Cors, origin: &'a [u8], exposed: &'a [u8]) {
     if !cors.allows(origin) {
         return;
     }
     pairs.push((b"access-control-allow-origin", origin));
     if cors.credentials {
-        pairs.push((b"access-control-allow-credentials", b"true"));
+        pairs.push((ALLOW_CREDENTIALS, b"true"));
     }
     pairs.push((b"access-control-expose-headers", exposed));
     pairs.push((b"vary", b"origin"));

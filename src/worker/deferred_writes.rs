@@ -83,10 +83,11 @@ impl DeferredWrites {
         host: &mut H,
         act: impl FnOnce(&mut Outbox, &mut dyn FnMut(Counter)) -> T,
     ) -> T {
-        let before = self.outbox.len();
+        let (before, releases) = (self.outbox.len(), self.outbox.releases());
         let result = act(&mut self.outbox, &mut |counter| report(host, &mut self.warnings, counter, 1));
         let shown = before.saturating_add(self.outbox.take_adopted_in_gauge());
         host.shift(Gauge::Outbox, signed(self.outbox.len()).saturating_sub(signed(shown)));
+        host.shift(Gauge::OutboxReleases, signed(self.outbox.releases()).saturating_sub(signed(releases)));
         result
     }
 

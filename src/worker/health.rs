@@ -1,13 +1,13 @@
 //! Tracks whether the remote store accepts writes, so that an outage is not mistaken for crashed owners.
 //!
 //! While the store is unreachable or read-only, no worker can renew a lease or record how an execution ended. After recovery, live owners may have
-//! expired leases. They write within [`GRACE`], and until then nothing is taken over. To notice every outage that is longer than a lease, a worker
+//! expired leases. They write within [`GRACE`], and until then nothing is taken over or called abandoned. To notice every outage that is longer than a lease, a worker
 //! without writes sends a probe, twice within the shortest lease.
 //!
 //! A worker with no reply yet can't rule out a recent outage. It allows no takeover unless another worker in the process has shared
 //! a period of availability.
 //!
-//! On a Redis Cluster, no reply shows which shard gave it. There `claim.lua` keeps the grace in the record itself, and ignores this module.
+//! On a Redis Cluster, no reply shows which shard gave it. There `claim.lua` keeps the grace in the record itself, before a takeover.
 
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub struct Health {
     /// The shared-data key for store health.
     name: String,
     next_share: Timestamp,
+    /// Whether the store has ever failed this process. Until then, a restart is the likely cause of an expired lease.
+    has_failed: bool,
 }
 
 /// What a reply shows about store health.
@@ -75,6 +77,7 @@ impl Health {
             gap: silence.saturating_add((silence / 4).max(SHORTEST_MARGIN)),
             name: format!("idem:answers:{store_name}"),
             next_share: Timestamp::default(),
+            has_failed: false,
         }
     }
 
@@ -83,9 +86,14 @@ impl Health {
         now.since(self.answers.until) <= self.gap && now >= self.answers.from.after(self.grace)
     }
 
+    /// Whether an expired lease may only be that of an owner which is about to write after an outage.
+    pub fn is_recovering(&self, now: Timestamp) -> bool {
+        self.has_failed && !self.may_take_over(now)
+    }
+
     /// Records an operation's result.
     pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
-        let Self { answers, probe, gap, silence, .. } = self;
+        let Self { answers, probe, gap, silence, has_failed, .. } = self;
         let is_current = answers.from <= now && now.since(answers.until) <= *gap;
         match sign {
             Sign::Wrote => {
@@ -95,7 +103,7 @@ impl Health {
             Sign::Read if is_current => *probe = probe.or(Some((*key, answers.until.after(*silence)))),
             // A retry may wait for its takeover, so the grace period has to begin soon.
             Sign::Read => *probe = Some((*key, now)),
-            Sign::Failed => *answers = Answers::NONE,
+            Sign::Failed => (*answers, *has_failed) = (Answers::NONE, true),
             Sign::Nothing => {}
         }
     }
@@ -115,7 +123,10 @@ impl Health {
         self.next_share = now.after(SHARE_PAUSE);
         let Ok(slot) = shared.load(&self.name) else { return };
         let theirs = slot.bytes().as_chunks::<8>().0.first_chunk().map(|moments| Answers::decode(*moments));
-        let theirs = theirs.filter(|theirs| now.since(theirs.until) <= self.gap).unwrap_or(Answers::NONE);
+        let is_current = |theirs: &Answers| now.since(theirs.until) <= self.gap;
+        self.has_failed |=
+            theirs.is_some_and(|theirs| theirs.until != Answers::NONE.until && !is_current(&theirs));
+        let theirs = theirs.filter(is_current).unwrap_or(Answers::NONE);
         if self.probe.is_none() {
             self.answers = theirs;
         }

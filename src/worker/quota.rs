@@ -10,12 +10,17 @@ use crate::quota::usage::{Usage, Witness};
 /// Covers a record of shadow mode, whose response is a status and a hash.
 const BYTES_PER_SHADOW_RECORD: u64 = LEAST_BYTES_PER_RECORD + 192;
 
+/// Behind the store service, the labels of open records may take `max_bytes` divided by this.
+const BYTES_PER_LABEL_BYTE: u64 = 8;
+
 /// Opens the configured record and byte counters.
 pub fn count_records<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -> Records {
     let shared = || Box::new(host.shared_data());
     let records = |unit| redis.max_records.map(|limit| Usage::of(unit, shared(), store_name, limit.into()));
     let bytes = redis.max_bytes.map(|limit| Usage::new(shared(), store_name, limit));
-    Records::new(records("records"), records("shadow records"), bytes)
+    let labels = redis.max_bytes.filter(|_| redis.service.is_some());
+    let labels = labels.map(|limit| Usage::of("labels", shared(), store_name, limit / BYTES_PER_LABEL_BYTE));
+    Records::new(records("records"), records("shadow records"), bytes).with_labels(labels)
 }
 
 /// Shares the counts with the other workers, and checks that the store still has what they count.

@@ -91,7 +91,7 @@ pub enum By {
 #[derive(Debug, Clone, Copy)]
 pub enum Asked {
     Claim,
-    /// A claim that takes nothing over: see [`Health`].
+    /// A claim to which an expired lease is still in flight: see [`Health`].
     PatientClaim,
     Renewal,
     End,
@@ -144,12 +144,13 @@ impl Remote {
 
     pub fn ask(&mut self, op: StoreOp, id: ExchangeId, now: Timestamp) {
         let (operation, asked) = match op {
-            StoreOp::Claim(claim)
-                if claim.terms.on_abandoned == OnAbandoned::Takeover && !self.health.may_take_over(now) =>
-            {
-                (Operation::Claim(claim), Asked::PatientClaim)
+            StoreOp::Claim(claim) => {
+                let is_patient = match claim.terms.on_abandoned {
+                    OnAbandoned::Takeover => !self.health.may_take_over(now),
+                    OnAbandoned::Retain => self.health.is_recovering(now),
+                };
+                (Operation::Claim(claim), if is_patient { Asked::PatientClaim } else { Asked::Claim })
             }
-            StoreOp::Claim(claim) => (Operation::Claim(claim), Asked::Claim),
             StoreOp::Renew(claim, write) => (Operation::Write(claim, write), Asked::Renewal),
             StoreOp::End(claim, write) => (Operation::Write(claim, write), Asked::End),
         };

@@ -200,6 +200,22 @@ fn only_allowed_origins_can_read_a_refusal() {
     }
 }
 
+/// A resolution is such a response.
+#[test]
+fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
+    for (own, origin, allowed) in
+        [(None, SHOP, Some(SHOP)), (None, "https://other.example", None), (Some("*"), SHOP, Some("*"))]
+    {
+        let mut proxy = with_rule(json!({"cors": {"origins": [SHOP]}}));
+        let id = proxy.send(&from_shop("b").with("origin", if own.is_some() { SHOP } else { "" }));
+        let lines = own.map(|own| ("access-control-allow-origin", own));
+        proxy.respond_with(id, 201, lines.as_slice(), "paid");
+        let replay = answer(&mut proxy, &from_shop("b").with("origin", origin));
+        assert_eq!((replay.status, replay.line("access-control-allow-origin")), (201, allowed));
+        assert_eq!(proxy.executions.len(), 1);
+    }
+}
+
 /// Sends a request through both hops, of which the inner one refuses it.
 fn through(outer: &mut Proxy, inner: &mut Proxy) -> String {
     let id = outer.post("k", "b");

@@ -56,6 +56,35 @@ fn a_lease_survives_two_renewals_that_fail() {
     assert_eq!(owner.count(Counter::StoreErrors), 2);
 }
 
+/// A 424 tells the client to stop, and the result was only seconds away.
+#[test]
+fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
+    let (mut owner, mut redis) = on_redis(json!({}), json!({"on_abandoned": "retain"}));
+    let mut other = owner.another();
+    let id = owner.post("k", "b");
+    redis.serve(&mut owner);
+    redis.is_down = true;
+    owner.respond(id, 201, "paid");
+    for _ in 0..65 {
+        redis.pass(&mut other, SECOND);
+        redis.retry(&mut other, "b");
+        owner.pass(Duration::ZERO);
+        redis.serve(&mut owner);
+    }
+    redis.is_down = false;
+    let mut answers = Vec::new();
+    for _ in 0..30 {
+        redis.pass(&mut other, SECOND / 20);
+        answers.push(redis.retry(&mut other, "b"));
+    }
+    redis.pass(&mut owner, SECOND * 2);
+    answers.push(redis.retry(&mut other, "b"));
+    answers.retain(|answer| !answer.starts_with("503"));
+    answers.dedup();
+    assert_eq!(answers, ["409 in-flight", "replayed 201 paid"]);
+    assert_eq!((owner.executions.len(), other.executions.len()), (1, 0));
+}
+
 #[test]
 fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
     let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());

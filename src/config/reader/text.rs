@@ -119,7 +119,7 @@ impl Text {
             Self::Method => "^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}$",
             Self::Path => r#"^/[!"$->@-~]*$"#,
             Self::Header(_) | Self::HeaderAsWritten(_) => "^[!#$%&'+.^_`|~0-9A-Za-z-]{1,256}$",
-            Self::Cookie => "^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}$",
+            Self::Cookie => "^[!#-+.-:<>-~-]{1,256}$",
             Self::HeaderValue => "^[!-~]([ -~]{0,254}[!-~])?$",
             Self::MediaType => {
                 "^[!#$%&'*+.^_`|~0-9A-Za-z-]+/[!#$%&'*+.^_`|~0-9A-Za-z-]+( *;([ -~]*[!-~])?)?$"
@@ -168,7 +168,11 @@ impl Text {
                 return self.parse_header(text, refused).map(|name| name.to_ascii_lowercase());
             }
             Self::HeaderAsWritten(refused) => return self.parse_header(text, refused),
-            Self::Cookie => is_token(text) && length <= 256,
+            // Browsers take more than RFC 6265's tokens, and frameworks use it, as in `koa:sess`.
+            Self::Cookie => {
+                (1..=256).contains(&length)
+                    && text.bytes().all(|it| it.is_ascii_graphic() && !b"\",;=".contains(&it))
+            }
             Self::HeaderValue => is_header_value(text),
             Self::MediaType => is_header_value(text) && is_media_type(text),
             Self::ProblemTypeBase => is_problem_type_base(text),

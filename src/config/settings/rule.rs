@@ -131,6 +131,8 @@ settings! {
         scope: Scope;
         /// Set it if the scope is what authenticates a request, such as a claim from a `jwt_authn` filter that lets every request
         /// pass. A request without a valid scope then gets 401 before anything else, also one that would pass without a key.
+        /// If `jwt_authn` has `failed_status_in_metadata: idempotency-failure`, the 401 names the cause, and is a 503 while the
+        /// issuer's keys can't be fetched.
         require_caller: bool = false;
         /// The longest value of one part of the scope, in bytes.
         max_scope_length: usize [1..=4096] = 255;
@@ -148,7 +150,7 @@ settings! {
         lock_ttl: Duration [Span("100ms", LONGEST, "60s")] = "60s";
         /// How long a completed record is kept and replayed: at least 2 × `lock_ttl`.
         record_ttl: Duration [Span("1ms", LONGEST, "60s")] = "24h";
-        /// How long a failed record is kept: at least 2 × `lock_ttl`.
+        /// How long a failed record is kept: at least 2 × `lock_ttl`. Raise it with `record_ttl`, or a late retry runs again.
         failed_ttl: Duration [Span("1ms", LONGEST, "60s")] = "24h";
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];

@@ -66,6 +66,7 @@ pub(super) fn judge(
     if cx.refusal_context.is_grpc() && response.lacks_grpc_status() {
         cx.push(Effect::Warn(Warning::GrpcStatusMissing));
     }
+    cx.watch_scope(&lease.rule, headers);
     let head = ResponseHead {
         status,
         headers: Some(headers),

@@ -174,6 +174,11 @@ impl Outbox {
         self.entries.values().filter(|entry| !entry.is_release()).count()
     }
 
+    #[must_use]
+    pub fn releases(&self) -> usize {
+        usize::try_from(self.releases.taken()).unwrap_or(usize::MAX)
+    }
+
     pub fn clear(&mut self) {
         self.entries.clear();
         self.writes_due.clear();

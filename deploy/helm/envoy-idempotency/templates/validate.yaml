@@ -29,6 +29,8 @@ spec:
         - --strict
         # The chart raises the buffers, and compares this setting with them.
         - --allow=max_request_body_bytes
+        # Values that passed without it must still install.
+        - --allow=failed_ttl
         {{- if .Values.detachedDirect }}
         # The Job sees no routes. The guide lists what to check in them.
         - --allow=direct-unchecked

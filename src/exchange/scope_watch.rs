@@ -1,0 +1,129 @@
+//! Notices a scope that changes between a request and its retry. Such a retry is another caller's request, and runs again.
+
+use super::{Effect, StepContext, Warning};
+use crate::config::{Rule, Scope, ScopePart};
+use crate::http::headers::{HeaderBlock, RequestHead, trim_ows};
+use crate::metrics::Counter;
+use crate::request::scope::{cookie_value, unquoted};
+
+/// How the schemes of `Authorization` begin whose credentials are good for one request.
+const ONE_TIME_SCHEMES: [&[u8]; 10] = [
+    b"aws",
+    b"goog4",
+    b"sharedkey",
+    b"hmac",
+    b"hawk",
+    b"mac",
+    b"digest",
+    b"signature",
+    b"negotiate",
+    b"ntlm",
+];
+/// The parameters by which other schemes show the same, as in OAuth 1.0.
+const ONE_TIME_PARAMETERS: [&[u8]; 2] = [b"signature=", b"nonce="];
+
+/// What a request has presented as its scope. No `Debug` output shows it.
+#[derive(Default)]
+pub(super) struct ScopeWatch {
+    /// The name and the value of each cookie.
+    cookies: Vec<(String, Vec<u8>)>,
+    is_signed: bool,
+}
+
+impl std::fmt::Debug for ScopeWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ScopeWatch(..)")
+    }
+}
+
+impl ScopeWatch {
+    pub fn of(rule: &Rule, head: &RequestHead<'_>) -> Self {
+        let mut watch = Self::default();
+        let Scope::Parts(parts) = &rule.scope else { return watch };
+        for part in parts {
+            if let ScopePart::Cookie(name) = part {
+                watch.cookies.extend(cookie_value(head, name).map(|value| (name.clone(), value.to_vec())));
+            } else if *part == ScopePart::Authorization {
+                watch.is_signed = head.headers.first("authorization").is_some_and(is_for_one_request);
+            }
+        }
+        watch
+    }
+
+    /// The scope's cookie to which the response gives another value. A retry without the cookie gets 400, and doesn't run.
+    fn rewritten_cookie(&self, response: &HeaderBlock) -> Option<&str> {
+        let is_rewritten = |(name, sent): &&(String, Vec<u8>)| {
+            let last = response.lines("set-cookie").filter_map(|line| value_set(line, name)).last();
+            last.is_some_and(|value| value != sent && !matches!(value, b"" | b"deleted"))
+        };
+        self.cookies.iter().find(is_rewritten).map(|(name, _)| name.as_str())
+    }
+}
+
+impl StepContext<'_> {
+    /// Sees the head of the service's response to a covered request.
+    pub(super) fn watch_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
+        let (warning, place) = match self.scope_watch.rewritten_cookie(response) {
+            Some(name) => (Warning::CookieRewritten, format!("rule {}, cookie {name}", rule.name)),
+            None if self.scope_watch.is_signed => (Warning::CredentialsSigned, format!("rule {}", rule.name)),
+            None => return,
+        };
+        self.count(Counter::ScopeUnstable);
+        self.push(Effect::WarnOfRule(warning, place));
+    }
+}
+
+/// RFC 6265 section 5.2.
+fn value_set<'a>(line: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let pair = line.split(|byte| *byte == b';').next()?;
+    let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
+    Some(unquoted(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1))
+}
+
+fn is_for_one_request(credentials: &[u8]) -> bool {
+    let begins = |word: &[u8]| credentials.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    let has = |word: &[u8]| credentials.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word));
+    // A bare API key has no scheme.
+    !begins(b"bearer ")
+        && !begins(b"basic ")
+        && credentials.contains(&b' ')
+        && (ONE_TIME_SCHEMES.into_iter().any(begins) || ONE_TIME_PARAMETERS.into_iter().any(has))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_value_of_the_scopes_cookie_is_a_rewrite() {
+        let watch = ScopeWatch { cookies: vec![("sid".to_owned(), b"a".to_vec())], is_signed: false };
+        for (lines, is_rewritten) in [
+            (&["sid=b; Path=/"][..], true),
+            (&["theme=dark", " sid = \"b\""], true),
+            (&["sid=a; Max-Age=600"], false),
+            (&["sid=\"a\""], false),
+            (&["sid=b", "sid=a"], false),
+            (&["sid=; Max-Age=0"], false),
+            (&["sid2=b", "other=sid=b", "x=1; sid=b"], false),
+        ] {
+            let response = HeaderBlock::from_pairs(lines.iter().map(|line| ("set-cookie", *line)));
+            assert_eq!(watch.rewritten_cookie(&response).is_some(), is_rewritten, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn signatures_are_told_from_tokens() {
+        for signed in [
+            "AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders=host, Signature=00",
+            "OAuth oauth_consumer_key=\"a\", oauth_nonce=\"b\"",
+            "Digest username=\"a\"",
+            "SharedKey account:c2ln",
+            "Hawk id=\"a\"",
+        ] {
+            assert!(is_for_one_request(signed.as_bytes()), "{signed}");
+        }
+        for token in ["Bearer nonce=", "basic YTpi", "Token abc", "OAuth abc", "DPoP abc", "aws0123"] {
+            assert!(!is_for_one_request(token.as_bytes()), "{token}");
+        }
+    }
+}
