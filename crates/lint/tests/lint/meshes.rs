@@ -124,6 +124,8 @@ fn a_mesh_needs_retain_or_a_drain_time() {
     let slow = resource("HTTPRoute", "pay", "rules: [{ timeouts: { request: 2m } }]");
     cases.add(takeover(&istio("")), &["warning/rollout terminationDrainDuration"]);
     cases.add(takeover(&istio("")) + &pods("1m30s"), &[]);
+    let webhook = edit(&takeover(&istio("")), "name: p,", "name: p, on_unknown: release,");
+    cases.add(webhook, &["warning/config lets a retry run again"]);
     cases.add(takeover(&istio("")) + &pods("5s"), &["warning/rollout too short"]);
     cases.add(takeover(&istio("")) + &pods("1m30s") + &slow, &["warning/rollout too short"]);
     let late = "name: p, execution: detached_direct, execute_timeout: 2m, respond_timeout: 5s,";

@@ -122,6 +122,15 @@ fn selection() -> Rows {
             injected.clone(),
         ),
         (
+            edit(
+                &injected,
+                "metadata: { labels: { app",
+                "metadata: { annotations: { inject.istio.io/templates: grpc-agent }, labels: { app",
+            ),
+            &["error/not-inserted proxyless gRPC"],
+            injected.clone(),
+        ),
+        (
             right.clone() + &namespace("istio-injection: disabled"),
             &["error/not-inserted disabled"],
             injected.clone(),

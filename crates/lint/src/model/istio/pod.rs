@@ -22,11 +22,16 @@ pub enum NoSidecar {
     NamespaceOptsOut,
     Ambient,
     NotRequested,
+    /// Proxyless gRPC: the agent runs without an Envoy, or not at all.
+    Proxyless,
 }
 
 impl<'m> Workload<'m> {
     /// `None` if the pods have a sidecar, or the files don't show it.
     pub fn missing_sidecar(&self, index: &Index<'m>) -> Option<NoSidecar> {
+        if self.templates().any(|name| ["grpc-agent", "grpc-simple"].contains(&name)) {
+            return Some(NoSidecar::Proxyless);
+        }
         if self.is_admitted() {
             return self.container(CONTAINER).is_none().then_some(NoSidecar::NoContainer);
         }
@@ -60,8 +65,12 @@ impl<'m> Workload<'m> {
     }
 
     pub(super) fn runs_gateway(&self) -> bool {
-        let templates = self.annotation("inject.istio.io/templates").and_then(Node::text);
-        self.runs_as("router") || templates.is_some_and(|names| names.contains("gateway"))
+        self.runs_as("router") || self.templates().any(|name| name.contains("gateway"))
+    }
+
+    fn templates(&self) -> impl Iterator<Item = &'m str> {
+        let names = self.annotation("inject.istio.io/templates").and_then(Node::text);
+        names.into_iter().flat_map(|names| names.split(',')).map(str::trim)
     }
 
     /// Whether Istio's agent is started with this argument.

@@ -38,6 +38,9 @@ fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
         NoSidecar::PodOptsOut => ("its pods have sidecar.istio.io/inject: \"false\"", None),
         NoSidecar::NamespaceOptsOut => ("its namespace has istio-injection: disabled", None),
         NoSidecar::Ambient => ("its namespace is in ambient mode", None),
+        NoSidecar::Proxyless => {
+            ("its inject.istio.io/templates are for proxyless gRPC, which has no Envoy", None)
+        }
         NoSidecar::NotRequested => ("no label asks for one", Some("the mesh may inject sidecars by default")),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency::config::{Config, Mode, OnAbandoned, StoreConfig};
+use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, StoreConfig};
 use idempotency_manifest::Filter;
 
 use crate::codes::Code;
@@ -27,9 +27,12 @@ pub fn check(
     report: &mut Report,
 ) {
     let mut rules = config.rules.iter().enumerate();
-    let Some((index, rule)) =
-        rules.find(|(_, rule)| rule.mode != Mode::Off && rule.on_abandoned != OnAbandoned::Retain)
-    else {
+    // A webhook's rule runs again after every unknown outcome, and `retain` would lose its event.
+    let Some((index, rule)) = rules.find(|(_, rule)| {
+        rule.mode != Mode::Off
+            && rule.on_abandoned != OnAbandoned::Retain
+            && rule.on_unknown != OnFailure::Release
+    }) else {
         return;
     };
     // Such an execution outlasts its client, and so every route.
