@@ -31,6 +31,9 @@ pub trait Backend: Send {
 
     /// Why there is no room for new records, if there is none.
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error>;
+
+    /// The ways in which it can lose records or outgrow `limit` at the moment, each as a sentence about "it".
+    fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error>;
 }
 
 pub struct Wanted<'a> {

@@ -8,6 +8,7 @@ use idempotency::record::row::{Change, Decision, Found, Head, Now, Reply, Reques
 
 use crate::backend::{Backend, Row, Swap, Wanted};
 use crate::error::{Error, ErrorKind};
+use crate::forgotten;
 use crate::key::Key;
 use crate::uploads::Uploads;
 
@@ -33,6 +34,13 @@ pub struct Batches {
 
 /// Takes the index of a job, and its reply.
 type Answer<'a> = dyn FnMut(usize, Result<(Reply, Now), Error>) + 'a;
+
+/// What the database has for a job.
+struct Read {
+    row: Option<Row>,
+    /// The job is a probe for a record that an operator has deleted.
+    was_forgotten: bool,
+}
 
 /// One key in a round.
 struct Slot {
@@ -68,9 +76,7 @@ impl Batches {
     ) -> Result<bool, Error> {
         let (mut open, mut has_written): (Vec<(usize, &Job)>, _) = (jobs.iter().enumerate().collect(), false);
         for round in 1..=MAX_ROUNDS {
-            let wanted: Vec<_> =
-                open.iter().map(|(_, job)| Wanted { key: &job.key, bytes: job.request.wanted() }).collect();
-            let (rows, now) = match backend.read(&wanted) {
+            let (rows, now) = match read(backend, &open) {
                 Ok(read) => read,
                 Err(error) if error.kind == ErrorKind::Conflict && round < MAX_ROUNDS => continue,
                 Err(error) => {
@@ -116,12 +122,12 @@ impl Batches {
     fn decide<'j>(
         &mut self,
         open: &[(usize, &'j Job)],
-        rows: Vec<Option<Row>>,
+        rows: Vec<Read>,
         now: Now,
         answer: &mut Answer<'_>,
     ) -> BTreeMap<&'j Key, Slot> {
         let mut slots = BTreeMap::new();
-        for (&(index, job), row) in open.iter().zip(rows) {
+        for (&(index, job), Read { row, was_forgotten }) in open.iter().zip(rows) {
             let slot: &mut Slot = slots.entry(&job.key).or_insert_with(|| Slot::new(row.as_ref(), now));
             let (wanted, found) = (job.request.wanted(), slot.found());
             let piece = match &slot.response {
@@ -131,6 +137,7 @@ impl Batches {
             let parts = self.uploads.parts(&job.key, found.head());
             let Decision { reply, change } =
                 decide(&job.request, &Situation { found, piece, parts, now, not_after: job.not_after });
+            let reply = if was_forgotten && reply == Reply::Stale { Reply::Applied } else { reply };
             if let Some(why) = self.refusal(job, found, &change) {
                 answer(index, Err(Error::new(ErrorKind::Full, why)));
                 continue;
@@ -207,6 +214,22 @@ impl Slot {
             answer(index, reply.map(|reply| (reply, now)).ok_or_else(|| error.clone()));
         }
     }
+}
+
+fn read(backend: &mut dyn Backend, open: &[(usize, &Job)]) -> Result<(Vec<Read>, Now), Error> {
+    let note = |job: &Job| {
+        if let Request::Probe { owner } = &job.request { Some(forgotten::key(owner)) } else { None }
+    };
+    let notes: Vec<_> = open.iter().map(|(_, job)| note(job)).collect();
+    let of_jobs = open.iter().map(|(_, job)| Wanted { key: &job.key, bytes: job.request.wanted() });
+    let of_notes = notes.iter().flatten().map(|key| Wanted { key, bytes: 0..0 });
+    let (mut rows, now) = backend.read(&of_jobs.chain(of_notes).collect::<Vec<_>>())?;
+    let mut found = rows.split_off(open.len().min(rows.len())).into_iter();
+    let read = |(row, note): (_, &Option<Key>)| Read {
+        row,
+        was_forgotten: note.is_some() && found.next().flatten().is_some(),
+    };
+    Ok((rows.into_iter().zip(&notes).map(read).collect(), now))
 }
 
 fn write(

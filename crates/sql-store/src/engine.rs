@@ -1,5 +1,6 @@
 //! The thread that owns the connection: it takes batches of calls, sweeps between them, and connects again after a failure.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,10 +17,13 @@ use crate::wire::{Call, encode_reply};
 /// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed them.
 const BATCH_CALLS: usize = 256;
 const BATCH_BYTES: usize = 32 << 20;
-/// A commit costs far more than a call. After a smaller batch than this, the next one waits for more calls, unless they come singly.
+/// A commit costs far more than a call. After a smaller batch than this has written, the next one waits for more calls, unless they come
+/// singly.
 const GOOD_BATCH: usize = 64;
 /// That wait, for each call of the previous batch and at most.
-const GATHERING: (Duration, Duration) = (Duration::from_micros(500), Duration::from_millis(4));
+const GATHERING: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(2));
+/// How often the risks are looked at, since a setting or another session can add one at any time.
+const RISKS_PAUSE: Duration = Duration::from_secs(10);
 /// How often the room is checked and expired rows are deleted, unless there are more of them.
 const TICK: Duration = Duration::from_secs(1);
 /// After so many bytes, the room is checked before the next tick.
@@ -70,12 +74,16 @@ struct Condition {
     lack_of_room: Option<String>,
     /// Since when the thread has been waiting for the database.
     busy_since: Option<Instant>,
+    /// All risks so far, and those of them that nobody has been told.
+    risks: BTreeSet<String>,
+    new_risks: Vec<String>,
 }
 
 struct Worker {
     backend: Option<Box<dyn Backend>>,
     reopen: Reopen,
     next_attempt: Instant,
+    next_risks: Instant,
     size_limit: Option<u64>,
     batches: Batches,
     /// The bytes that were written since the room was checked.
@@ -92,6 +100,8 @@ impl Engine {
     ) -> Result<Self, Error> {
         let ((calls, queue), condition) = (mpsc::channel(), Arc::default());
         let worker = Worker {
+            // Whoever has connected has seen the risks.
+            next_risks: Instant::now() + if backend.is_some() { RISKS_PAUSE } else { Duration::ZERO },
             backend,
             reopen,
             next_attempt: Instant::now(),
@@ -128,6 +138,15 @@ impl Engine {
         lock(&self.condition).has_written
     }
 
+    /// The risks that have come up since the last call, each once in the life of the process.
+    pub fn take_new_risks(&self) -> Vec<String> {
+        std::mem::take(&mut lock(&self.condition).new_risks)
+    }
+
+    pub(crate) fn take_as_known(&self, risks: &[String]) {
+        lock(&self.condition).risks.extend(risks.iter().cloned());
+    }
+
     /// Why requests get 503 at the moment, if they do.
     pub fn trouble(&self) -> Option<Error> {
         let condition = lock(&self.condition);
@@ -156,8 +175,8 @@ impl Worker {
                     std::thread::sleep(gather_until.saturating_duration_since(Instant::now()));
                     let batch = take_batch(first, queue);
                     let pause = gathering_after(batch.len());
-                    self.carry_out(batch);
-                    gather_until = Instant::now() + pause;
+                    let has_written = self.carry_out(batch);
+                    gather_until = Instant::now() + if has_written { pause } else { Duration::ZERO };
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -165,8 +184,9 @@ impl Worker {
         }
     }
 
-    fn carry_out(&mut self, mut batch: Vec<Queued>) {
-        self.with_backend(|own, backend| {
+    /// Returns whether it has written.
+    fn carry_out(&mut self, mut batch: Vec<Queued>) -> bool {
+        let has_written = self.with_backend(|own, backend| {
             let (now, mut jobs, mut waiting) = (Instant::now(), Vec::new(), Vec::new());
             for Queued { call, on_outcome, .. } in
                 batch.extract_if(.., |queued| now < queued.deadline && queued.call.job.is_some())
@@ -192,9 +212,13 @@ impl Worker {
                     now.map_or(Outcome::Unsent, |now| Outcome::Reply(encode_reply(call.nonce, now, None))),
                 );
             }
-            if own.unchecked >= BYTES_BETWEEN_CHECKS { own.check_room(backend) } else { Ok(()) }
+            if own.unchecked >= BYTES_BETWEEN_CHECKS {
+                own.check_room(backend)?;
+            }
+            Ok(has_written)
         });
         batch.into_iter().for_each(|queued| (queued.on_outcome)(Outcome::Unsent));
+        has_written == Some(true)
     }
 
     /// Returns whether all expired rows are gone.
@@ -209,6 +233,7 @@ impl Worker {
             execute(backend, Key(b"probe".to_vec()), Request::Probe { owner: Owner::from_bytes([0; 16]) })?;
             self.note_write();
         }
+        self.check_risks(backend)?;
         let (_, now) = backend.read(&[])?;
         self.batches.expire_uploads(now.store);
         Ok(backend.sweep(now.store, SWEEP_ROWS)? < SWEEP_ROWS)
@@ -218,6 +243,18 @@ impl Worker {
         self.unchecked = 0;
         self.batches.lack_of_room = backend.lack_of_room(self.size_limit)?;
         lock(&self.condition).lack_of_room.clone_from(&self.batches.lack_of_room);
+        Ok(())
+    }
+
+    fn check_risks(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
+        if Instant::now() < self.next_risks {
+            return Ok(());
+        }
+        self.next_risks = Instant::now() + RISKS_PAUSE;
+        let mut found = backend.risks(self.size_limit)?;
+        let mut condition = lock(&self.condition);
+        found.retain(|risk| condition.risks.insert(risk.clone()));
+        condition.new_risks.extend(found);
         Ok(())
     }
 

@@ -8,12 +8,10 @@ use crate::backend::Backend;
 use crate::engine::{Engine, Reopen};
 use crate::error::Error;
 use crate::postgres::{self, Postgres};
-use crate::sqlite::{self, DEFAULT_SIZE_LIMIT};
+use crate::{slip, sqlite};
 
 /// The environment variable that replaces `--store`.
 pub const URL: &str = "IDEMPOTENCY_STORE_URL";
-/// Usual ends of host names, which no file has.
-const DOMAINS: [&str; 8] = ["com", "net", "org", "io", "cloud", "internal", "local", "svc"];
 /// How long the engine waits for a connection or an answer. The filter has given up long before.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -51,26 +49,36 @@ impl Location {
         if ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme)) {
             return Postgres::parse(text, folder).map(Box::new).map(Self::Postgres);
         }
-        // A slip in an address must not give a new, empty store.
-        let first = text.split('/').next().unwrap_or_default();
-        let has_domain = text.rsplit_once('.').is_some_and(|(_, last)| DOMAINS.contains(&last));
-        let is_host =
-            text == first && (text == "localhost" || has_domain || text.parse::<std::net::IpAddr>().is_ok());
-        if first.starts_with('~') {
+        if text.starts_with('~') {
             return Err(Error::invalid("~ is not expanded here: write the whole path"));
         }
-        let is_word =
-            ["postgres", "postgresql", "redis", "rediss", "valkey", "sqlite", "memory", "-"].contains(&first);
-        if text.trim().is_empty() || first.contains([':', '@', '=', '$']) || is_host || is_word {
+        if slip::is_address(text) {
             return Err(Error::invalid(format!("{EXPECTED}. For a file of such a name, begin with ./")));
         }
-        let path = std::path::absolute(folder.join(text));
-        path.map(Self::File).map_err(|error| Error::invalid(format!("{EXPECTED}: {error}")))
+        let path = std::path::absolute(folder.join(text))
+            .map_err(|error| Error::invalid(format!("{EXPECTED}: {error}")))?;
+        // Version 0.4.0 may have made it, and it has records then.
+        if slip::is_placeholder(text) && !path.exists() {
+            return Err(Error::invalid(format!(
+                "it looks like a variable or a template that was not filled in: {EXPECTED}. For a file of such a name, begin \
+                 with ./"
+            )));
+        }
+        Ok(Self::File(path))
     }
 
     /// The limit that applies if the operator states none. Only a file's disk is known to have other uses.
-    pub const fn default_size_limit(&self) -> Option<u64> {
-        if matches!(self, Self::File(_)) { Some(DEFAULT_SIZE_LIMIT) } else { None }
+    pub fn default_size_limit(&self) -> Option<u64> {
+        if let Self::File(path) = self { Some(sqlite::default_size_limit(path)) } else { None }
+    }
+
+    /// Notes that the records of a file are written under this configuration from now on, and returns the earlier ones whose records
+    /// may still exist. PostgreSQL has none, since several applications may share it.
+    pub fn follow_configuration(&self, json: &str) -> Result<Vec<String>, Error> {
+        match self {
+            Self::File(path) => sqlite::File::open(path, ENGINE_TIMEOUT)?.follow_configuration(json),
+            Self::Postgres(_) => Ok(Vec::new()),
+        }
     }
 
     /// Connects to a store that exists, beside those that serve it.
@@ -91,14 +99,15 @@ impl Location {
             }
             Self::Postgres(server) => {
                 let mut connector = postgres::Connector::new((**server).clone(), ENGINE_TIMEOUT);
-                let first = match connector.connect() {
+                let mut first = match connector.connect() {
                     Err(error) if purpose == Purpose::Run || error.kind == crate::ErrorKind::Invalid => {
                         return Err(error);
                     }
                     first => first.ok(),
                 };
-                let (is_new, risks) =
-                    first.as_ref().map(|it| (it.is_new, it.risks.clone())).unwrap_or_default();
+                let is_new = first.as_ref().is_some_and(|it| it.is_new);
+                // The engine asks again.
+                let risks = first.as_mut().and_then(|it| it.risks(size_limit).ok()).unwrap_or_default();
                 (
                     first.map(|it| Box::new(it) as _),
                     Box::new(move || Ok(Box::new(connector.connect()?))),
@@ -107,7 +116,9 @@ impl Location {
                 )
             }
         };
-        Ok(Opened { engine: Engine::start(backend, reopen, size_limit)?, is_new, risks })
+        let engine = Engine::start(backend, reopen, size_limit)?;
+        engine.take_as_known(&risks);
+        Ok(Opened { engine, is_new, risks })
     }
 }
 

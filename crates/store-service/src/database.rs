@@ -25,6 +25,7 @@ pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender
                 None => log::info!("the database answers"),
             }
         }
+        engine.take_new_risks().iter().for_each(|risk| log::warn!("the database: {risk}"));
         sleep(RETRY_PAUSE).await;
     }
 }

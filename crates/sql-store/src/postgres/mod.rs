@@ -1,6 +1,9 @@
 //! The records in a table of PostgreSQL, which any number of instances share. A batch takes two statements.
 
+mod certificate;
 mod clock;
+mod options;
+mod risks;
 mod server;
 mod session;
 mod setup;
@@ -11,17 +14,18 @@ use std::time::{Duration, Instant};
 
 use idempotency::clock::Timestamp;
 use idempotency::record::row::Now;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, Type};
 
 use self::clock::Reading;
 pub use self::server::{PASSWORD, Postgres};
-use self::session::{Parameter, Session};
+use self::session::{Failure, Parameter, Session};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
 
 pub const SCHEMA: &str = include_str!("schema.sql");
-const SWAP: &str = include_str!("swap.sql");
+const SWAP: &str = concat!(include_str!("settings.sql"), include_str!("swap.sql"));
 /// Each row of a statement that begins so has the time. Without a record, there is one row with nothing else.
 /// Autovacuum never analyzes a table of one row, so without `LIMIT` the planner expects thousands, and compiles the statement.
 const WITH_TIME: &str =
@@ -37,8 +41,13 @@ const SWEEP: &str = "DELETE FROM idempotency_v1.records WHERE ctid = ANY (ARRAY(
     SELECT ctid FROM idempotency_v1.records WHERE expires <= $1 ORDER BY expires LIMIT $2 FOR UPDATE SKIP LOCKED
 )) AND expires <= $1 RETURNING 1";
 /// A correction that a crash undoes would be a jump that no instance notices.
-const CORRECT: &str = "UPDATE idempotency_v1.clock SET correction = $2 WHERE correction = $1
-    RETURNING CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END";
+const CORRECT: &str = concat!(
+    include_str!("settings.sql"),
+    "UPDATE idempotency_v1.clock SET correction = $2 FROM settings WHERE correction = $1"
+);
+/// A table without a primary key needs this once a publication has it.
+const IDENTIFY_CLOCK: &str =
+    "SET LOCAL lock_timeout = '200ms'; ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
 const SIZE: &str =
     "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
 /// The bytes of the rows in `$1` percent of the pages, with about what their headers and the indexes add.
@@ -54,7 +63,6 @@ pub struct Connection {
     latest: Latest,
     /// Whether this connection has created the tables.
     pub is_new: bool,
-    pub risks: Vec<String>,
 }
 
 /// Makes the connections of one engine.
@@ -77,12 +85,9 @@ impl Connector {
         let connection = Connection::open(&self.server, self.timeout, !self.has_connected)?;
         if self.has_connected {
             setup::refuse_while_stalled(&connection.session, self.timeout)?;
-        } else if has_tried {
-            // The start lines, which have these otherwise, are over.
-            if connection.is_new {
-                log::info!("records are in {}, in a new table", self.server);
-            }
-            connection.risks.iter().for_each(|risk| log::warn!("the database: {risk}"));
+        } else if has_tried && connection.is_new {
+            // The start lines, which say so otherwise, are over.
+            log::info!("records are in {}, in a new table", self.server);
         }
         self.has_connected = true;
         Ok(Connection { latest: Arc::clone(&self.latest), ..connection })
@@ -92,8 +97,8 @@ impl Connector {
 impl Connection {
     pub fn open(server: &Postgres, timeout: Duration, may_create: bool) -> Result<Self, Error> {
         let session = Session::open(server, timeout)?;
-        let (is_new, risks) = setup::prepare(&session, server, may_create)?;
-        Ok(Self { session, latest: Latest::default(), is_new, risks })
+        let is_new = setup::prepare(&session, server, may_create)?;
+        Ok(Self { session, latest: Latest::default(), is_new })
     }
 
     /// Runs a statement that continues [`WITH_TIME`]. Returns the rows that have a record, and the time.
@@ -112,7 +117,7 @@ impl Connection {
         };
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(correction) = latest.and_then(|before| reading.correction_since(&before)) {
-            self.session.write(CORRECT, &[(&reading.correction, Type::INT8), (&correction, Type::INT8)])?;
+            self.correct_clock(reading.correction, correction)?;
             return Err(Error::new(
                 ErrorKind::Conflict,
                 format!("{}: its clock has jumped", self.session.name()),
@@ -121,6 +126,21 @@ impl Connection {
         *latest = Some(reading);
         rows.retain(|row| column::<Option<i64>>(row, 3) != Ok(None));
         Ok((rows, Now { store: timestamp(reading.store()), wall: timestamp(reading.server).as_millis() }))
+    }
+
+    fn correct_clock(&self, from: i64, to: i64) -> Result<(), Error> {
+        let correct = || self.session.write(CORRECT, &[(&from, Type::INT8), (&to, Type::INT8)]).map(drop);
+        match correct() {
+            Err(failure) if failure.state == Some(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => {
+                self.session.run_script(IDENTIFY_CLOCK).map_err(|Failure { error, .. }| {
+                    let advice = "its clock has jumped, and a publication forbids the correction. Have the table's owner run: \
+                                  ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
+                    Error { message: format!("{error}: {advice}"), ..error }
+                })?;
+                Ok(correct()?)
+            }
+            done => Ok(done?),
+        }
     }
 
     fn number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
@@ -226,6 +246,10 @@ impl Backend for Connection {
                 "{name} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
             )
         }))
+    }
+
+    fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error> {
+        risks::find(&self.session, limit)
     }
 }
 

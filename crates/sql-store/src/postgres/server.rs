@@ -1,21 +1,18 @@
 //! The URL of a server, as libpq reads it.
 
-use std::error::Error as _;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{Host, TargetSessionAttrs};
 
-use super::tls::{Tls, Verification};
+use super::options::Options;
+use super::tls::Tls;
 use crate::error::Error;
 
 /// The environment variable with the password.
 pub const PASSWORD: &str = "PGPASSWORD";
 const DEFAULT_PORT: u16 = 5432;
-const EXPECTED: &str =
-    "expected postgres://USER@HOST:PORT/DATABASE, with options such as ?sslmode=verify-full&sslrootcert=FILE";
 
 /// It is displayed without its user, its password and its options.
 #[derive(Debug, Clone)]
@@ -37,46 +34,14 @@ impl Postgres {
             ));
         }
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
-        let (mut tls, mut mode, mut others) = (Tls::default(), None, Vec::new());
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let value = percent_decode_str(value).decode_utf8_lossy();
-            match name {
-                "sslmode" => mode = Some(value),
-                "sslrootcert" => tls.authorities = (value != "system").then(|| folder.join(&*value)),
-                "sslcert" => tls.certificate = Some(folder.join(&*value)),
-                "sslkey" => tls.key = Some(folder.join(&*value)),
-                _ => others.push(pair),
-            }
-        }
-        let mut config: Config = format!("{base}?{}", others.join("&")).parse().map_err(|_| {
-            Error::invalid(match unknown_option(&others) {
-                Some(name) => format!("unknown option `{name}`: {EXPECTED}"),
-                None => EXPECTED.to_owned(),
-            })
-        })?;
+        let options = Options::parse(query, folder)?;
+        let mut config = options.config(base)?;
         if config.get_hosts().is_empty() {
             return Err(Error::invalid("the URL has no host; for a Unix socket, add ?host=FOLDER"));
         }
-        if tls.certificate.is_some() != tls.key.is_some() {
-            return Err(Error::invalid("sslcert and sslkey need each other"));
-        }
         let is_local = config.get_hosts().iter().all(is_local)
             && config.get_hostaddrs().iter().all(|ip| ip.is_loopback());
-        let usual = if is_local && tls == Tls::default() { "prefer" } else { "verify-full" };
-        let ssl_mode;
-        (ssl_mode, tls.verification) = match mode.as_deref().unwrap_or(usual) {
-            "disable" => (SslMode::Disable, Verification::None),
-            "allow" | "prefer" => (SslMode::Prefer, Verification::None),
-            "require" if tls.authorities.is_none() => (SslMode::Require, Verification::None),
-            "require" | "verify-ca" => (SslMode::Require, Verification::Authority),
-            "verify-full" => (SslMode::Require, Verification::Name),
-            _ => {
-                return Err(Error::invalid(
-                    "sslmode: expected verify-full, verify-ca, require, prefer or disable",
-                ));
-            }
-        };
+        let (ssl_mode, tls) = options.tls(is_local)?;
         config.ssl_mode(ssl_mode);
         if config.get_hosts().len() > 1 {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
@@ -145,23 +110,11 @@ impl fmt::Display for Postgres {
     }
 }
 
-/// The first name that the driver doesn't know. Its own message could have a value, and so could what follows a password with `&`.
-fn unknown_option<'a>(pairs: &[&'a str]) -> Option<&'a str> {
-    let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
-    let is_unknown = |name: &str| {
-        let error = format!("postgres://?{name}=").parse::<Config>().err();
-        error.is_some_and(|it| it.source().is_some_and(|why| why.to_string().starts_with("unknown option")))
-    };
-    let names = pairs.iter().filter_map(|pair| Some(pair.split_once('=')?.0));
-    names.take_while(|name| *name != "password" && is_word(name)).find(|name| is_unknown(name))
-}
-
 fn port_of(config: &Config, index: usize) -> u16 {
     let ports = config.get_ports();
     *ports.get(index).or(ports.first()).unwrap_or(&DEFAULT_PORT)
 }
 
-/// The driver can go through several hosts, but waits for ever at one that accepts the connection and is then silent.
 fn for_host(all: &Config, index: usize, host: &Host) -> Config {
     let mut one = Config::new();
     match host {
@@ -170,6 +123,11 @@ fn for_host(all: &Config, index: usize, host: &Host) -> Config {
     };
     one.port(port_of(all, index)).ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
     one.channel_binding(all.get_channel_binding()).target_session_attrs(all.get_target_session_attrs());
+    one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
+    all.get_keepalives_interval().map(|interval| one.keepalives_interval(interval));
+    all.get_keepalives_retries().map(|count| one.keepalives_retries(count));
+    all.get_tcp_user_timeout().map(|timeout| one.tcp_user_timeout(*timeout));
+    all.get_connect_timeout().map(|timeout| one.connect_timeout(*timeout));
     all.get_hostaddrs().get(index).map(|address| one.hostaddr(*address));
     all.get_user().map(|user| one.user(user));
     all.get_password().map(|password| one.password(password));

@@ -8,14 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
+use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Row};
+use tokio_postgres::{AsyncMessage, Client, Config, Connection, Row, Socket};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::server::{PASSWORD, Postgres};
 use crate::error::{Error, ErrorKind};
 
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+type TlsStream = <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream;
 
 /// What undoes a statement although the next one may succeed. A swap divides by zero when it has missed its deadline.
 const CONFLICTS: [SqlState; 4] = [
@@ -24,6 +28,9 @@ const CONFLICTS: [SqlState; 4] = [
     SqlState::LOCK_NOT_AVAILABLE,
     SqlState::DIVISION_BY_ZERO,
 ];
+
+pub const NO_PRIMARY_KEY: &str = "the table idempotency_v1.records has no primary key. If a restore is running, wait for its \
+                                  end, and otherwise see docs/databases.md#backup-and-restore";
 
 pub struct Session {
     client: Client,
@@ -46,17 +53,11 @@ impl Session {
             (format!("PostgreSQL at {server}"), server.tls.connector()?, server.configs()?);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
-        let turn = timeout / u32::try_from(hosts.len()).unwrap_or(u32::MAX).max(1);
-        let mut connected = Err(Error::invalid(format!("{name}: the URL has no host")));
-        for host in &hosts {
-            connected = connected.or_else(|_| Ok(wait(&runtime, &name, turn, host.connect(tls.clone()))?));
-        }
-        let (client, mut connection) = connected?;
+        let (client, mut connection) = connect(&runtime, &name, timeout, &hosts, &tls)?;
         let was_warned = Arc::new(AtomicBool::new(false));
         let warned = Arc::clone(&was_warned);
         runtime.spawn(async move {
             while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-                // A commit whose wait for a standby is cancelled succeeds, with only a warning to say so.
                 if matches!(&message, AsyncMessage::Notice(it) if it.parsed_severity() == Some(Severity::Warning)) {
                     warned.store(true, Ordering::Relaxed);
                 }
@@ -74,14 +75,15 @@ impl Session {
     }
 
     /// The same, but it fails unless the commit is as safe as the server's settings say.
-    pub fn write(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
+    pub fn write(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Failure> {
         self.was_warned.store(false, Ordering::Relaxed);
         let rows = self.query(statement, parameters)?;
         if self.was_warned.load(Ordering::Relaxed) {
-            return Err(Error::unavailable(format!(
+            let error = Error::unavailable(format!(
                 "{}: it has warned at a commit, so a standby may lack it",
                 self.name
-            )));
+            ));
+            return Err(Failure { state: None, error });
         }
         Ok(rows)
     }
@@ -95,6 +97,52 @@ impl Session {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         failure.error
+    }
+}
+
+/// Tries each address of each host in turn. The driver would wait for ever at one that accepts the connection and is then silent.
+fn connect(
+    runtime: &Runtime,
+    name: &str,
+    timeout: Duration,
+    hosts: &[Config],
+    tls: &MakeRustlsConnect,
+) -> Result<(Client, Connection<Socket, TlsStream>), Error> {
+    let share = |time: Duration, among: usize| time / u32::try_from(among).unwrap_or(u32::MAX).max(1);
+    let mut failure = Error::invalid(format!("{name}: the URL has no host"));
+    for host in hosts {
+        let turn = share(timeout, hosts.len());
+        let addresses = runtime.block_on(addresses(host, turn));
+        let turn = host.get_connect_timeout().copied().unwrap_or(share(turn, addresses.len()));
+        for mut address in addresses {
+            let attempt = |config: &Config| wait(runtime, name, turn, config.connect(tls.clone()));
+            let Failure { state, error } = match attempt(&address) {
+                Ok(connected) => return Ok(connected),
+                Err(failed) => failed,
+            };
+            // As libpq does under `prefer`. pg_hba.conf may let the user in only without TLS.
+            let is_of_tls = state == Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+                || error.message.contains("certificate");
+            if is_of_tls
+                && address.get_ssl_mode() == SslMode::Prefer
+                && let Ok(connected) = attempt(address.ssl_mode(SslMode::Disable))
+            {
+                return Ok(connected);
+            }
+            failure = error;
+        }
+    }
+    Err(failure)
+}
+
+/// The host at each of its addresses. If it has none, the driver says why.
+async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
+    let ([Host::Tcp(name)], [], [port]) = (host.get_hosts(), host.get_hostaddrs(), host.get_ports()) else {
+        return vec![host.clone()];
+    };
+    match tokio::time::timeout(timeout, tokio::net::lookup_host((name.as_str(), *port))).await {
+        Ok(Ok(found)) => found.map(|address| host.clone().hostaddr(address.ip()).clone()).collect(),
+        Ok(Err(_)) | Err(_) => vec![host.clone()],
     }
 }
 
@@ -122,10 +170,22 @@ fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
         |from_server| from_server.message().to_owned(),
     );
     let is = |state: &SqlState| error.code() == Some(state);
+    if is(&SqlState::INVALID_COLUMN_REFERENCE) {
+        return Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}"));
+    }
     let advice = if is(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
         format!(": check the user, and {PASSWORD} or --store-password-file")
     } else if is(&SqlState::READ_ONLY_SQL_TRANSACTION) {
         ": give the address of the primary".to_owned()
+    } else if said.contains("UnsupportedCertVersion") {
+        ": a certificate of X.509 version 1 can't be checked against its authority. Sign its request again, with your files and \
+         the server's name: echo subjectAltName=DNS:NAME | openssl x509 -req -in server.csr -CA root.crt -CAkey root.key \
+         -CAcreateserial -days 365 -extfile /dev/stdin -out server.crt"
+            .to_owned()
+    } else if said.contains("CaUsedAsEndEntity") {
+        ": the server's certificate is that of an authority. If it is self-signed, name that very file with ?sslrootcert=FILE. \
+         Otherwise sign it again with: openssl x509 -req -extfile <(echo subjectAltName=DNS:NAME)"
+            .to_owned()
     } else if said.contains("UnknownIssuer") || said.contains("BadSignature") {
         ": name the file of its authority with ?sslrootcert=FILE".to_owned()
     } else if said.contains("does not support TLS") {

@@ -1,4 +1,4 @@
-//! Finds or creates the tables, and says how the server can lose records.
+//! Finds or creates the tables.
 
 use std::time::Duration;
 
@@ -6,34 +6,25 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::server::Postgres;
-use super::session::{Failure, Session};
+use super::session::{Failure, NO_PRIMARY_KEY, Session};
 use super::{SCHEMA, column, first};
 use crate::error::Error;
 
-const INSPECT: &str = r"
+const INSPECT: &str = "
 SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'idempotency_v1' AND tablename = 'records'),
-    EXISTS (SELECT FROM pg_namespace WHERE nspname ~ '^idempotency_v\d+$' AND nspname <> 'idempotency_v1'),
+    EXISTS (SELECT FROM pg_namespace WHERE nspname ~ '^idempotency_v[0-9]+$' AND nspname <> 'idempotency_v1'),
     EXISTS (SELECT FROM pg_namespace WHERE nspname = 'idempotency_v1'),
-    pg_is_in_recovery(), current_setting('fsync') = 'off',
-    current_setting('synchronous_commit') = 'off',
-    current_setting('synchronous_commit') = 'local' AND current_setting('synchronous_standby_names') <> '',
-    EXISTS (SELECT FROM pg_stat_replication) AND current_setting('synchronous_standby_names') = ''";
-
-/// In the order of the last columns of `INSPECT`.
-const RISKS: [&str; 4] = [
-    "it has fsync off, so a crash of its machine can lose records, and their keys run again: set fsync = on",
-    "it has synchronous_commit off. The store's own transactions switch it on",
-    "synchronous_commit is local, so a failover can lose records, and their keys run again: set it to on",
-    "its standbys are asynchronous, so a failover can lose records, and their keys run again: set synchronous_standby_names",
-];
+    pg_is_in_recovery(),
+    EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace
+        WHERE nspname = 'idempotency_v1' AND relname = 'records' AND indisunique)";
 
 /// What a statement of an instance has been waiting for since more than `$1` seconds.
 const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
     WHERE usename = current_user AND datname = current_database() AND application_name = current_setting('application_name')
     AND lower(wait_event) IN ('syncrep', 'walsync', 'walwrite', 'relation') AND query_start < now() - $1 * interval '1 second'";
 
-/// Returns whether the tables are new, and the risks. Only with `may_create` is their absence no failure.
-pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<(bool, Vec<String>), Error> {
+/// Returns whether the tables are new. Only with `may_create` is their absence no failure.
+pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result<bool, Error> {
     let (name, rows) = (session.name(), session.query(INSPECT, &[])?);
     let flag = |index| column::<bool>(first(&rows)?, index);
     let (has_table, has_newer, has_schema, is_standby) = (flag(0)?, flag(1)?, flag(2)?, flag(3)?);
@@ -50,9 +41,10 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
             "{name}: it has no table idempotency_v1.records: check the database. Only the start of `run` or `serve-store` creates it"
         )));
     }
-    let is_new = !has_table && create(session, server, has_schema)?;
-    let risks = (4..).zip(RISKS).filter(|(index, _)| flag(*index) == Ok(true));
-    Ok((is_new, risks.map(|(_, risk)| risk.to_owned()).collect()))
+    if has_table && may_create && !flag(4)? {
+        return Err(Error::unavailable(format!("{name}: {NO_PRIMARY_KEY}")));
+    }
+    Ok(!has_table && create(session, server, has_schema)?)
 }
 
 /// The server's process goes on waiting when its client has given up. One more after each timeout would use up `max_connections`.

@@ -1,8 +1,5 @@
--- $1 to $7 have one item for each row. $8 is the server's time after which nothing may be written.
-WITH settings AS MATERIALIZED (
-    SELECT set_config('lock_timeout', '200ms', true),
-        CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END
-), given AS MATERIALIZED (
+-- $1 to $7 have one item for each row. $8 is the server's time after which nothing may be written. It continues settings.sql.
+, given AS MATERIALIZED (
     SELECT one.* FROM settings, unnest($1, $2, $3, $4, $5, $6, $7) WITH ORDINALITY
         AS one (key, expected, version, expires, open_since, head, response, place)
 ), updated AS (
@@ -14,7 +11,8 @@ WITH settings AS MATERIALIZED (
 ), inserted AS (
     INSERT INTO idempotency_v1.records
     SELECT key, version, expires, open_since, head, coalesce(response, '') FROM given WHERE expected IS NULL ORDER BY place
-    ON CONFLICT DO NOTHING
+    -- It fails without the primary key, which a restore makes only after it has filled the table.
+    ON CONFLICT (key) DO NOTHING
     RETURNING version
 )
 -- The aggregate waits for all writes, so the clock is read after them. A division by zero undoes them.

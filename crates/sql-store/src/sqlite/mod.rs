@@ -3,11 +3,13 @@
 //! This file has the transaction and its time. `open` makes the connection, and `rows` has the statements.
 
 mod clock;
+mod configurations;
 mod open;
 mod ownership;
 mod refusal;
 mod rows;
 mod served;
+mod volume;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,11 +24,11 @@ use self::clock::{Machine, Mark};
 pub use self::ownership::Ownership;
 use self::refusal::{failure, is_damage};
 use self::served::Served;
+pub use self::volume::{DEFAULT_SIZE_LIMIT, default_size_limit};
 use crate::backend::timestamp;
 use crate::error::{Error, ErrorKind};
 
 pub const SCHEMA: &str = include_str!("schema.sql");
-pub const DEFAULT_SIZE_LIMIT: u64 = 10 << 30;
 const APPLICATION_ID: i32 = i32::from_be_bytes(*b"IDEM");
 const SCHEMA_VERSION: i32 = 1;
 

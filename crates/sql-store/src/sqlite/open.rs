@@ -11,6 +11,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use super::clock::Machine;
 use super::refusal::{check_identity, empty, failure, is_damage, missing};
 use super::served::Served;
+use super::volume::refuse_single_mount;
 use super::{APPLICATION_ID, File, neighbours, read_mark};
 use crate::error::Error;
 
@@ -44,6 +45,7 @@ impl File {
         }
         // The neighbours are beside the target of a link.
         let path = &path.canonicalize().map_err(|error| missing(path, &error))?;
+        refuse_single_mount(path)?;
         let failed = |error| failure(path, &error);
         let connection = Connection::open_with_flags(
             path,

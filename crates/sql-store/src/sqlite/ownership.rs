@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use super::clock::Machine;
 use super::refusal::{failure, missing};
 use super::served::Served;
+use super::volume::{refuse_single_mount, risk_of_file_system};
 use super::{File, SCHEMA, beside};
 use crate::error::Error;
 
@@ -30,6 +31,7 @@ impl Ownership {
             && may_create
             && create(path)?;
         let real = path.canonicalize().map_err(|error| missing(path, &error))?;
+        refuse_single_mount(&real)?;
         let served = Arc::new(Served::new(real)?);
         let lock =
             OpenOptions::new().create(true).append(true).mode(0o600).open(beside(&served.path, "-lock"));
@@ -61,7 +63,7 @@ fn create(path: &Path) -> Result<bool, Error> {
         |why: &dyn std::fmt::Display| Error::invalid(format!("can't create {}: {why}", path.display()));
     if beside(path, "-wal").exists() {
         return Err(wrong(
-            &"its -wal file is there without it: put the file back, or delete that one to begin without records",
+            &"its -wal file is there without it: put the file back, or delete that one to begin without records, after which all retries run again",
         ));
     }
     let folder = path.parent().unwrap_or(path);
@@ -90,29 +92,4 @@ fn create(path: &Path) -> Result<bool, Error> {
         Err(lost) if lost.error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(lost) => Err(wrong(&lost.error)),
     }
-}
-
-#[cfg(target_os = "linux")]
-fn risk_of_file_system(path: &Path) -> Option<&'static str> {
-    // The magic numbers of statfs(2).
-    const NETWORK: [u64; 7] =
-        [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x0102_1997, 0x00c3_6400, 0x6573_5546];
-    const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
-    const OVERLAY: u64 = 0x794c_7630;
-    let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
-    if NETWORK.contains(&kind) {
-        Some(
-            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk, or PostgreSQL",
-        )
-    } else if MEMORY.contains(&kind) {
-        Some("it is on a file system in memory, so a reboot loses the records: use a disk")
-    } else {
-        (kind == OVERLAY)
-            .then_some("it is in a container's own file system, which goes with the container: use a volume")
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-const fn risk_of_file_system(_: &Path) -> Option<&'static str> {
-    None
 }

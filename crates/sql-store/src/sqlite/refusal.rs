@@ -51,5 +51,8 @@ pub fn damaged(path: &Path) -> Error {
 }
 
 pub fn empty(path: &Path) -> Error {
-    Error::invalid(format!("{} is empty: restore it, or delete it to begin without records", path.display()))
+    Error::invalid(format!(
+        "{} is empty: restore it, or delete it to begin without records, after which all retries run again",
+        path.display()
+    ))
 }

@@ -6,13 +6,11 @@ use idempotency::clock::Timestamp;
 use idempotency::record::row::Now;
 use rusqlite::{MAIN_DB, OptionalExtension as _, params};
 
-use super::File;
+use super::{File, volume};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
 
-/// What stays free on the disk for the log, and for the results of running requests.
-const RESERVE: u64 = 64 << 20;
 /// How far the time in the file may be behind, in milliseconds.
 const MARK_LAG: i64 = 1000;
 /// A longer response is read in pieces.
@@ -95,10 +93,11 @@ impl Backend for File {
                 "{path} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
             )));
         }
-        let free = rustix::fs::statvfs(&self.path).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        Ok(free
-            .is_ok_and(|free| free < RESERVE)
-            .then(|| format!("the disk of {path} has less than {} MiB free", RESERVE >> 20)))
+        Ok(volume::lack_of_room(&self.path, unused * page_bytes))
+    }
+
+    fn risks(&mut self, _: Option<u64>) -> Result<Vec<String>, Error> {
+        Ok(volume::risk_of_log(&self.path).into_iter().map(str::to_owned).collect())
     }
 }
 
@@ -137,8 +136,7 @@ impl File {
                 .prepare_cached(update)?
                 .execute(params![key, version, expires, open_since, head, response, expected])
         } else {
-            let insert =
-                "INSERT INTO records VALUES (?1, ?2, ?3, ?4, ?5, coalesce(?6, x'')) ON CONFLICT DO NOTHING";
+            let insert = "INSERT INTO records VALUES (?1, ?2, ?3, ?4, ?5, coalesce(?6, x'')) ON CONFLICT (key) DO NOTHING";
             self.connection
                 .prepare_cached(insert)?
                 .execute(params![key, version, expires, open_since, head, response])

@@ -75,7 +75,7 @@ impl Served {
         let why = match inode(&self.path) {
             None => "it was deleted or moved: put it back",
             Some(found) if found != self.inode => {
-                "another file has taken its place: put it back, or restart to use that one"
+                "another file has taken its place: put it back, or restart to use that one, after which the keys that it lacks run again"
             }
             Some(_) => match self.check_header() {
                 Ok(has_log) if has_log || self.memory().clock.is_none() => return Ok(()),

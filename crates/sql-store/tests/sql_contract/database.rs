@@ -110,6 +110,10 @@ impl Connection {
 }
 
 impl Backend for Connection {
+    fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error> {
+        self.inner.risks(limit)
+    }
+
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
         Ok((self.inner.read(wanted)?.0, self.now()))
     }

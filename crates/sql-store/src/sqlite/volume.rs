@@ -1,0 +1,101 @@
+//! What the file system of a file has room for, and how it can lose the records.
+
+use std::path::Path;
+
+use super::beside;
+use crate::error::Error;
+
+pub const DEFAULT_SIZE_LIMIT: u64 = 10 << 30;
+/// What stays free for the log and for the results of running requests, unless the volume is small.
+const RESERVE: u64 = 64 << 20;
+/// A checkpoint comes at a quarter of this, unless a reader holds it up.
+const LARGE_LOG: u64 = 64 << 20;
+const MIB: u64 = 1 << 20;
+
+/// In bytes, without what only root may use.
+struct Volume {
+    size: u64,
+    free: u64,
+}
+
+impl Volume {
+    fn of(path: &Path) -> Option<Self> {
+        let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0)?;
+        let blocks = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
+        Some(Self {
+            size: blocks.saturating_mul(disk.f_frsize),
+            free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        })
+    }
+
+    fn reserve(&self) -> u64 {
+        RESERVE.min(self.size / 4)
+    }
+}
+
+/// The quotas of callers follow from the limit, so it must come before the volume's end. Free space would change with each start.
+pub fn default_size_limit(path: &Path) -> u64 {
+    let volume = Volume::of(path).or_else(|| Volume::of(path.parent()?));
+    let room = volume.map_or(u64::MAX, |it| it.size.saturating_sub(it.reserve() * 3 / 2) / MIB * MIB);
+    room.clamp(MIB, DEFAULT_SIZE_LIMIT)
+}
+
+/// Why the disk has no room for new records. A file never shrinks, so its `unused` bytes are room too, but not for the log.
+pub fn lack_of_room(path: &Path, unused: u64) -> Option<String> {
+    let volume = Volume::of(path)?;
+    let (reserve, free) = (volume.reserve(), volume.free.saturating_add(log_bytes(path)));
+    (free.saturating_add(unused) < reserve || free < reserve / 8)
+        .then(|| format!("the disk of {} has less than {} MiB free", path.display(), reserve.div_ceil(MIB)))
+}
+
+pub fn risk_of_log(path: &Path) -> Option<&'static str> {
+    (log_bytes(path) > LARGE_LOG).then_some(
+        "its -wal file keeps growing, outside the limit, because another program holds a transaction open: end that",
+    )
+}
+
+fn log_bytes(path: &Path) -> u64 {
+    beside(path, "-wal").metadata().map_or(0, |log| log.len())
+}
+
+/// `path` has no link in it. Only Linux tells its mounts.
+pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
+    let escape =
+        |text: String, special: char| text.replace(special, &format!("\\{:03o}", u32::from(special)));
+    let own = ['\\', ' ', '\t', '\n'].into_iter().fold(path.to_string_lossy().into_owned(), escape);
+    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let is_own = |mount: &str| mount.split(' ').nth(4) == Some(&own);
+    if path.is_file() && String::from_utf8_lossy(&mounts).lines().any(is_own) {
+        return Err(Error::invalid(format!(
+            "{}: it is mounted as one file, so its -wal file with the latest records would stay in this container: mount its \
+             folder. If a container has served it so, stop that one in order, which moves those records into the file",
+            path.display()
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
+    // The magic numbers of statfs(2).
+    const NETWORK: [u64; 7] =
+        [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x0102_1997, 0x00c3_6400, 0x6573_5546];
+    const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
+    const OVERLAY: u64 = 0x794c_7630;
+    let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
+    if NETWORK.contains(&kind) {
+        Some(
+            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk, or PostgreSQL",
+        )
+    } else if MEMORY.contains(&kind) {
+        Some("it is on a file system in memory, so a reboot loses the records: use a disk")
+    } else {
+        (kind == OVERLAY)
+            .then_some("it is in a container's own file system, which goes with the container: use a volume")
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub const fn risk_of_file_system(_: &Path) -> Option<&'static str> {
+    None
+}
