@@ -147,6 +147,8 @@ static_resources:
           # The main listener has set the request id and the forwarding headers.
           generate_request_id: false
           forward_client_cert_details: ALWAYS_FORWARD_ONLY
+          # The main listener decides what the client gets as `server`.
+          server_header_transformation: PASS_THROUGH
           # Keep it above every execute_timeout, as in the main listener.
           stream_idle_timeout: 130s
           # The main listener has checked the number of headers, and the filter adds a few.

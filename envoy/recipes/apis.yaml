@@ -109,6 +109,7 @@ static_resources:
                             "record_ttl": "24h",
                             "execution": "detached",
                             "execute_timeout": "30s",
+                            "on_abandoned": "retain",
                             "on_failure": "release",
                             "control": { "header": "x-idempotency-control" },
                             "refusals": {
@@ -197,6 +198,7 @@ static_resources:
                             "record_ttl": "24h",
                             "execution": "detached",
                             "execute_timeout": "30s",
+                            "on_abandoned": "retain",
                             "on_failure": "release",
                             "control": { "header": "x-idempotency-control" },
                             "release_statuses": [ 401, 403, 407, 408, 419, 421, 425, 429, 501, 503 ],
@@ -216,6 +218,7 @@ static_resources:
                             "record_ttl": "24h",
                             "execution": "detached",
                             "execute_timeout": "30s",
+                            "on_abandoned": "retain",
                             "statuses": { "in_flight": 503, "mismatch": 400, "failed": 500, "abandoned": 500 },
                             "refusals": {
                               "in_flight": { "body": { "error": { "code": "${status}", "message": "${detail}", "status": "UNAVAILABLE" } } },
@@ -272,6 +275,8 @@ static_resources:
           # The main listener has set the request id and the forwarding headers.
           generate_request_id: false
           forward_client_cert_details: ALWAYS_FORWARD_ONLY
+          # The main listener decides what the client gets as `server`.
+          server_header_transformation: PASS_THROUGH
           # Keep it above every execute_timeout, as in the main listener.
           stream_idle_timeout: 40s
           # The main listener has checked the number of headers, and the filter adds a few.

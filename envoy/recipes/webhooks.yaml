@@ -96,7 +96,7 @@ static_resources:
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/stripe" } },
                             "scope": [ { "constant": "stripe" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "key": { "from": [ { "body": "/id" } ] },
+                            "key": { "format": "any", "syntax": "lenient", "from": [ { "body": "/id" } ] },
                             "fingerprint": { "body": false },
                             "replay_statuses": [ "2xx" ],
                             "on_failure": "release",
@@ -113,6 +113,8 @@ static_resources:
                             "scope": [ { "constant": "github" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
                             "key": {
+                              "format": "any",
+                              "syntax": "lenient",
                               "from": [
                                 { "all": [ { "header": "x-github-delivery" }, { "header": "x-github-hook-id" } ] },
                                 { "header": "x-github-delivery" }
@@ -127,14 +129,16 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "4d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "inline",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "standard-webhooks",
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/standard" } },
                             "scope": [ { "constant": "standard" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "key": { "from": [ { "header": "webhook-id" }, { "header": "svix-id" } ] },
+                            "key": { "format": "any", "syntax": "lenient", "from": [ { "header": "webhook-id" }, { "header": "svix-id" } ] },
                             "max_request_body_bytes": "unlimited",
                             "body_deadline": "30s",
                             "fingerprint": { "body": false },
@@ -142,7 +146,9 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "4d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "inline",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "adyen",
@@ -150,6 +156,8 @@ static_resources:
                             "scope": [ { "constant": "adyen" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
                             "key": {
+                              "format": "any",
+                              "syntax": "lenient",
                               "from": [
                                 {
                                   "all": [
@@ -185,6 +193,8 @@ static_resources:
                             "scope": [ { "constant": "cloudevents" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
                             "key": {
+                              "format": "any",
+                              "syntax": "lenient",
                               "max_length": 1024,
                               "from": [
                                 { "all": [ { "header": "ce-source" }, { "header": "ce-id" } ] },
@@ -207,7 +217,7 @@ static_resources:
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/square" } },
                             "scope": [ { "constant": "square" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "key": { "from": [ { "body": "/event_id" } ] },
+                            "key": { "format": "any", "syntax": "lenient", "from": [ { "body": "/event_id" } ] },
                             "fingerprint": { "body": false },
                             "replay_statuses": [ "2xx" ],
                             "on_failure": "release",
@@ -223,7 +233,11 @@ static_resources:
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/shopify" } },
                             "scope": [ { "constant": "shopify" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "key": { "from": [ { "header": "x-shopify-webhook-id" }, { "header": "shopify-webhook-id" } ] },
+                            "key": {
+                              "format": "any",
+                              "syntax": "lenient",
+                              "from": [ { "header": "x-shopify-webhook-id" }, { "header": "shopify-webhook-id" } ]
+                            },
                             "max_request_body_bytes": "unlimited",
                             "body_deadline": "30s",
                             "fingerprint": { "body": false },
@@ -231,14 +245,20 @@ static_resources:
                             "on_failure": "release",
                             "on_unknown": "release",
                             "record_ttl": "4d",
-                            "statuses": { "in_flight": 503, "response_not_kept": 200 }
+                            "statuses": { "in_flight": 503, "response_not_kept": 200 },
+                            "execution": "inline",
+                            "on_abandoned": "takeover"
                           },
                           {
                             "name": "slack",
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/slack" } },
                             "scope": [ { "constant": "slack" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "key": { "from": [ { "all": [ { "body": "/event_id" }, { "body": "/token" } ] }, { "body": "/event_id" } ] },
+                            "key": {
+                              "format": "any",
+                              "syntax": "lenient",
+                              "from": [ { "all": [ { "body": "/event_id" }, { "body": "/token" } ] }, { "body": "/event_id" } ]
+                            },
                             "missing_key": "pass",
                             "fingerprint": { "body": false },
                             "replay_statuses": [ "2xx" ],
@@ -256,6 +276,8 @@ static_resources:
                             "scope": [ { "constant": "sns" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
                             "key": {
+                              "format": "any",
+                              "syntax": "lenient",
                               "from": [
                                 { "all": [ { "header": "x-amz-sns-message-id" }, { "header": "x-amz-sns-subscription-arn" } ] },
                                 { "header": "x-amz-sns-message-id" },
@@ -280,6 +302,8 @@ static_resources:
                             "scope": [ { "constant": "paypal-ipn" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
                             "key": {
+                              "format": "any",
+                              "syntax": "lenient",
                               "from": [
                                 { "all": [ { "form": "txn_id" }, { "form": "payment_status" }, { "form": "verify_sign" } ] },
                                 { "all": [ { "form": "txn_id" }, { "form": "verify_sign" } ] },
@@ -377,6 +401,8 @@ static_resources:
           # The main listener has set the request id and the forwarding headers.
           generate_request_id: false
           forward_client_cert_details: ALWAYS_FORWARD_ONLY
+          # The main listener decides what the client gets as `server`.
+          server_header_transformation: PASS_THROUGH
           # Keep it above every execute_timeout, as in the main listener.
           stream_idle_timeout: 70s
           # The main listener has checked the number of headers, and the filter adds a few.

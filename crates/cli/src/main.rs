@@ -23,6 +23,11 @@ use crate::commands::{
 };
 use crate::output::{Color, Output};
 
+/// musl's own allocator doubles the processor time of the store service.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs Envoy with the envoy-idempotency filter, checks and explains its configurations, and manages its records.
 #[derive(Debug, Parser)]
 #[command(

@@ -13,7 +13,7 @@ use crate::exit::Failure;
 const LONGEST_BODY: u64 = 16 << 20;
 const REQUESTS: &str = "Covered requests";
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[group(skip)]
 pub struct RuleArgs {
     /// Who the caller is, since each has keys of its own: jwt:CLAIM of a verified token, header:NAME, cookie:NAME,
@@ -100,7 +100,7 @@ impl RuleArgs {
     pub fn check_scope(&self, has_keys: bool) -> Result<(), Failure> {
         if matches!(self.scope, Some(Caller::Jwt(_))) && !has_keys {
             return Err(Failure::usage(
-                "--scope jwt: needs --jwks, --jwt-issuer and --jwt-audience, which verify a token",
+                "--scope jwt: needs --jwks, --jwt-issuer and --jwt-audience or --jwt-client, which verify a token",
             ));
         }
         Ok(())

@@ -11,6 +11,8 @@
   scope: [{ constant: adyen }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
   key:
+    format: any
+    syntax: lenient
     from:
       - all:
           - { body: /notificationItems/0/NotificationRequestItem/eventCode }

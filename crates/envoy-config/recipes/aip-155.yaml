@@ -11,6 +11,7 @@
   # A client that times out gets the response with its retry.
   execution: detached
   execute_timeout: 30s
+  on_abandoned: retain
   # Clients retry only UNAVAILABLE (AIP-194).
   statuses: { in_flight: 503, mismatch: 400, failed: 500, abandoned: 500 }
   refusals:

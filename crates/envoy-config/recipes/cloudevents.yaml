@@ -10,6 +10,8 @@
   scope: [{ constant: cloudevents }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
   key:
+    format: any
+    syntax: lenient
     max_length: 1024
     from:
       - all: [{ header: ce-source }, { header: ce-id }]

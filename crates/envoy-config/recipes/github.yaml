@@ -9,6 +9,8 @@
   scope: [{ constant: github }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
   key:
+    format: any
+    syntax: lenient
     from:
       - all: [{ header: x-github-delivery }, { header: x-github-hook-id }]
       - header: x-github-delivery
@@ -22,3 +24,6 @@
   on_unknown: release
   record_ttl: 4d
   statuses: { in_flight: 503, response_not_kept: 200 }
+  # A body of any size can only pass inline. After a crash of Envoy, the handler runs again.
+  execution: inline
+  on_abandoned: takeover

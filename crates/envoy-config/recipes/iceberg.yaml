@@ -9,6 +9,7 @@
   # A client that times out gets the response with its retry.
   execution: detached
   execute_timeout: 30s
+  on_abandoned: retain
   # The specification runs a retry after a 5xx. A commit that runs twice gets 409 from its own first run, so a catalogue that
   # may have committed must answer with `x-idempotency-control: outcome=fail`.
   # validate --allow on_failure@rule/iceberg

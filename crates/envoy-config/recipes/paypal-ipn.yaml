@@ -10,6 +10,8 @@
   scope: [{ constant: paypal-ipn }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
   key:
+    format: any
+    syntax: lenient
     from:
       - all: [{ form: txn_id }, { form: payment_status }, { form: verify_sign }]
       - all: [{ form: txn_id }, { form: verify_sign }]

@@ -10,6 +10,8 @@
   scope: [{ constant: slack }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
   key:
+    format: any
+    syntax: lenient
     from:
       - all: [{ body: /event_id }, { body: /token }]
       - body: /event_id

@@ -10,6 +10,8 @@
   scope: [{ constant: sns }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
   key:
+    format: any
+    syntax: lenient
     from:
       - all: [{ header: x-amz-sns-message-id }, { header: x-amz-sns-subscription-arn }]
       - header: x-amz-sns-message-id

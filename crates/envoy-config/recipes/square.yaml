@@ -7,7 +7,7 @@
   match: { methods: [POST], path: { prefix: /webhooks/square } }
   scope: [{ constant: square }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
-  key: { from: [{ body: /event_id }] }
+  key: { format: any, syntax: lenient, from: [{ body: /event_id }] }
   fingerprint: { body: false }
   replay_statuses: [2xx]
   on_failure: release

@@ -7,7 +7,7 @@
   match: { methods: [POST], path: { prefix: /webhooks/standard } }
   scope: [{ constant: standard }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
-  key: { from: [{ header: webhook-id }, { header: svix-id }] }
+  key: { format: any, syntax: lenient, from: [{ header: webhook-id }, { header: svix-id }] }
   max_request_body_bytes: unlimited
   body_deadline: 30s
   fingerprint: { body: false }
@@ -16,3 +16,6 @@
   on_unknown: release
   record_ttl: 4d
   statuses: { in_flight: 503, response_not_kept: 200 }
+  # A body of any size can only pass inline. After a crash of Envoy, the handler runs again.
+  execution: inline
+  on_abandoned: takeover

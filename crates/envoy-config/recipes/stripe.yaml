@@ -8,7 +8,7 @@
   match: { methods: [POST], path: { prefix: /webhooks/stripe } }
   scope: [{ constant: stripe }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
-  key: { from: [{ body: /id }] }
+  key: { format: any, syntax: lenient, from: [{ body: /id }] }
   fingerprint: { body: false }
   replay_statuses: [2xx]
   on_failure: release

@@ -8,6 +8,7 @@ use idempotency::config::LEAST_BYTES_PER_RECORD;
 pub const RATE: u32 = 10;
 /// How long the filter keeps a record by default.
 pub const RECORD_TTL: Duration = Duration::from_hours(24);
+pub const FAILED_TTL: Duration = Duration::from_hours(24);
 /// How long the service may take, unless `--timeout` says otherwise.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The least time that the file of `init --upstream` gives an execution, unless `--execute-timeout` says otherwise.

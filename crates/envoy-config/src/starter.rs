@@ -9,7 +9,7 @@ use idempotency::config::{LabelWord, shown};
 use serde_json::Value;
 
 use crate::blocks::Scalar;
-use crate::defaults::Size;
+use crate::defaults::{FAILED_TTL, Size};
 use crate::timeouts::Timeouts;
 
 /// The range of `wait_timeout`.
@@ -145,6 +145,10 @@ impl Starter<'_> {
     /// A file with `run` has no earlier records whose fingerprints must stay.
     fn compares_values(&self) -> bool {
         self.has_grpc || !self.head.run.is_empty()
+    }
+
+    fn failed_ttl(&self) -> Duration {
+        self.record_ttl.max(FAILED_TTL)
     }
 
     fn execute_timeout(&self) -> Duration {

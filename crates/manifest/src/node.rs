@@ -17,6 +17,8 @@ pub struct Node {
     pub value: Value,
     /// A value without quotes or a tag, as it is written. Its type depends on who reads it.
     pub unquoted: Option<String>,
+    /// Whether a value has the tag of another program, such as `!ENV`, which nothing here carries out.
+    pub has_foreign_tag: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -32,8 +34,15 @@ pub enum Value {
 
 impl Node {
     /// The tree of an absent value.
-    pub const NULL: Self =
-        Self { file: None, line: 1, value_line: 1, last_line: 1, value: Value::Null, unquoted: None };
+    pub const NULL: Self = Self {
+        file: None,
+        line: 1,
+        value_line: 1,
+        last_line: 1,
+        value: Value::Null,
+        unquoted: None,
+        has_foreign_tag: false,
+    };
 
     pub const fn span(&self) -> Span {
         Span { file: self.file, line: self.line }

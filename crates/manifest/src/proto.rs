@@ -218,6 +218,7 @@ impl Messages {
                 last_line,
                 value: Value::List(items),
                 unquoted: None,
+                has_foreign_tag: false,
             };
         } else if self.is_for_envoy
             && let Some(seconds) = duration(name, node)

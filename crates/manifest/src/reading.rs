@@ -66,7 +66,10 @@ impl Reading {
             }
             Content::Map(_) => (Value::Map(self.members(written)?), None),
         };
-        Ok(Node { file: None, line, value_line: line, last_line, value, unquoted })
+        let tag = written.scalar().and_then(|scalar| scalar.tag.as_deref());
+        let has_foreign_tag =
+            tag.is_some_and(|tag| !tag.is_yaml_core_schema() && !matches!(&*tag.suffix, "" | "!"));
+        Ok(Node { file: None, line, value_line: line, last_line, value, unquoted, has_foreign_tag })
     }
 
     fn value(self, scalar: &Scalar, line: usize) -> Result<Value, Error> {

@@ -36,6 +36,8 @@ pub struct Answer {
     pub body_bytes: usize,
     pub encoded: Vec<u8>,
     pub left_out: Vec<String>,
+    /// Why the body may have a typo.
+    pub doubt: Option<String>,
 }
 
 impl Answer {
@@ -60,6 +62,8 @@ impl Answer {
                 rule.max_response_body_bytes
             )));
         }
+        let doubt = broken_json(&headers, &body).filter(|_| grpc_status.is_none());
+        let doubt = doubt.map(|why| format!("{}: it is no valid JSON: {why}", labels.body));
         let mut left_out = Vec::new();
         let (headers, trailers) = (kept(&headers, rule, &mut left_out), kept(&trailers, rule, &mut left_out));
         let too_large = |label: &str, what: &str| {
@@ -80,7 +84,7 @@ impl Answer {
                 .ok_or_else(|| too_large(labels.trailer, "trailers"))?
         };
         let (lines, body_bytes) = (headers.len(), body.len());
-        Ok(Self { rule: Rc::clone(rule), status, grpc_status, lines, body_bytes, encoded, left_out })
+        Ok(Self { rule: Rc::clone(rule), status, grpc_status, lines, body_bytes, encoded, left_out, doubt })
     }
 }
 
@@ -140,6 +144,20 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
 /// Only an object or a list counts, because `42` may as well be plain text.
 fn is_json(body: &[u8]) -> bool {
     matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) && serde_json::from_slice::<IgnoredAny>(body).is_ok()
+}
+
+/// The mistake in a body that looks like JSON, or is declared so. It has a position, and nothing of the body.
+fn broken_json(headers: &[Line], body: &[u8]) -> Option<serde_json::Error> {
+    let header =
+        |name: &str| headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.to_ascii_lowercase());
+    let is_meant = match header("content-type") {
+        Some(declared) => ["/json", "+json"]
+            .iter()
+            .any(|end| declared.split(';').next().is_some_and(|it| it.trim().ends_with(end))),
+        None => matches!(body.trim_ascii_start(), [b'{' | b'[', ..]),
+    };
+    let is_plain = !body.is_empty() && header("content-encoding").is_none();
+    serde_json::from_slice::<IgnoredAny>(body).err().filter(|_| is_meant && is_plain)
 }
 
 /// Parses a header (RFC 9110 sections 5.1 and 5.5) and lowercases its name, as Envoy does.

@@ -15,7 +15,8 @@ use crate::{Error, seal};
 #[derive(Clone, Copy)]
 pub enum Change<'a> {
     /// Stores the response of an execution whose outcome was unknown.
-    Resolve { answer: &'a Answer, protection: &'a Protection },
+    /// With `replaces`, in place of an earlier resolution.
+    Resolve { answer: &'a Answer, protection: &'a Protection, replaces: bool },
     /// Deletes the record of an execution that had no effect.
     Release,
     /// Deletes any record. With `force`, even if its lease is valid.
@@ -48,7 +49,8 @@ impl Change<'_> {
     /// What has happened to the record afterwards, in one word.
     pub const fn done(&self) -> &'static str {
         match self {
-            Self::Resolve { .. } => "resolved",
+            Self::Resolve { replaces: false, .. } => "resolved",
+            Self::Resolve { replaces: true, .. } => "replaced",
             Self::Release => "released",
             Self::Forget { .. } => "forgotten",
         }
@@ -57,7 +59,10 @@ impl Change<'_> {
     /// The same as a message.
     pub const fn result(&self) -> &'static str {
         match self {
-            Self::Resolve { .. } => "Resolved. Retries with this key get this answer.",
+            Self::Resolve { replaces: false, .. } => "Resolved. Retries with this key get this answer.",
+            Self::Resolve { replaces: true, .. } => {
+                "Replaced. Retries with this key get this answer from now on."
+            }
             Self::Release => "Released. The next request with this key runs.",
             Self::Forget { .. } => "Removed. The next request with this key runs.",
         }
@@ -77,11 +82,22 @@ impl Change<'_> {
                 format!("its lease holds for {} more: the request may still be running", span(*remaining))
             }
             (State::InFlight { remaining }, Self::Forget { force: false }) => format!(
-                "its lease holds for {} more: the request may be executing. --force deletes it anyway",
+                "its lease holds for {} more: the request may be executing. --force deletes it anyway, and a retry then runs it again",
                 span(*remaining)
             ),
+            (State::Completed, Self::Resolve { replaces: true, .. }) if found.resolved.is_some() => {
+                return Ok(());
+            }
+            (State::Completed, Self::Resolve { .. } | Self::Release) if found.resolved.is_some() => {
+                "it is completed: there is nothing to resolve. `resolve --replace` corrects its resolution"
+                    .to_owned()
+            }
             (State::Completed, Self::Resolve { .. } | Self::Release) => {
-                "it is completed: there is nothing to resolve. `forget` removes it".to_owned()
+                "it is completed: there is nothing to resolve, since it has the service's own response"
+                    .to_owned()
+            }
+            (State::Failed { .. } | State::Abandoned { .. }, Self::Resolve { replaces: true, .. }) => {
+                "it has no resolution to replace: resolve it without --replace".to_owned()
             }
             (State::Failed { .. } | State::Abandoned { .. }, _) | (_, Self::Forget { .. }) => return Ok(()),
         };

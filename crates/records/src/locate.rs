@@ -1,6 +1,7 @@
 //! Computes a record's key in the store from a key and its caller, with the filter's own code.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use idempotency::config::{CertificateField, KeyFormat, KeyPolicy, Rule, Scope, ScopePart};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
@@ -10,6 +11,8 @@ use prost::Message as _;
 use prost_types::{Struct, value as protobuf};
 
 use crate::Error;
+use crate::record::Found;
+use crate::scan::DIGITS;
 
 /// Where a rule may have the record of `key`. `caller` has a text for each of its [`caller_parts`], or nothing is returned.
 ///
@@ -42,6 +45,15 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
         .flat_map(|scope| keys.iter().flatten().map(move |key| StoreKey::under(rule, &scope, key).hex()))
         .map(|digits| [key_prefix, &digits].concat())
         .collect()
+}
+
+/// Whether a record's labels prove that none of these rules has made it, as if another application with its own `namespace` has.
+/// [Reveal](crate::seal::reveal_labels) the labels first.
+pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
+    let (labels, name) = (&found.labels, &found.redis_key);
+    let ([key], true) = (&*labels.texts("key"), labels.identify_request()) else { return false };
+    let prefix = name.get(..name.len().saturating_sub(DIGITS)).unwrap_or_default();
+    !rules.iter().any(|rule| store_keys(rule, prefix, key, &labels.texts("caller")).contains(name))
 }
 
 /// The parts of a rule's scope that a request provides.

@@ -142,6 +142,12 @@ impl Found {
         Self { state: State::Unreadable { why: why.to_owned() }, ..interpret(key, nothing, expires_in, 0) }
     }
 
+    /// What it was before its first resolution.
+    pub(crate) fn unresolved_state(&self) -> String {
+        let earlier = self.resolved.as_ref().filter(|_| self.state == State::Completed);
+        earlier.map_or_else(|| self.state.words(), |resolved| resolved.from.clone())
+    }
+
     /// Whether the user's rights hide this record.
     pub fn is_denied(&self) -> bool {
         matches!(&self.state, State::Unreadable { why } if why == DENIED)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use idempotency::config::Rule;
+use percent_encoding::percent_decode_str;
 
 use crate::blind_spot::BlindSpot;
 use crate::locate::{caller_parts, store_keys};
@@ -11,6 +12,7 @@ use crate::record::{Found, State};
 
 const KEY: &str = "key";
 const CALLER: &str = "caller";
+const PATH: &str = "path";
 const REQUEST_ID: &str = "request_id";
 
 /// One search: read its [`Self::store_keys`], scan if it [needs that](Self::needs_scan), and give it each record once.
@@ -31,7 +33,7 @@ pub struct Search {
     denied: usize,
 }
 
-/// One thing that is known. Values are compared whole, and their case counts.
+/// One thing that is known. Values are compared whole, or with a segment of the path, and their case counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Clue {
     /// The value of any label, or the id of the request or its trace.
@@ -231,13 +233,20 @@ impl Clue {
         // A header has its key in quotes, and so has JSON.
         let bare = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);
         let is_value = |text: &str| !text.is_empty() && (text == value || text == bare);
-        let has = |name: &str| labels.texts(name).into_iter().any(is_value);
+        let is_segment =
+            |text: &str| is_value(text) || is_value(&percent_decode_str(text).decode_utf8_lossy());
+        // A custom method follows a colon, as in /orders/7:pay.
+        let in_path = || {
+            let segments = labels.texts(PATH).into_iter().flat_map(|path| path.split('/'));
+            segments.flat_map(|segment| segment.split([':', ';']).take(1).chain([segment])).any(is_segment)
+        };
+        let has = |name: &str| labels.texts(name).into_iter().any(is_value) || (name == PATH && in_path());
         let any_text = |is: &dyn Fn(&str) -> bool| {
             labels.values.keys().flat_map(|name| labels.texts(name)).chain([&*found.request]).any(is)
         };
         let unknown = if labels.sealed_with().is_some() { Fit::Sealed } else { Fit::Unlabelled };
         match self {
-            Self::Any(_) if any_text(&is_value) || is_value(&found.trace) => Fit::Yes,
+            Self::Any(_) if any_text(&is_value) || is_value(&found.trace) || in_path() => Fit::Yes,
             Self::Any(_) if labels.values.is_empty() || unknown == Fit::Sealed => unknown,
             Self::Label { name, .. } if has(name) => Fit::Yes,
             // What looks like a name may be the start of a value.

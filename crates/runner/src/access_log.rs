@@ -1,5 +1,6 @@
 //! Reads the entries of Envoy's access log, whose format is in `templates/run/access-log.yaml` of the crate `envoy-configuration`.
 
+use idempotency::response::replay::EXECUTED;
 use serde::{Deserialize, Serialize};
 
 /// The longest request id that a record stores.
@@ -23,6 +24,13 @@ pub struct Entry {
     transport_failure: Option<String>,
     /// Why `jwt_authn` did not accept the token.
     token_failure: Option<String>,
+    set_cookie: Option<String>,
+    allow_origin: Option<String>,
+    origin: Option<String>,
+    authority: Option<String>,
+    fetch_site: Option<String>,
+    /// Set if a peer that is not trusted has sent forwarding headers.
+    forwarded: Option<String>,
     is_execution: bool,
     content_type: Option<String>,
     /// The name of an open request, in the entries that only a stop gets.
@@ -83,7 +91,10 @@ impl Entry {
             request_id: self.request_id.as_deref().filter(|id| {
                 (1..=LONGEST_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
             }),
-            token_failure: self.token_failure.as_deref().filter(|_| status == Some(401)),
+            token_failure: self
+                .token_failure
+                .as_deref()
+                .filter(|_| words.clone().next().is_some_and(|it| it.starts_with("refused."))),
         })
     }
 
@@ -103,6 +114,32 @@ impl Entry {
     pub fn stream(&self) -> Option<(&str, bool)> {
         let name = self.stream.as_deref().filter(|_| self.status == Some(101) || self.is_event_stream())?;
         Some((name, self.occasion != "DownstreamEnd"))
+    }
+
+    /// The path of a request whose response Envoy took for invalid HTTP.
+    pub fn refused_response(&self) -> Option<&str> {
+        self.path.as_deref().filter(|_| self.flags.split(',').any(|flag| flag == "UPE"))
+    }
+
+    pub const fn sets_cookie(&self) -> bool {
+        self.set_cookie.is_some()
+    }
+
+    pub const fn has_lost_forwarding_headers(&self) -> bool {
+        self.forwarded.is_some()
+    }
+
+    /// Whether a browser keeps a refusal or a replay from the page that has asked.
+    pub fn is_hidden_from_page(&self) -> bool {
+        let is_own =
+            self.details.as_deref().is_some_and(|it| it.starts_with("idempotency_") && it != EXECUTED);
+        let host = self.origin.as_deref().and_then(|origin| Some(origin.split_once("://")?.1));
+        // A proxy in front may have changed the host.
+        let is_elsewhere = match self.fetch_site.as_deref() {
+            Some(site) => site != "same-origin",
+            None => host != self.authority.as_deref(),
+        };
+        is_own && self.allow_origin.is_none() && host.is_some() && is_elsewhere
     }
 
     fn is_event_stream(&self) -> bool {

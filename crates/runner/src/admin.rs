@@ -79,6 +79,12 @@ impl Admin {
         steps.into_iter().try_for_each(|step| self.call(Method::POST, step).ok().map(drop))
     }
 
+    /// Switches the debug lines of the HTTP client to the service on or off.
+    pub fn log_client(&self, is_on: bool) -> Option<()> {
+        let level = if is_on { "debug" } else { "error" };
+        self.call(Method::POST, &format!("/logging?client={level}")).ok().map(drop)
+    }
+
     /// Returns the body of a successful response.
     fn call(&self, method: Method, path: &str) -> Result<String, String> {
         let response = self.client.request(method, format!("{}{path}", self.base)).send();

@@ -1,5 +1,6 @@
 //! Decides whether the running Envoy takes a changed configuration, and with which warnings.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use envoy_configuration::buffer_limit;
@@ -56,6 +57,13 @@ pub fn refusal(first: &Config, history: &History, current: &Config, new: &Config
         None => format!("{} needs a new Envoy", fixed_setting(first, new)?),
     };
     Some(format!("{why}: undo the change, or restart the command to apply it"))
+}
+
+/// Why `new` doesn't find the records that were written under the `earlier` configurations, which are JSON.
+pub fn hidden_records(earlier: &[String], new: &Config) -> BTreeSet<String> {
+    let earlier = earlier.iter().filter_map(|json| idempotency::config::load(json.as_bytes()).ok());
+    let losses = earlier.flat_map(|old| changes(&old, new)).filter(|change| is_refused(change.kind));
+    losses.map(|change| change.message).collect()
 }
 
 /// How retries of the requests that ran under `old` or before it fare worse under `new`.

@@ -7,6 +7,7 @@ use idempotency_sql_store::{Engine, Location, Opened, Purpose};
 use idempotency_store_service::Local;
 
 use crate::error::Error;
+use crate::plugin::Plugin;
 
 /// All that was acknowledged is safe without an orderly end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,15 +20,27 @@ pub struct Database {
     pub size_limit: Option<u64>,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
+    /// The earlier configurations of which it may still have records, as JSON.
+    pub(crate) earlier: Vec<String>,
     /// `None` once it is closed.
     engine: Option<Engine>,
 }
 
 impl Database {
-    pub(crate) fn open(options: &idempotency_settings::Database) -> Result<Self, Error> {
+    pub(crate) fn open(options: &idempotency_settings::Database, plugin: &Plugin) -> Result<Self, Error> {
         let (location, size_limit) = (options.location.clone(), options.size_limit);
         let Opened { engine, is_new, risks } = location.serve(Purpose::Run, size_limit)?;
-        Ok(Self { location, is_new, size_limit, risks, engine: Some(engine) })
+        // A store that takes no write says so itself.
+        let earlier = location.follow_configuration(&plugin.json).unwrap_or_default();
+        Ok(Self { location, is_new, size_limit, risks, earlier, engine: Some(engine) })
+    }
+
+    pub(crate) fn follow(&self, plugin: &Plugin) {
+        let _ = self.location.follow_configuration(&plugin.json);
+    }
+
+    pub(crate) fn take_new_risks(&self) -> Vec<String> {
+        self.engine.as_ref().map(Engine::take_new_risks).unwrap_or_default()
     }
 
     pub(crate) fn serve(&self, socket: &Path) -> Result<Option<Local>, Error> {

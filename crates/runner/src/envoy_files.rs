@@ -1,4 +1,4 @@
-//! Writes Envoy's listeners, routes and filter into a private folder. No secret is written to it.
+//! Writes Envoy's listeners, routes and filter into a private folder. No password is written to it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -7,15 +7,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use envoy_configuration::run::{self, Jwt, Paths, Run};
+use envoy_configuration::run::{self, Jwt, Keys, Paths, Run};
 use idempotency_records::session::PASSWORD;
-use idempotency_settings::metadata_key;
+use idempotency_settings::{metadata_key, read_key_set};
 use tempfile::TempDir;
 
-use crate::Setup;
 use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
+use crate::{Setup, envoy_binary, network};
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
 pub const ADMIN_SOCKET: &str = "admin.sock";
@@ -28,6 +28,7 @@ const ROUTES: &str = "routes.yaml";
 const EXECUTION_ROUTES: &str = "execution-routes.yaml";
 const CERTIFICATE: &str = "certificate.yaml";
 const RENEWALS: &str = "renewals";
+const KEY_SET: &str = "keys.json";
 const ROOTS: &str = "roots.pem";
 /// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's take 30.
 const LONGEST_PARENT: usize = 64;
@@ -42,7 +43,7 @@ pub struct EnvoyFiles {
 
 impl EnvoyFiles {
     /// Writes everything that Envoy needs to start.
-    pub fn create(setup: &Setup<'_>, plugin: &Plugin) -> Result<Self, Error> {
+    pub fn create(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path) -> Result<Self, Error> {
         let parent = Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= LONGEST_PARENT);
         let parent = parent.unwrap_or_else(|| "/tmp".into());
         let mut builder = tempfile::Builder::new();
@@ -50,7 +51,9 @@ impl EnvoyFiles {
             builder.prefix("idempotency-").permissions(Permissions::from_mode(0o700)).tempdir_in(&parent);
         let directory = directory.map_err(|error| unwritable(&parent, &error))?;
         let lock = File::open(directory.path()).ok().filter(|opened| opened.try_lock().is_ok());
-        let files = Self { run: describe(setup, plugin, directory.path()), directory, _lock: lock };
+        let mut files =
+            Self { run: describe(setup, plugin, envoy, directory.path()), directory, _lock: lock };
+        files.mend_key_set()?;
         let key_server = files.run.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         if key_server.is_some_and(|server| server.is_tls)
             || files.run.upstream.is_tls
@@ -71,6 +74,22 @@ impl EnvoyFiles {
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
+    }
+
+    pub const fn most_connections(&self) -> u64 {
+        self.run.most_connections
+    }
+
+    /// Gives Envoy a copy of a key set whose file has a byte order mark.
+    fn mend_key_set(&mut self) -> Result<(), Error> {
+        let copy = self.path(KEY_SET);
+        let Some(Jwt { keys: Keys::File(path), .. }) = &mut self.run.jwt else { return Ok(()) };
+        let text = read_key_set(path).map_err(Error::usage)?;
+        if path.metadata().is_ok_and(|file| file.len() == text.len() as u64) {
+            return Ok(());
+        }
+        *path = copy;
+        self.write(KEY_SET, text)
     }
 
     /// The address of the admin interface, once it listens on a port.
@@ -107,7 +126,7 @@ impl EnvoyFiles {
 }
 
 /// What stays the same while Envoy runs.
-fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
+fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> Run {
     let proxy = &setup.options.proxy;
     Run {
         config: plugin.config.clone(),
@@ -117,7 +136,9 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
         jwt: proxy.tokens.as_ref().map(|tokens| Jwt {
             keys: tokens.keys.clone(),
             issuer: tokens.issuer.clone(),
-            audience: tokens.audience.clone(),
+            audiences: tokens.audiences.clone(),
+            clients: tokens.clients.clone(),
+            clock_skew: tokens.clock_skew,
             // The configuration was refused without one.
             metadata_key: metadata_key(&plugin.config).unwrap_or_default().to_owned(),
         }),
@@ -133,6 +154,8 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, folder: &Path) -> Run {
             client_certificate: redis.certificates().client.clone(),
         }),
         idle_timeout: plugin.hang_timeout(),
+        most_connections: network::allow_connections(),
+        is_envoy_old: proxy.is_transparent && envoy_binary::is_old(envoy),
         paths: Paths {
             module: folder.join(MODULE),
             filter: folder.join(FILTER),

@@ -46,7 +46,7 @@ pub enum Event<'a> {
     Reloaded {
         file: &'a str,
     },
-    /// Envoy was given the new certificate for clients.
+    /// Envoy has taken the new certificate for clients.
     Renewed,
     /// The previous configuration stays in use.
     NotReloaded(&'a Error),
@@ -93,6 +93,8 @@ pub struct Work {
     pub executions: u64,
     /// Results that the store has not accepted yet.
     pub unstored: u64,
+    /// Keys without a result that the store has not released yet.
+    pub releases: u64,
     /// Open requests of clients, with or without a claim, but for the streams.
     pub requests: u64,
     /// Event streams and WebSockets.

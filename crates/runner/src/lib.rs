@@ -13,6 +13,7 @@
 
 mod access_log;
 mod admin;
+mod advice;
 mod change;
 mod console;
 mod database;
@@ -87,11 +88,11 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find(&|event| reporter.event(event))?;
     // After all checks, so that a start that fails leaves no new file.
-    setup.database = options.database().map(Database::open).transpose()?;
+    setup.database = options.database().map(|it| Database::open(it, &plugin)).transpose()?;
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?;
-    let files = EnvoyFiles::create(&setup, &plugin)?;
+    let files = EnvoyFiles::create(&setup, &plugin, &binary)?;
     let socket = files.path(envoy_files::STORE_SOCKET);
     let _service = setup.database.as_ref().map(|database| database.serve(&socket)).transpose()?;
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;

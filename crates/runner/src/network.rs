@@ -5,11 +5,17 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use envoy_configuration::address::Address;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
 use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// As in Envoy's advice for edge proxies.
+const MOST_CONNECTIONS: u64 = 50_000;
+/// What Envoy needs for itself, with many workers.
+const OWN_FILES: u64 = 256;
+const LEAST_CONNECTIONS: u64 = 64;
 
 /// Fails unless Envoy can listen on both addresses at once.
 pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), Error> {
@@ -20,6 +26,15 @@ pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), E
         return Err(unavailable("--admin", admin, &ErrorKind::AddrInUse.into()));
     }
     check_bind("--admin", admin)
+}
+
+/// Raises the limit of open files, which Envoy inherits, and returns how many connections of clients it allows.
+pub fn allow_connections() -> u64 {
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    // Each may need one to the service.
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (files.saturating_sub(OWN_FILES) / 2).clamp(LEAST_CONNECTIONS, MOST_CONNECTIONS)
 }
 
 /// Opens a connection to the service, and sends nothing.

@@ -24,6 +24,7 @@ struct State {
     /// It is set when Envoy serves clients.
     admin: OnceLock<Admin>,
     settle: OnceLock<Arc<Metrics>>,
+    lacks_keys: AtomicBool,
     is_stopping: AtomicBool,
 }
 
@@ -45,7 +46,12 @@ impl Probes {
         Ok(probes)
     }
 
-    pub fn set_ready(&self, admin: Admin) {
+    pub fn set_has_keys(&self) {
+        self.state.lacks_keys.store(false, Ordering::Relaxed);
+    }
+
+    pub fn set_ready(&self, admin: Admin, lacks_keys: bool) {
+        self.state.lacks_keys.store(lacks_keys, Ordering::Relaxed);
         let _ = self.state.admin.set(admin);
     }
 
@@ -59,12 +65,15 @@ impl Probes {
 }
 
 impl Probed for State {
-    /// As in the store service, a later outage of the store is no reason.
+    /// As in the store service, a later outage of the store or the issuer is no reason.
     fn unreadiness(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some("stopping");
         }
-        self.admin.get().is_none().then_some("Envoy has not started yet")
+        if self.admin.get().is_none() {
+            return Some("Envoy has not started yet");
+        }
+        self.lacks_keys.load(Ordering::Relaxed).then_some("the issuer has given no keys yet")
     }
 
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {

@@ -33,6 +33,11 @@ impl Watch {
         Self { paths, reported: content.clone(), latest: content, steady_polls: 0 }
     }
 
+    /// The content at the start, or the last that was returned.
+    pub const fn content(&self) -> &Content {
+        &self.reported
+    }
+
     /// Reads the files, and returns each new content once.
     pub fn poll(&mut self) -> Option<Content> {
         let content = read_all(&self.paths);

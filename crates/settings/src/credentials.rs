@@ -3,13 +3,22 @@
 use std::path::Path;
 
 use envoy_configuration::run::{Certificate, Keys};
-use idempotency_manifest::limits::read;
-use idempotency_transport::tls::{provider, read_certificates, read_private_key};
-use rustls::sign::CertifiedKey;
+use idempotency_transport::file::read_text;
+use idempotency_transport::tls::{check_for_envoy, provider, read_certificates, read_private_key};
 use serde_json::Value;
+use x509_cert::der::oid::db::rfc5912::{
+    ID_EC_PUBLIC_KEY, RSA_ENCRYPTION, SECP_256_R_1, SECP_384_R_1, SECP_521_R_1,
+};
+use x509_cert::der::{Decode as _, Encode as _};
+use x509_cert::spki::SubjectPublicKeyInfoOwned as PublicKey;
 
 use crate::mistake::Mistake;
 use crate::proxy::Proxy;
+
+/// Room for thousands of keys.
+const KEY_SET_KIB: usize = 4096;
+/// A key of RSA with 2,048 bits has more than these.
+const SHORT_RSA_BYTES: usize = 256;
 
 /// Fails at a file that Envoy can't use.
 pub fn check_files(proxy: &Proxy) -> Result<(), Mistake> {
@@ -17,31 +26,69 @@ pub fn check_files(proxy: &Proxy) -> Result<(), Mistake> {
         check_pair(certificate)?;
     }
     match proxy.tokens.as_ref().map(|tokens| &tokens.keys) {
-        Some(Keys::File(path)) => check_key_set(path).map_err(|why| Mistake::new("jwks", why)),
+        Some(Keys::File(path)) => read_key_set(path).map(drop).map_err(|why| Mistake::new("jwks", why)),
         Some(Keys::Server { .. }) | None => Ok(()),
     }
 }
 
 pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), Mistake> {
-    let certificates = read_certificates(chain).map_err(|why| Mistake::new("tls_cert", why))?;
-    let private = read_private_key(key).map_err(|why| Mistake::new("tls_key", why))?;
-    match CertifiedKey::from_der(certificates, private, &provider()) {
-        Err(rustls::Error::InconsistentKeys(_)) => Err(Mistake::new(
-            "tls_key",
-            format!("{}: it is not the key of the first certificate", key.display()),
-        )),
-        // Envoy knows more kinds of keys and certificates than this check.
-        Ok(_) | Err(_) => Ok(()),
+    let public = read_public_key(chain).map_err(|why| Mistake::new("tls_cert", why))?;
+    let private = check_for_envoy(key).and_then(|()| read_private_key(key));
+    let private = private.map_err(|why| Mistake::new("tls_key", why))?;
+    // Envoy knows more kinds of keys and certificates than this check.
+    let private = provider().key_provider.load_private_key(private).ok();
+    let pair = public.and_then(|it| it.to_der().ok()).zip(private.as_ref().and_then(|it| it.public_key()));
+    if pair.is_some_and(|(public, of_private)| public != of_private.as_ref()) {
+        let why = format!("{}: it is not the key of the first certificate", key.display());
+        return Err(Mistake::new("tls_key", why));
+    }
+    Ok(())
+}
+
+/// That of the first certificate.
+fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
+    check_for_envoy(chain)?;
+    let first = read_certificates(chain)?.first().and_then(|it| x509_cert::Certificate::from_der(it).ok());
+    let public = first.map(|it| it.tbs_certificate.subject_public_key_info);
+    if public.as_ref().is_some_and(|key| !is_for_envoy(key)) {
+        let why = "Envoy needs a key of RSA with at least 2,048 bits, or of P-256, P-384 or P-521";
+        return Err(format!("{}: {why}", chain.display()));
+    }
+    Ok(public)
+}
+
+fn is_for_envoy(key: &PublicKey) -> bool {
+    let curve = key.algorithm.parameters.as_ref().and_then(|it| it.decode_as().ok());
+    match key.algorithm.oid {
+        RSA_ENCRYPTION => key.subject_public_key.raw_bytes().len() > SHORT_RSA_BYTES,
+        ID_EC_PUBLIC_KEY => {
+            curve.is_some_and(|curve| [SECP_256_R_1, SECP_384_R_1, SECP_521_R_1].contains(&curve))
+        }
+        _ => false,
     }
 }
 
-fn check_key_set(path: &Path) -> Result<(), String> {
-    let set = serde_json::from_slice::<Value>(&read(path).map_err(|error| error.0)?).unwrap_or_default();
-    if set.get("keys").and_then(Value::as_array).is_none_or(Vec::is_empty) {
+/// The text of a JSON Web Key Set, as Envoy can read it.
+pub fn read_key_set(path: &Path) -> Result<Vec<u8>, String> {
+    let text = read_text(path, KEY_SET_KIB)?;
+    let set = serde_json::from_slice::<Value>(&text).unwrap_or_default();
+    if !set.get("keys").and_then(Value::as_array).is_some_and(|keys| keys.iter().any(is_whole_key)) {
         return Err(format!(
-            "{}: expected a JSON Web Key Set, such as {{\"keys\": [{{\"kty\": …}}]}}",
+            "{}: expected a JSON Web Key Set, such as {{\"keys\": [{{\"kty\": \"RSA\", \"n\": …, \"e\": …}}]}}",
             path.display()
         ));
     }
-    Ok(())
+    Ok(text)
+}
+
+/// RFC 7518 section 6, and RFC 8037.
+fn is_whole_key(key: &Value) -> bool {
+    let needed: &[&str] = match key.get("kty").and_then(Value::as_str) {
+        Some("RSA") => &["n", "e"],
+        Some("EC") => &["x", "y"],
+        Some("OKP") => &["crv", "x"],
+        Some("oct") => &["k"],
+        Some(_) | None => return false,
+    };
+    needed.iter().all(|name| key.get(name).is_some_and(Value::is_string))
 }

@@ -27,7 +27,7 @@ mod write;
 
 pub use self::address::envoy_address;
 pub use self::completion::{Completed, metadata_key};
-pub use self::credentials::check_pair;
+pub use self::credentials::{check_pair, read_key_set};
 pub use self::endpoint::Endpoint;
 pub use self::file::{ConfigFile, RunMember};
 pub use self::mistake::Mistake;

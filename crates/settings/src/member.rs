@@ -116,7 +116,13 @@ impl<'a> Member<'a> {
     ) -> Option<T> {
         let text =
             node.text().or(node.unquoted.as_deref()).filter(|text| !node.is_null() && !text.is_empty());
-        let parsed = text.ok_or_else(|| "expected a value".to_owned());
+        let parsed = match text {
+            // Version 0.4.0 has made a file of that name, which has records.
+            Some(text) if node.has_foreign_tag && !(name == "store" && self.folder.join(text).is_file()) => {
+                Err("nothing carries out a tag such as !ENV here: write the value itself".to_owned())
+            }
+            text => text.ok_or_else(|| "expected a value".to_owned()),
+        };
         let parsed = parsed.and_then(|text| parse(text).map_err(|why| why.to_string()));
         parsed.map_err(|why| self.errors.push(invalid(&format!("run.{name}"), why))).ok()
     }

@@ -1,6 +1,7 @@
 //! What surrounds the filter under `run`, once its options are known to fit together.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use envoy_configuration::run::{Certificate, Keys, Trust};
@@ -35,7 +36,10 @@ pub struct Proxy {
 pub struct Tokens {
     pub keys: Keys,
     pub issuer: String,
-    pub audience: String,
+    /// At least one of the two lists has an item.
+    pub audiences: Vec<String>,
+    pub clients: Vec<String>,
+    pub clock_skew: Duration,
 }
 
 impl ProxyOptions {
@@ -84,18 +88,34 @@ impl ProxyOptions {
     }
 
     fn tokens(&self) -> Result<Option<Tokens>, Mistake> {
-        if [&self.jwks, &self.jwt_issuer, &self.jwt_audience].iter().all(|option| option.is_none()) {
+        let lists = [("jwt_audience", &self.jwt_audience), ("jwt_client", &self.jwt_client)];
+        let has_none = lists.iter().all(|(_, list)| list.is_empty());
+        if has_none && self.jwks.is_none() && self.jwt_issuer.is_none() && self.jwt_clock_skew.is_none() {
             return Ok(None);
         }
-        // Envoy takes an empty issuer for any.
-        let needed = |setting, value: &Option<String>| {
-            let why = "missing: a token is verified only with its keys, its issuer and its audience";
-            value.clone().filter(|value| !value.trim().is_empty()).ok_or_else(|| Mistake::new(setting, why))
+        let missing = |setting| {
+            Mistake::new(
+                setting,
+                "missing: a token is verified only with its keys, its issuer and its audience or client",
+            )
         };
+        // Envoy takes an empty issuer for any.
+        let is_blank = |value: &String| value.trim().is_empty();
+        let needed = |setting, value: &Option<String>| {
+            value.clone().filter(|it| !is_blank(it)).ok_or_else(|| missing(setting))
+        };
+        let keys = Keys::parse(&needed("jwks", &self.jwks)?).map_err(|why| Mistake::new("jwks", why))?;
+        let issuer = needed("jwt_issuer", &self.jwt_issuer)?;
+        if let Some((setting, _)) = lists.into_iter().find(|(_, list)| has_none || list.iter().any(is_blank))
+        {
+            return Err(missing(setting));
+        }
         Ok(Some(Tokens {
-            keys: Keys::parse(&needed("jwks", &self.jwks)?).map_err(|why| Mistake::new("jwks", why))?,
-            issuer: needed("jwt_issuer", &self.jwt_issuer)?,
-            audience: needed("jwt_audience", &self.jwt_audience)?,
+            keys,
+            issuer,
+            audiences: self.jwt_audience.clone(),
+            clients: self.jwt_client.clone(),
+            clock_skew: self.jwt_clock_skew.unwrap_or(Duration::from_secs(1)),
         }))
     }
 }

@@ -118,12 +118,18 @@ impl Settings {
     /// The same, and checks that it can work under `run`. It looks at nothing but the text.
     pub fn judge(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let upstream = self.options.upstream.as_deref().and_then(|url| Address::parse_upstream(url).ok());
-        Provided { is_upstream_tls: upstream.is_some_and(|address| address.is_tls), ..self.provided() }
-            .judge(plugin)
+        let is_upstream_tls = upstream.is_some_and(|address| address.is_tls);
+        Provided { is_upstream_tls, passes_server: true, ..self.provided() }.judge(plugin)
     }
 
     fn provided(&self) -> Provided<'_> {
         let (timeouts, verifies_tokens) = (self.handling.timeouts(), self.options.jwks.is_some());
-        Provided { store: &self.store, timeouts, is_upstream_tls: false, verifies_tokens }
+        Provided {
+            store: &self.store,
+            timeouts,
+            is_upstream_tls: false,
+            verifies_tokens,
+            passes_server: false,
+        }
     }
 }

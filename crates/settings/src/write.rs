@@ -1,6 +1,7 @@
 //! The member `run` that `init` writes.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use envoy_configuration::starter::RunSetting;
 use idempotency_manifest::InputError;
@@ -13,11 +14,16 @@ use crate::store::{Client, Store};
 
 /// The file of `init --upstream`.
 const DEFAULT_FILE: &str = "records.db";
+const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
 impl Given {
     /// The member `run` for `init`, with a file for the records if no store is named. `place` gives each path as the file needs it.
     pub fn write(&self, place: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
-        let proxy = ProxyOptions { listen: self.proxy.listen.or(Some(LISTEN)), ..self.proxy.clone() };
+        let proxy = ProxyOptions {
+            listen: self.proxy.listen.or(Some(LISTEN)),
+            jwt_clock_skew: self.proxy.jwt_clock_skew.or(self.proxy.jwks.as_ref().map(|_| CLOCK_SKEW)),
+            ..self.proxy.clone()
+        };
         proxy.check(&Handling::default()).map_err(|mistake| mistake.on_command_line())?;
         let groups = [proxy.write(&place), self.store.write(&place)?, self.handling.write(&place)];
         Ok(groups.into_iter().flatten().collect())

@@ -51,7 +51,7 @@ impl Ledger {
         if self.read(&asked.redis_key)?.is_none_or(|present| subject(&present) != subject(asked)) {
             return Err(Error::changed("the record is no longer the one that was asked about"));
         }
-        let change = Change::Resolve { answer, protection };
+        let change = Change::Resolve { answer, protection, replaces: false };
         let applied = self.with_connection(|records| records.apply(asked, &change, SIGNATURE));
         let may_be_made = match applied.as_ref().map_err(|error| error.kind) {
             Ok(()) | Err(ErrorKind::Store) => true,

@@ -1,10 +1,10 @@
 //! What the configuration means for settling: which records are open, and which can never get an answer.
 
-use std::collections::HashMap;
 use std::rc::Rc;
 
 use idempotency::config::{self, Config, LabelWord, Mode, OnAbandoned, Rule, Scope, ScopePart};
 use idempotency::record::encryption::Protection;
+use idempotency_records::locate::is_foreign;
 use idempotency_records::record::{Found, State};
 use idempotency_records::seal;
 
@@ -12,7 +12,7 @@ pub struct Rules {
     pub key_prefix: String,
     pub keys: Protection,
     pub gaps: Vec<String>,
-    by_name: HashMap<String, Rc<Rule>>,
+    all: Vec<Rc<Rule>>,
 }
 
 impl Rules {
@@ -23,20 +23,29 @@ impl Rules {
             key_prefix: store.key_prefix.clone(),
             keys: seal::keys(config.protect.as_ref()).map_err(|error| error.message)?,
             gaps: gaps(&config),
-            by_name: config.rules.iter().map(|rule| (rule.name.clone(), Rc::clone(rule))).collect(),
+            all: config.rules.clone(),
         })
+    }
+
+    fn named(&self, name: &str) -> Option<&Rc<Rule>> {
+        self.all.iter().find(|rule| rule.name == name)
+    }
+
+    /// Whether another application has made it. This service would know nothing of the request, and cancel it.
+    pub fn is_foreign(&self, found: &Found) -> bool {
+        is_foreign(found, &self.all)
     }
 
     /// The record's rule, if it replays responses.
     pub fn of(&self, found: &Found) -> Option<&Rc<Rule>> {
-        self.by_name.get(&found.rule).filter(|rule| rule.mode == Mode::Enforce)
+        self.named(&found.rule).filter(|rule| rule.mode == Mode::Enforce)
     }
 
     /// Whether retries are refused until someone decides. A question may make the service close the key, which would break a retry
     /// that is allowed to run: a takeover, or one under a rule that is not enforced.
     pub fn is_open(&self, found: &Found) -> bool {
         match found.state {
-            State::Failed { .. } => self.of(found).is_some() || !self.by_name.contains_key(&found.rule),
+            State::Failed { .. } => self.of(found).is_some() || self.named(&found.rule).is_none(),
             State::Abandoned { .. } => {
                 self.of(found).is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain)
             }
@@ -46,7 +55,7 @@ impl Rules {
 
     /// Whether it is abandoned under a rule that was renamed or removed, so that nothing tells if a retry may take it over.
     pub fn is_orphan(&self, found: &Found) -> bool {
-        matches!(found.state, State::Abandoned { .. }) && !self.by_name.contains_key(&found.rule)
+        matches!(found.state, State::Abandoned { .. }) && self.named(&found.rule).is_none()
     }
 }
 

@@ -21,6 +21,9 @@ use crate::rules::Rules;
 use crate::verdict::{Verdict, decide};
 use crate::warnings::Warnings;
 
+const FOREIGN: &str = "it skips the records that these rules can't have made: those of another application on this store, or of an \
+                       earlier namespace or scope";
+
 pub enum Message {
     Replied(Box<(Found, Result<Reply, String>)>),
     /// A new configuration, as JSON.
@@ -47,6 +50,7 @@ pub struct Worker {
     pass: Option<Pass>,
     next_pass: Instant,
     callers: RandomState,
+    has_met_foreign: bool,
 }
 
 impl Worker {
@@ -54,7 +58,17 @@ impl Worker {
         rules.gaps.iter().for_each(|gap| warnings.always(gap));
         let now = clock::now();
         let (agenda, callers) = (Agenda::new(now), RandomState::new());
-        Self { links, rules, ledger, warnings, agenda, pass: None, next_pass: now, callers }
+        Self {
+            links,
+            rules,
+            ledger,
+            warnings,
+            agenda,
+            pass: None,
+            next_pass: now,
+            callers,
+            has_met_foreign: false,
+        }
     }
 
     pub fn run(mut self, inbox: &Receiver<Message>) {
@@ -111,17 +125,22 @@ impl Worker {
             if found.is_denied() {
                 return Err(Error::store(format!("a record is unreadable: {DENIED}")));
             }
-            if self.rules.is_orphan(&found) {
-                pass.count(&found);
-                let text =
-                    "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
-                self.warnings.rarely(text, Some(digits(&found)));
+            if !self.rules.is_orphan(&found) && !self.rules.is_open(&found) {
+                continue;
             }
-            if !self.rules.is_open(&found) {
+            seal::reveal_labels(&mut found, &self.rules.keys);
+            if self.rules.is_foreign(&found) {
+                if !std::mem::replace(&mut self.has_met_foreign, true) {
+                    self.warnings.always(FOREIGN);
+                }
                 continue;
             }
             pass.count(&found);
-            if let Some(item) = self.item(&mut found) {
+            if self.rules.is_orphan(&found) {
+                let text =
+                    "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
+                self.warnings.rarely(text, Some(digits(&found)));
+            } else if let Some(item) = self.item(&found) {
                 self.agenda.see(item, clock::now());
             }
         }
@@ -137,8 +156,7 @@ impl Worker {
     }
 
     /// The records of a rule that name no caller count as one caller's.
-    fn item(&self, found: &mut Found) -> Option<Item> {
-        seal::reveal_labels(found, &self.rules.keys);
+    fn item(&self, found: &Found) -> Option<Item> {
         let caller = found.labels.texts("caller");
         let caller = self.callers.hash_one((&caller, caller.is_empty().then_some(&found.rule)));
         Some(Item { subject: subject(found), store_key: *seal::identity(found).ok()?.0.bytes(), caller })
@@ -156,6 +174,10 @@ impl Worker {
             }
         };
         seal::reveal_labels(&mut found, &self.rules.keys);
+        // The configuration may have changed since the pass.
+        if self.rules.is_foreign(&found) {
+            return self.agenda.forget(&item.subject);
+        }
         if let Some(id) = found.labels.sealed_with() {
             let text = format!(
                 "its labels are sealed with the key {id:?}, and protect.keys has none that opens them, so the question lacks them"

@@ -2,7 +2,7 @@
 
 #![forbid(unsafe_code)]
 
-mod file;
+pub mod file;
 mod password;
 pub mod tls;
 

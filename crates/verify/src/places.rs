@@ -42,20 +42,16 @@ fn may_be_key(name: &str) -> bool {
     ["id", "ceid"].contains(&letters.as_str()) || OTHER_NAMES.split(' ').any(|end| letters.ends_with(end))
 }
 
-/// Most requests with one of these names have no key in it, so it gets a warning and no refusal.
-fn is_ordinary(name: &str) -> bool {
-    ["id", "x-request-id"].contains(&name.to_ascii_lowercase().as_str())
-}
-
-/// A place with a `doubtful` name, where the request may have a key. An `id` inside a JSON body is that of something else.
-fn doubtful_place(request: &Request, only_headers: bool, doubtful: fn(&str) -> bool) -> Option<String> {
-    if let Some(name) = request.headers.keys().find(|name| doubtful(name.as_str())) {
+/// A place where the request may have a key. Most have none there, so it gets a warning and no refusal. An `id` inside a JSON body is
+/// that of something else.
+fn doubtful_place(request: &Request, only_headers: bool) -> Option<String> {
+    if let Some(name) = request.headers.keys().find(|name| may_be_key(name.as_str())) {
         return Some(format!("the header {name}"));
     }
     let is_inner_id = |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
     let mut fields =
         fields::parse_form(request.query()).into_iter().chain(request.syntax().fields(&request.body));
-    let field = fields.find(|field| doubtful(&field.name) && !is_inner_id(field));
+    let field = fields.find(|field| may_be_key(&field.name) && !is_inner_id(field));
     let is_in_text =
         matches!(request.syntax(), Syntax::Opaque) && is_related(&String::from_utf8_lossy(&request.body));
     let in_text = is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned());
@@ -122,7 +118,7 @@ impl Places {
         }
     }
 
-    /// Fails where a guess could send the user's key, or overwrite another value.
+    /// Fails where a guess could overwrite another value, or miss one whose name says that it is a key.
     pub fn find(request: &Request, options: &Options) -> Result<Self, String> {
         let headers = &request.headers;
         let (mut in_query, mut in_body) =
@@ -161,20 +157,8 @@ impl Places {
             names.push(HeaderName::from_static("idempotency-key"));
         }
         let added = names.iter().find(|name| !headers.contains_key(*name)).cloned();
-        let doubt = doubtful_place(request, options.key_header.is_some(), is_ordinary);
-        let found = Self { headers: names, in_query, in_body, added, doubt };
-        let replaces_nothing = found.is_only_headers() && found.headers.len() == 1 && found.added.is_some();
-        let is_stated = options.key_header.as_ref().is_some_and(|name| is_key(name.as_str()));
-        let likely = |name: &str| may_be_key(name) && !is_ordinary(name);
-        match doubtful_place(request, options.key_header.is_some(), likely)
-            .filter(|_| replaces_nothing && !is_stated)
-        {
-            Some(place) => Err(format!(
-                "{place} may be a key, and would be sent as it is; name the key's place with --config, --key-field or \
-                 --key-header, such as --key-header Idempotency-Key"
-            )),
-            None => Ok(found),
-        }
+        let doubt = doubtful_place(request, options.key_header.is_some());
+        Ok(Self { headers: names, in_query, in_body, added, doubt })
     }
 
     pub const fn is_only_headers(&self) -> bool {

@@ -129,7 +129,7 @@ impl Template {
 
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
     let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
-    let Curl { request: given, mut transfer, unread_transfer } = Curl::parse(&line)?;
+    let Curl { request: given, mut transfer, unread_transfer, .. } = Curl::parse(&line)?;
     if let Some(option) = unread_transfer {
         return Err(curl::not_understood(&option));
     }

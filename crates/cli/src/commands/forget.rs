@@ -29,7 +29,7 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.source.source(args.target.wanted(false), output)?;
-    let keys = args.target.keys(&source, output)?;
+    let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
     let job = Job {
         change: Change::Forget { force: args.force },
         refuses: &|_| None,
@@ -39,7 +39,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         ],
         // Scripts for version 0.1.0 read this member, which warned of its near cache.
         more: serde_json::json!({ "warning": null }),
-        label_keys: source.label_keys(),
+        source: &source,
     };
     change::run(&args.change, &job, &keys, &mut *source.open()?, output)
 }

@@ -35,6 +35,9 @@ pub struct Args {
     /// The request had no effect: the next retry runs.
     #[arg(long, conflicts_with_all = ["status", "grpc_status", "grpc_message", "plain_http", "header", "trailer", "body", "data"])]
     release: bool,
+    /// Correct an earlier resolution: later retries get this response, and nothing runs.
+    #[arg(long, conflicts_with = "release")]
+    replace: bool,
     #[command(flatten)]
     change: change::Args,
     #[command(flatten)]
@@ -61,7 +64,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let protection = seal::keys(
         settings.as_ref().filter(|_| !args.release).and_then(|settings| settings.protect.as_ref()),
     )?;
-    let keys = args.target.keys(&source, output)?;
+    let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
     let mut records = source.open()?;
     if let (None, Some(settings), false) = (&answer, &settings, args.release) {
         answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut *records)?)?);
@@ -78,6 +81,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         for name in &answer.left_out {
             output.warn(&format!("{name}: not kept by the rule, left out"));
         }
+        answer.doubt.iter().for_each(|doubt| output.warn(doubt));
         let mut more =
             json!({ "status": answer.status, "body_bytes": answer.body_bytes, "left_out": answer.left_out });
         let mut status = format!("status {}", answer.status);
@@ -90,11 +94,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             answer.lines, answer.body_bytes
         );
         Job {
-            change: Change::Resolve { answer, protection: &protection },
+            change: Change::Resolve { answer, protection: &protection, replaces: args.replace },
             refuses: &refuses,
             questions: [&question; 2],
             more,
-            label_keys: source.label_keys(),
+            source: &source,
         }
     } else {
         Job {
@@ -105,7 +109,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 "release them, so that retries run the requests again?",
             ],
             more: serde_json::Value::Null,
-            label_keys: source.label_keys(),
+            source: &source,
         }
     };
     change::run(&args.change, &job, &keys, &mut *records, output)

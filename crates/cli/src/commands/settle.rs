@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use idempotency_manifest::limits;
 use idempotency_runner::Signals;
 use idempotency_settings::{ConfigFile, Endpoint, Settings, parse_local};
 use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
@@ -72,7 +73,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let wanted = Wanted { path: args.config.as_deref(), filter: args.filter.as_deref(), is_needed: true };
     let source = args.source.source(wanted, output)?;
     let rules = source.rules.ok_or_else(|| Failure::usage("--config FILE is missing"))?;
-    let bytes = std::fs::read(&rules.path).ok();
+    let bytes = limits::read(&rules.path).ok();
     let mut file = Watched { path: &rules.path, filter: wanted.filter, settings: &source.settings, bytes };
     let config = file.load()?;
     if let Ok(proxy) = source.settings.proxy() {
@@ -135,7 +136,7 @@ impl Watched<'_> {
     }
 
     fn pass_change_to(&mut self, settler: &Settler, output: &Output) {
-        let bytes = std::fs::read(self.path).ok();
+        let bytes = limits::read(self.path).ok();
         if std::mem::replace(&mut self.bytes, bytes) == self.bytes {
             return;
         }

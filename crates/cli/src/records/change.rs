@@ -1,7 +1,7 @@
 //! Shows records, asks for a confirmation, and changes them.
 
-use idempotency::record::encryption::Protection;
 use idempotency_records::change::{Change, Signature};
+use idempotency_records::locate::is_foreign;
 use idempotency_records::record::Found;
 use idempotency_records::seal::reveal_labels;
 use idempotency_records::store::Records;
@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::batch::Keys;
 use super::show;
+use super::source::Source;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -42,6 +43,13 @@ pub struct Args {
     note: String,
 }
 
+impl Args {
+    /// Whether records are changed without a person seeing them first.
+    pub const fn is_unseen(&self) -> bool {
+        self.yes && !self.dry_run
+    }
+}
+
 /// A change and its messages.
 pub struct Job<'a> {
     pub change: Change<'a>,
@@ -51,7 +59,7 @@ pub struct Job<'a> {
     pub questions: [&'a str; 2],
     /// Further fields of the JSON output.
     pub more: serde_json::Value,
-    pub label_keys: Protection,
+    pub source: &'a Source,
 }
 
 /// Changes each record in `keys` after one confirmation.
@@ -78,6 +86,15 @@ pub fn run(
             }
             Err(failure) => return Err(failure),
         }
+    }
+    for found in wanted
+        .iter()
+        .filter(|it| job.source.rules.as_ref().is_some_and(|rules| is_foreign(it, &rules.config.rules)))
+    {
+        output.warn(&format!(
+            "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
+            found.redis_key
+        ));
     }
     // The user must see what they confirm, so with --json this goes to standard error.
     let text = match wanted.as_slice() {
@@ -126,7 +143,7 @@ fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Res
         return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
     }
     job.change.check(&found)?;
-    reveal_labels(&mut found, &job.label_keys);
+    reveal_labels(&mut found, &job.source.label_keys());
     match (job.refuses)(&found) {
         Some(why) => Err(Failure::refused(why)),
         None => Ok(Some(found)),

@@ -19,7 +19,7 @@ pub const HINT: &str = "`idempotency list --find VALUE` searches by key, caller,
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub struct Args {
-    /// Search for a whole key, caller, label or request id, such as ORD-42, order=ORD-42 or request_id=…; repeat it to narrow the
+    /// Search for a whole key, caller, label, segment of the path or request id, such as ORD-42, order=ORD-42 or request_id=…; repeat it to narrow the
     /// search. With the configuration, key=KEY and caller=CALLER find a record in any state, even without labels.
     #[arg(long, value_name = "[NAME=]VALUE", value_parser = parse_clue, allow_hyphen_values = true)]
     find: Vec<Clue>,

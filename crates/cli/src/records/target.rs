@@ -8,11 +8,11 @@ use std::rc::Rc;
 use idempotency::config::{ProtectConfig, RedisConfig, Rule, Scope};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::label;
-use idempotency_manifest::limits;
+use idempotency_manifest::File;
 use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
 use idempotency_records::scan::{Selection, pasted, shortened};
 
-use super::batch::{self, Keys};
+use super::batch::{self, Keys, LOGGED_DIGITS};
 use super::find::HINT;
 use super::scan;
 use super::source::{Rules, Source, Wanted};
@@ -88,11 +88,21 @@ impl Args {
     }
 
     /// The selected records: one, or those on standard input.
-    pub fn keys(&self, source: &Source, output: &Output) -> Result<Keys, Failure> {
+    pub fn keys(&self, source: &Source, is_unseen: bool, output: &Output) -> Result<Keys, Failure> {
+        let is_number = |name: &&String| {
+            (1..LOGGED_DIGITS).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_digit())
+        };
+        if let Some(number) = self.record.iter().chain(&self.redis_key).find(is_number).filter(|_| is_unseen)
+        {
+            return Err(Failure::usage(format!(
+                "{number} may be an order's number, and would select whichever record's hash begins so: with --yes, give at least \
+                 {LOGGED_DIGITS} digits of the record. {HINT}"
+            )));
+        }
         if !self.reads_stdin() {
             return Ok(Keys { keys: vec![self.key(source)?], from_stdin: false, ambiguous: 0 });
         }
-        let lines = String::from_utf8(limits::read("-".as_ref())?);
+        let lines = String::from_utf8(File::read("-".as_ref())?.text_bytes()?.to_vec());
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
         batch::keys(&lines, source, output)
     }
@@ -180,7 +190,8 @@ impl Args {
                 )));
             };
             let value = if option == "--scope-file" {
-                let mut value = limits::read(value.as_ref())
+                let mut value = File::read(value.as_ref())
+                    .and_then(|file| Ok(file.text_bytes()?.to_vec()))
                     .map_err(|failure| Failure::usage(format!("--scope-file: {failure}")))?;
                 while value.pop_if(|last| matches!(last, b'\r' | b'\n')).is_some() {}
                 value

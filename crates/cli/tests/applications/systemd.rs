@@ -28,6 +28,11 @@ fn the_unit_is_valid_and_hardened() {
     assert_eq!(analyze(&security, &unit), (true, String::new()));
     assert!(!analyze(&security, &replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")])).0);
     assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
+    // At a reboot, it must stop before them.
+    let after: Vec<_> = values(&unit, "After").into_iter().flat_map(|line| line.split(' ')).collect();
+    for earlier in ["postgresql.service", "redis-server.service", "your-service.service"] {
+        assert!(after.contains(&earlier), "{after:?}");
+    }
 }
 
 #[tokio::test]

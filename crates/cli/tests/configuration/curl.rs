@@ -35,6 +35,7 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
         ("a.test/x/../p --path-as-is -d 1", "/x/../p", None, "1"),
         ("http://a:b@a.test/p -d 1", "/p", Some("authorization: Basic YTpi"), "1"),
         ("a.test/p -A one -H 'User-Agent: two' -H 'x-note:' -d 1", "/p", Some("user-agent: two"), "1"),
+        ("a.test/p -H 'x-note;' -d 1", "/p", Some("x-note:"), "1"),
         ("a.test/p --data-urlencode 'a=~* é'", "/p", None, "a=~%2A+%C3%A9"),
     ] {
         let mut plain = vec!["--authority=a.test", "--path", path, "--data", body, "-H", "accept: */*"];
@@ -50,8 +51,8 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
 #[test]
 fn a_part_that_is_not_read_is_named_without_its_value() {
     for (rest, says) in [
-        (r#"-H "authorization: Bearer $TOKEN""#, "after -H: only a shell can expand $TOKEN"),
-        ("-u a:pa$sesame", "after -u: only a shell can expand $"),
+        (r#"-d 1 -H "authorization: Bearer $TOKEN""#, "after -H: only a shell can expand $TOKEN"),
+        ("-d 1 -u a:pa$sesame", "after -u: only a shell can expand $"),
         (r#"-d "costs $5""#, "$5"),
         ("-d ${BODY}", "${"),
         (r#"-d "$(cat sesame)""#, "$("),
@@ -86,6 +87,14 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
     for (url, says) in [("{a,b}", "several URLs"), ("[1-3]", "several URLs"), ("é", "outside ASCII")] {
         explain(&["--curl", &format!("curl 'http://a.test/{url}' -d 1")]).expect(2, says);
     }
+}
+
+#[test]
+fn a_variable_in_a_header_that_no_rule_reads_gets_a_warning() {
+    let with = ["--curl", r#"curl a.test/p -d 1 -H "x-token: Bearer $TOKEN""#];
+    explain(&with).expect(0, "the header x-token has something that only a shell can expand");
+    assert_eq!(claim(&with), claim(&["--curl", "curl a.test/p -d 1"]));
+    explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#]).expect(2, "$TYPE");
 }
 
 #[test]

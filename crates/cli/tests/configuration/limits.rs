@@ -61,6 +61,20 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
 }
 
 #[test]
+fn a_password_and_a_key_set_have_limits_of_their_own() {
+    let scratch = Scratch::new();
+    let keys = scratch.put("keys.json", &format!(r#"{{"keys": [{}0]}}"#, "0,".repeat(20 << 20)));
+    let start = "run --upstream http://127.0.0.1:1 --listen 127.0.0.1:0 --scope";
+    for (rest, limit) in [
+        ("shared --redis 127.0.0.1:1 --redis-password-file /dev/zero", "the limit of 64 KiB"),
+        ("shared --store postgres://a@127.0.0.1:1/a --store-password-file /dev/zero", "the limit of 64 KiB"),
+        (&format!("jwt:sub --jwt-issuer a --jwt-audience b --jwks {keys}"), "the limit of 4 MiB"),
+    ] {
+        run(&format!("{start} {rest}").split(' ').collect::<Vec<_>>(), "").expect(2, limit);
+    }
+}
+
+#[test]
 fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
     let scratch = Scratch::new();
     let aliases_in_aliases = (1..200).map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1)).collect::<String>();

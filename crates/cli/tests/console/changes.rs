@@ -81,6 +81,29 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
 }
 
 #[tokio::test]
+async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
+    for redis in RedisServer::of_each_format() {
+        let config = two_rules();
+        let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+        let key = failed_under(&redis, 1, "payments");
+        let typo = operator.form(&key, &RESOLVE).await.with(&[("body", "{\"id\": 7")]);
+        let preview = operator.submit(&typo).await.expect(200, "it is no valid JSON");
+        assert_eq!(operator.submit(&preview.form()).await.actions(), ["replace", "forget"]);
+
+        let replace = operator.preview(&key, &[&[("action", "replace")], &RESOLVE[1..]].concat()).await;
+        operator.submit(&replace).await.expect(200, "Replaced");
+        operator.submit(&replace).await.expect(409, CHANGED);
+        let stored = inspect(&redis, &key);
+        assert_eq!(
+            [&stored["response"]["body"], &stored["resolved"]["from"]],
+            [RESOLVE[3].1, "failed status"]
+        );
+        assert_eq!(operator.audited("done"), ["resolved", "replaced"]);
+        assert_eq!(operator.record(&redis.completed(2, b"paid")).await.actions(), ["forget"]);
+    }
+}
+
+#[tokio::test]
 async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
     let (redis, config) = (RedisServer::start(), two_rules());
     let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;

@@ -54,7 +54,7 @@ fn with(request: &Request, credentials: &str) -> Request {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
-    scratch.put("keys.json", &issuer.key_set());
+    scratch.put("keys.json", &format!("\u{feff}{}\r\n", issuer.key_set()));
     let options = [&CLAIMS[..], &["--jwks", "keys.json", "--path", "/pay/", "--optional-key"]].concat();
     let running = Running::init(scratch.path(), &url(&origin), &options).await;
 
@@ -64,10 +64,16 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     let renewed = issuer.bearer(&json!({ "exp": now() + 900 })).replace("Bearer", "bearer");
     assert!(running.ask(&with(&payment, &renewed).account("bob")).await.replays(&first));
 
+    assert!(
+        running.ask(&with(&payment, &issuer.bearer(&json!({ "nbf": now() + 10 })))).await.replays(&first)
+    );
+    let early = running.ask(&with(&payment, &issuer.bearer(&json!({ "nbf": now() + 600 })))).await;
+    assert!(early.text().contains("Jwt not yet valid"), "{}", early.text());
+
     let payload = token.split('.').nth(1).unwrap();
     let refused = [
         Issuer::new().bearer(&json!({})),
-        issuer.bearer(&json!({ "exp": now() - 5 })),
+        issuer.bearer(&json!({ "exp": now() - 60 })),
         issuer.bearer(&json!({ "iss": "https://other.test" })),
         issuer.bearer(&json!({ "aud": "other" })),
         issuer.bearer(&json!({ "sub": "" })),
@@ -108,22 +114,47 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
 async fn keys_that_a_server_gives_later_are_used() {
     let (origin, port, issuer) = (Origin::start().await, Port::new(), Issuer::new());
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
-    let running = Running::start(&url(&origin), &[&CLAIMS[..], &["--jwks", &keys]].concat()).await;
-    running.wait_output("gives no keys, so covered requests get 401").await;
+    let options = [&CLAIMS[..], &["--jwks", &keys, "--admin-listen", "0", "--json"]].concat();
+    let running = Running::start(&url(&origin), &options).await;
+    running.wait_output("gives no keys, so covered requests get 503").await;
     let (key, payment) = new_payment("/pay");
     let payment = with(&payment, &issuer.bearer(&json!({})));
-    assert_eq!(running.ask(&payment).await.status, 401);
+    assert_eq!([running.ask(&payment).await.status, running.probe("/readyz").await.status], [503, 503]);
 
     let server = Origin::serve(port.listen());
     server.respond("/.well-known/jwks.json", Reply::ok(issuer.key_set()));
     eventually("the payment runs", async || running.ask(&payment).await.ran()).await;
     assert!(running.ask(&payment).await.is_replay() && origin.executions_of(&key) == 1);
+    eventually("it is ready", async || running.probe("/readyz").await.status == 200).await;
+}
+
+/// The access tokens of Cognito and Clerk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
+    let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
+    scratch.put("keys.json", &issuer.key_set());
+    let clients = ["--jwks", "keys.json", "--jwt-client", "web", "--jwt-client", "https://\"shop\".test"];
+    let running = Running::init(scratch.path(), &url(&origin), &[&CLAIMS[..4], &clients].concat()).await;
+    let (key, payment) = new_payment("/pay");
+    let ask = async |mut claims: Value| {
+        claims["aud"] = Value::Null;
+        running.ask(&with(&payment, &issuer.bearer(&claims))).await
+    };
+    for claims in [json!({}), json!({"client_id": "other", "azp": "web"}), json!({"azp": ["web"]})] {
+        assert_eq!((ask(claims).await.status, origin.executions_of(&key)), (401, 0));
+    }
+    let first = ask(json!({"client_id": "web"})).await;
+    assert!(first.ran() && ask(json!({"azp": clients[5]})).await.replays(&first), "{first:?}");
+    assert_eq!(
+        (ask(json!({"client_id": "web", "iss": "other"})).await.status, origin.executions_of(&key)),
+        (401, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
     let origin = Origin::start().await;
-    let running = Running::start(&url(&origin), &["--scope", "cookie:sid", "--max-body", "3MiB"]).await;
+    let running = Running::start(&url(&origin), &["--scope", "cookie:koa:sess", "--max-body", "3MiB"]).await;
     running.wait_output("a replay outlives a logout").await;
     let (key, payment) = new_payment("/pay");
     let ask = async |protocol, lines: &[&str]| {
@@ -132,14 +163,14 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
             .fold(payment.clone().body(vec![b'a'; 3 << 20]), |to, line| to.header("cookie", line));
         send_once(running.addr, protocol, &request).await.unwrap()
     };
-    let first = ask(Protocol::Http1, &["sid=s3cret; theme=dark"]).await;
+    let first = ask(Protocol::Http1, &["koa:sess=s3cret; theme=dark"]).await;
     for protocol in [Protocol::Http1, Protocol::Http2] {
-        assert!(ask(protocol, &["csrf=new", "sid=s3cret"]).await.replays(&first));
-        for lines in [&["sid=s3cret", "sid=other"][..], &["theme=dark"]] {
+        assert!(ask(protocol, &["csrf=new", "koa:sess=s3cret"]).await.replays(&first));
+        for lines in [&["koa:sess=s3cret", "koa:sess=other"][..], &["theme=dark"]] {
             assert_eq!(ask(protocol, lines).await.kind(), refusal(400, "invalid-scope"), "{lines:?}");
         }
     }
     assert_eq!(origin.executions_of(&key), 1);
-    assert!(ask(Protocol::Http1, &["sid=other"]).await.ran());
+    assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());
     assert!(!running.output().contains("s3cret") && !running.output().contains("per_connection_buffer"));
 }

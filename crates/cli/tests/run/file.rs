@@ -175,7 +175,7 @@ fn validate_and_run_find_the_same_mistakes() {
         ("chain", read(tls.certificate())),
         ("key", read(tls.key())),
         ("other", read(other.key())),
-        ("keys", r#"{"keys":[{}]}"#.into()),
+        ("keys", r#"{"keys":[{"kty":"oct","k":"YQ"}]}"#.into()),
     ] {
         scratch.put(&format!("sub/{name}"), &text);
     }

@@ -37,6 +37,39 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
 }
 
 #[test]
+fn a_failure_is_kept_as_long_as_a_response() {
+    let scratch = Scratch::new();
+    for options in [&[][..], &["--recipe", "checkout"]] {
+        let yaml = run(&[&["init", "-", "--record-ttl", "30d", "--rate", "1"], options].concat()).out;
+        assert!(yaml.contains("failed_ttl: 30d") || yaml.contains("failed_ttl: 720h"), "{yaml}");
+        run(&["validate", "--strict", &scratch.put("both.yaml", &yaml)]).expect(0, "ok, rule");
+        let without: Vec<_> = yaml.lines().filter(|line| !line.contains("failed_ttl:")).collect();
+        run(&["validate", "--strict", &scratch.put("one.yaml", &without.join("\n"))])
+            .expect(1, "its retry then runs again");
+    }
+}
+
+#[test]
+fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
+    let scratch = Scratch::new();
+    let init = |options: &str| {
+        let line = format!("init --force --upstream http://127.0.0.1:1 {options}");
+        run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()).expect(0, "wrote")
+    };
+    let written = || read(scratch.path().join("idempotency.yaml"));
+    assert!(!init("--store records.db").out.contains("namespace"));
+    init("--store postgres://a@127.0.0.1:1/a").expect(0, "give each its own `namespace`");
+    assert!(!written().contains("namespace"));
+
+    let settle = "--settle http://127.0.0.1:1/open --scope";
+    init(&format!("{settle} header:x-api-key")).expect(0, "--labels method,path,key,caller adds them");
+    assert!(!written().contains("caller]"));
+    let tokens =
+        init(&format!("{settle} jwt:sub --jwks http://127.0.0.1:1/keys --jwt-issuer a --jwt-audience b"));
+    assert!(written().contains("key, caller]") && !tokens.err.contains("--settle"), "{tokens:?}");
+}
+
+#[test]
 fn a_file_is_only_replaced_on_request() {
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", "mine");

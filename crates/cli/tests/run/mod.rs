@@ -1,6 +1,8 @@
 //! `idempotency run` with a real Envoy, and `idempotency init`.
 
+mod advice;
 mod callers;
+mod connections;
 mod console;
 mod file;
 mod forwarding;
@@ -8,6 +10,7 @@ mod grpc;
 mod init;
 mod late;
 mod mistakes;
+mod on_call;
 mod operation;
 mod postgres;
 mod recipes;

@@ -14,6 +14,7 @@ use testkit::{
 
 use super::running::{Running, url};
 use crate::configuration::{Scratch, read};
+use crate::records::command::run_in;
 
 /// The protocol that the server chooses, if it has this certificate.
 fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
@@ -51,6 +52,16 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     eventually("the new certificate is served", async || handshake(running.addr, &new).is_some()).await;
     assert!(handshake(running.addr, &old).is_none());
     running.wait_output("renewed").await;
+
+    // As `cat` joins them if the first file lacks its last line break.
+    let whole = read(new.certificate());
+    scratch.put("chain.pem", &[whole.trim_end(), &read(old.certificate())].concat());
+    running.wait_output("stays in use: chain.pem: line ").await;
+    run_in(scratch.path(), &["validate"]).expect(1, "a line break is missing");
+    scratch
+        .put("chain.pem", &format!("{whole}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"));
+    running.wait_output("stays in use: Envoy has refused the new one").await;
+    assert!(running.events("renewed").len() == 1 && handshake(running.addr, &new).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,7 +69,7 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     let origin = Origin::start().await;
     let arguments = ["--scope", "shared", "--path", "/pay", "--admin-listen", "0", "--json"];
     let mut running = Running::start(&url(&origin), &arguments).await;
-    let probes = running.events("listening")[0]["admin_listen"].as_str().unwrap()[7..].parse().unwrap();
+    let probes = running.probes();
     let probe = async |request: Request| send_once(probes, Protocol::Http1, &request).await.unwrap();
     for (path, status) in [
         ("/healthz", 200),
@@ -132,7 +143,7 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
     let (_events, download) = (begin("/events").await, begin("/download").await);
 
     running.signal(libc::SIGTERM);
-    let waiting = json!({ "event": "waiting", "executions": 0, "unstored": 0, "requests": 1, "streams": 2 });
+    let waiting = json!({ "event": "waiting", "executions": 0, "unstored": 0, "releases": 0, "requests": 1, "streams": 2 });
     eventually("the streams are told from the download", async || {
         running.events("waiting").contains(&waiting)
     })

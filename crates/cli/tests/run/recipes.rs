@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use envoy_configuration::recipe;
+use idempotency_manifest::File;
 use serde_json::json;
 use testkit::files::files;
 use testkit::{Origin, Request};
@@ -65,7 +66,7 @@ fn options_apply_unless_they_contradict_a_recipe() {
         ("--recipe stripe --recipe iceberg --scope authorization", 0, "scope: [{ authorization: true }]"),
         ("--recipe mcp --scope shared --inline", 0, "scope: [{ constant: shared }]"),
         ("--recipe github --recipe checkout --timeout 5s", 0, "execute_timeout: 5s"),
-        ("--recipe checkout --on-abandoned takeover", 0, "- name: checkout\n  on_abandoned: takeover\n"),
+        ("--recipe checkout --on-abandoned takeover", 0, "30s\n  on_abandoned: takeover\n"),
         ("--recipe stripe --on-abandoned retain", 2, "--on-abandoned: the recipe stripe"),
         ("--recipe stripe --scope shared", 2, "--scope: a recipe for webhooks has"),
         ("--recipe stripe --record-ttl 1h", 2, "--record-ttl: the recipe stripe keeps records for at least"),
@@ -87,11 +88,36 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
     for recipe in recipe::WEBHOOKS {
         let [usual, inline] = ["", " --inline"]
             .map(|option| run(&init(&format!("--recipe {}{option}", recipe.name))).expect(0, "").out);
-        assert!(usual.starts_with(&inline) && !inline.contains("execut"), "{inline}");
-        assert!(inline.lines().last().unwrap().starts_with("  statuses:"), "{inline}");
+        let settings = |yaml: &str| -> BTreeSet<String> {
+            let lines = yaml
+                .lines()
+                .filter(|line| !line.is_empty() && !line.contains('#') && !line.contains("execut"));
+            lines.map(str::to_owned).collect()
+        };
+        assert!(settings(&usual) == settings(&inline) && inline.contains("execution: inline"), "{inline}");
         let (usual, inline) = (scratch.put("usual.yaml", &usual), scratch.put("inline.yaml", &inline));
         run(&["validate", "--strict", &inline]).expect(0, "ok, ");
         run(&["validate", "--strict", &usual, "--against", &inline]).expect(0, "ok, ");
+    }
+}
+
+/// Under `retain`, a crash would lose an event.
+#[test]
+fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_them() {
+    const DEFAULTS: &str = "defaults: { on_abandoned: retain, on_failure: retain, on_unknown: retain, execution: detached, \
+                            execute_timeout: 5s, key: { format: uuid, syntax: strict } }";
+    for recipe in recipe::WEBHOOKS {
+        let rule = |defaults| {
+            let yaml = format!(
+                "store: {{ shared_data: {{}} }}\nexecute_cluster: a\n{defaults}\nrules:\n{}",
+                recipe.yaml
+            );
+            let plugin =
+                File { name: recipe.name.to_owned(), bytes: yaml.into_bytes() }.plugin(None).unwrap();
+            let rule = idempotency::config::load(&plugin.json).unwrap().rules.remove(0);
+            format!("{:?}", (rule.on_abandoned, rule.on_failure, rule.on_unknown, rule.execution, &rule.key))
+        };
+        assert_eq!(rule(DEFAULTS), rule(""), "{}", recipe.name);
     }
 }
 

@@ -12,7 +12,7 @@ use testkit::{
     poll_until, send_once,
 };
 
-use crate::records::command::{command, run_in};
+use crate::records::command::{BINARY, command, run_in};
 
 pub struct Running {
     pub addr: SocketAddr,
@@ -46,7 +46,7 @@ impl Running {
         Self::from_command(command).await
     }
 
-    async fn from_command(mut command: Command) -> Self {
+    pub async fn from_command(mut command: Command) -> Self {
         let directory = tempfile::tempdir().unwrap();
         command.env("TMPDIR", directory.path());
         let process = Process::start(command, directory.path().join("output"));
@@ -73,6 +73,15 @@ impl Running {
 
     pub async fn wait_output(&self, text: &str) {
         eventually(text, async || self.output().contains(text)).await;
+    }
+
+    /// Where it answers probes, if it was started with `--json`.
+    pub fn probes(&self) -> SocketAddr {
+        self.events("listening")[0]["admin_listen"].as_str().unwrap()["http://".len()..].parse().unwrap()
+    }
+
+    pub async fn probe(&self, path: &str) -> Response {
+        send_once(self.probes(), Protocol::Http1, &Request::get(path)).await.unwrap()
     }
 
     pub async fn ask(&self, request: &Request) -> Response {
@@ -137,6 +146,21 @@ pub async fn send_raw(addr: SocketAddr, bytes: &[u8]) -> Response {
     let mut connection = H1::connect(addr).await.unwrap();
     connection.write_raw(bytes).await.unwrap();
     connection.read_response().await.unwrap()
+}
+
+/// `run` with these arguments, after a script of the shell, in namespaces in which that may mount.
+pub fn after_script(folder: &Path, script: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new("unshare");
+    command.args([
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-ec",
+        &format!("{script}; exec \"$0\" \"$@\""),
+        BINARY,
+    ]);
+    command.args(arguments).current_dir(folder).env("ENVOY_PATH", binary());
+    command
 }
 
 pub fn url(origin: &Origin) -> String {

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersion};
 use testkit::{Redis, Tls, new_payment};
 
 use super::running::Running;
@@ -20,9 +20,13 @@ struct Service {
 }
 
 fn presenting(tls: &Tls) -> Arc<ServerConfig> {
+    presenting_under(tls, rustls::DEFAULT_VERSIONS)
+}
+
+fn presenting_under(tls: &Tls, versions: &[&'static SupportedProtocolVersion]) -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_file(tls.certificate()).unwrap()];
     let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let builder = builder.with_protocol_versions(versions).unwrap().with_no_client_auth();
     Arc::new(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(tls.key()).unwrap()).unwrap())
 }
 
@@ -102,4 +106,20 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         assert!(!String::from_utf8_lossy(&std::fs::read(&path).unwrap()).contains("sesame"), "{path:?}");
     }
     assert!(!running.output().contains("sesame"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_with_a_key_of_p384_under_tls_1_2_is_reached() {
+    let tls = Tls::on_curve("DNS:localhost", "P-384");
+    let service = Service::start(&tls);
+    *service.config.lock().unwrap() = presenting_under(&tls, &[&rustls::version::TLS12]);
+    let upstream = format!("https://localhost:{}", service.port);
+    let running = Running::start_with(&upstream, &["--scope", "shared"], |command| {
+        command.env("SSL_CERT_FILE", tls.certificate()).env_remove("SSL_CERT_DIR");
+    })
+    .await;
+    let request = new_payment("/pay").1;
+    let first = running.ask(&request).await;
+    assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+    assert_eq!(service.requests.try_iter().count(), 1);
 }

@@ -11,18 +11,19 @@ use super::{Played, first_command, hasty_rules};
 use crate::records::command::{Config, run};
 use crate::settle::service::{Service, noticed, paid};
 use crate::settle::settling::Settling;
+use crate::settle::stock::Record;
 
 pub const ALERTS: [Played; 2] = [
-    ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=alice"),
+    ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=secret-caller-1"),
     ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     let (mut redis, config) = (Redis::start().await, Config::payments(json!({"labels": ["key", "caller"]})));
-    let (url, name) = (redis.blocking().url(), redis.blocking().failed(1));
-    let fields = [("created", "1"), ("rule", "payments"), ("labels", r#"{"key":"k","caller":"alice"}"#)];
-    redis.blocking().set_fields(&name, &fields);
+    let (url, record) = (redis.blocking().url(), Record::new(1));
+    record.put(redis.blocking());
+    redis.blocking().set_fields(&record.name(), &[("created", "1")]);
     let knows = Arc::new(AtomicBool::new(false));
     let answers = Arc::clone(&knows);
     let service =

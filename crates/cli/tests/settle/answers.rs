@@ -5,7 +5,6 @@ use std::sync::Arc;
 use idempotency::config;
 use idempotency::record::encryption::{LabelPart, Protection};
 use serde_json::{Value, json};
-use testkit::record::claim_ref;
 use testkit::{End, RawReply, RedisServer, rule_for};
 
 use super::service::{CONTROL, PAID, Service, noticed, paid, with_control};
@@ -70,11 +69,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         (same, with_control(402, COMPLETE, &[], &[b'x'; 1024]), Ends::Completed),
         (same, with_control(204, COMPLETE, &[], b""), Ends::Completed),
         (|it| it.rule = "takeover", paid(), Ends::Completed),
-        (
-            |it| (it.rule, it.labels) = ("shared", r#"{"key":"k","caller":null}"#.into()),
-            paid(),
-            Ends::Completed,
-        ),
+        (|it| *it = Record { rule: "shared", ..Record::scoped(None, it.number) }, paid(), Ends::Completed),
         (same, noticed(), Ends::Open("")),
         (same, RawReply::whole(201, &[], PAID.as_bytes()), Ends::Open("")),
         (same, RawReply::whole(404, &[], b"secret"), Ends::Open("has answered 404")),
@@ -187,7 +182,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         ]
     );
 
-    let (question, record) = (&service.about(0)[0].body, stock.inspect(0));
+    let (question, record) = (&service.about(0)[0].body, stock.inspect(&name_of(0)));
     let created = question["data"]["created"].as_str().unwrap();
     assert!(
         humantime::parse_rfc3339(created).unwrap()
@@ -210,7 +205,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         json!([response["status"], response["headers"], response["body"]]),
         json!([201, headers, PAID])
     );
-    let call = |number| stock.inspect(number)["response"]["grpc"].take();
+    let call = |number| stock.inspect(&name_of(number))["response"]["grpc"].take();
     assert_eq!(call(2)["messages"], json!([{"bytes": 4, "compressed": false}]));
     assert_eq!(call(3), json!({"status": 5, "name": "NOT_FOUND", "message": "no such", "messages": []}));
     let mut audited: Vec<_> =
@@ -231,7 +226,8 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
         let text = std::fs::read_to_string(config.file()).unwrap().replace("2026-12", id);
         let keys =
             Protection::load(&config::load(text.as_bytes()).unwrap().protect.unwrap(), seal::key).unwrap();
-        let (record, claim) = (Record::new(number), claim_ref(number, 1));
+        let record = Record::scoped(None, number);
+        let claim = record.claim_ref();
         Record {
             labels: keys.seal_label(&claim.key, &claim.owner, LabelPart::Request, record.labels.clone()),
             ..record
@@ -252,7 +248,8 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     assert_eq!(service.about(1)[0].body["data"]["labels"]["key"], "secret-key-1");
     assert_eq!(service.about(2)[0].body["data"]["labels"], json!({}));
     assert_eq!((stock.numbers("completed"), stock.numbers("failed")), (vec![1], vec![2]));
-    assert_eq!(stock.inspect(1)["response"]["sealed_with"], "2026-12");
+    let name = Record::scoped(None, 1).name();
+    assert_eq!(stock.inspect(&name)["response"]["sealed_with"], "2026-12");
     let reveal = [
         "inspect",
         "--reveal",
@@ -262,7 +259,7 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
         "--store",
         &stock.address(),
         "--redis-key",
-        &name_of(1),
+        &name,
     ];
     run_with(&reveal, b"", |command| {
         command.envs(keys);

@@ -11,8 +11,8 @@ use testkit::{Process, RawReply, RedisServer, eventually};
 
 use super::service::{SECRET, Service, noticed, paid};
 use super::settling::Settling;
-use super::stock::{Is, Record, Stock, number_of};
-use crate::records::command::{Config, run_with};
+use super::stock::{FLOOD, Is, Record, Stock, name_of, number_of};
+use crate::records::command::{Config, run, run_with};
 use crate::records::seal;
 
 pub fn payments() -> Config {
@@ -60,7 +60,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
-    stock.add((1..=100).map(|number| Record::of("secret-flood", number)));
+    stock.add((1..=100).map(|number| Record::of(FLOOD, number)));
     let service =
         Service::start(|question, _| if question.number == 0 { paid() } else { RawReply::hang() }).await;
     let settling = Settling::start(&stock.address(), &config, &service).await;
@@ -114,6 +114,22 @@ async fn no_change_of_the_file_hides_an_open_record() {
     stock.add([Record::new(2)]);
     settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
     assert!(service.about(1).is_empty());
+}
+
+/// Its service knows nothing of those payments, and would cancel them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_application_on_the_store_is_not_asked_about_our_payments() {
+    let (stock, service) = (Stock::Redis(RedisServer::start()), Service::start(|_, _| paid()).await);
+    let other = Config::payments(json!({"labels": ["key", "caller"], "namespace": "other"}));
+    stock.add([Record::new(1), Record { labels: String::new(), ..Record::new(2) }]);
+    let settling = Settling::start(&stock.address(), &other, &service).await;
+    service.wait_asked(2, 2).await;
+    assert_eq!((service.about(1).len(), settling.metric("open_records").await), (0, Some(1)));
+    assert!(settling.stop().await.contains("those of another application"));
+    assert_eq!(stock.numbers("failed"), [1, 2]);
+
+    let by_hand = ["resolve", &name_of(1), "--release", "--dry-run", "--store", &stock.address(), "--config"];
+    run(&[&by_hand[..], &[&other.file()]].concat()).expect(0, "it is another application's");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

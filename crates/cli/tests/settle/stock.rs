@@ -1,13 +1,17 @@
 //! Records with labels in any store, made by the filter's own operations.
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use idempotency::config::OnAbandoned;
+use idempotency::config::{self, OnAbandoned};
 use idempotency::record::row::{self, Request, Writer};
 use idempotency::record::{ClaimTerms, Provenance, Reason};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
+use idempotency::request::key::StoreKey;
 use idempotency::store::redis::Operation;
 use idempotency::store::{Claim, ClaimRef};
+use idempotency_records::locate::store_keys;
 use idempotency_sql_store::{Key, Location, Purpose, execute};
 use serde_json::{Value, json};
 use testkit::record::{LEASE, LIFE, claim_ref, failure, name};
@@ -15,6 +19,11 @@ use testkit::{PATIENCE, RedisServer};
 use tokio::task::block_in_place;
 
 use crate::records::command::run;
+
+/// A caller with many records.
+pub const FLOOD: &str = "secret-flood";
+/// The records up to this number can be told by their names.
+const LAST: u64 = 100;
 
 pub enum Stock {
     Redis(RedisServer),
@@ -31,6 +40,8 @@ pub enum Is {
 #[derive(Clone)]
 pub struct Record {
     pub number: u64,
+    /// From which its store key is made. `None` is the shared scope.
+    pub caller: Option<String>,
     pub owner: u8,
     pub is: Is,
     pub rule: &'static str,
@@ -45,13 +56,42 @@ impl Record {
     }
 
     pub fn of(caller: &str, number: u64) -> Self {
+        Self::scoped(Some(caller), number)
+    }
+
+    pub fn scoped(caller: Option<&str>, number: u64) -> Self {
         let labels = json!({"key": format!("secret-key-{number}"), "caller": caller}).to_string();
-        Self { number, owner: 1, is: Is::Failed, rule: "payments", labels }
+        Self { number, caller: caller.map(str::to_owned), owner: 1, is: Is::Failed, rule: "payments", labels }
+    }
+
+    pub fn claim_ref(&self) -> ClaimRef {
+        let scope = if self.caller.is_some() { json!([{"header": "x-account-id"}]) } else { json!("shared") };
+        let config = json!({"store": {"shared_data": {}}, "rules": [{"name": "any", "scope": scope}]});
+        let rule = &config::load(config.to_string().as_bytes()).unwrap().rules[0];
+        let key = format!("secret-key-{}", self.number);
+        let digits = store_keys(rule, "", &key, self.caller.as_deref().as_slice()).pop_first().unwrap();
+        let byte = |at: usize| u8::from_str_radix(&digits[2 * at..][..2], 16).unwrap();
+        ClaimRef { key: StoreKey::from_bytes(std::array::from_fn(byte)), ..claim_ref(0, self.owner) }
+    }
+
+    pub fn name(&self) -> String {
+        name(&self.claim_ref())
+    }
+
+    pub fn put(&self, redis: &RedisServer) {
+        let (claim_ref, terms, provenance) = claim_of(self);
+        let claim = Claim { key: claim_ref.key, terms, provenance: provenance.into() };
+        redis.claim(&Operation::Claim(claim)).unwrap();
+        // Only the filter's link adds the labels to a claim.
+        redis.set_fields(&name(&claim_ref), &[("labels", &self.labels)]);
+        if self.is == Is::Failed {
+            redis.write(&claim_ref, failure()).unwrap();
+        }
     }
 }
 
 pub fn name_of(number: u64) -> String {
-    name(&claim_ref(number, 1))
+    Record::new(number).name()
 }
 
 impl Stock {
@@ -71,20 +111,11 @@ impl Stock {
 
     pub fn add(&self, records: impl IntoIterator<Item = Record>) {
         match self {
-            Self::Redis(redis) => records.into_iter().for_each(|record| {
-                let (claim_ref, terms, provenance) = claim_of(&record);
-                let claim = Claim { key: claim_ref.key, terms, provenance: provenance.into() };
-                redis.claim(&Operation::Claim(claim)).unwrap();
-                // Only the filter's link adds the labels to a claim.
-                redis.set_fields(&name(&claim_ref), &[("labels", &record.labels)]);
-                if record.is == Is::Failed {
-                    redis.write(&claim_ref, failure()).unwrap();
-                }
-            }),
+            Self::Redis(redis) => records.into_iter().for_each(|record| record.put(redis)),
             Self::Database(address) => block_in_place(|| {
                 let mut backend = location(address).connect(PATIENCE).unwrap();
                 for record in records {
-                    let key = Key::parse(name_of(record.number).as_bytes()).unwrap();
+                    let key = Key::parse(record.name().as_bytes()).unwrap();
                     for request in requests(&record) {
                         execute(&mut *backend, key.clone(), request).unwrap();
                     }
@@ -93,17 +124,8 @@ impl Stock {
         }
     }
 
-    pub fn inspect(&self, number: u64) -> Value {
-        run(&[
-            "inspect",
-            "--json",
-            "--show-body",
-            "--store",
-            &self.address(),
-            "--redis-key",
-            &name_of(number),
-        ])
-        .json()
+    pub fn inspect(&self, name: &str) -> Value {
+        run(&["inspect", "--json", "--show-body", "--store", &self.address(), "--redis-key", name]).json()
     }
 
     pub fn forget(&self, number: u64) {
@@ -121,8 +143,14 @@ impl Stock {
     }
 }
 
+/// All records that Envoy has made share one number.
 pub fn number_of(name: &str) -> u64 {
-    u64::from_str_radix(&name.trim_start_matches("idem:")[..16], 16).unwrap()
+    static NUMBERS: LazyLock<HashMap<String, u64>> = LazyLock::new(|| {
+        let all =
+            (0..=LAST).flat_map(|it| [Record::new(it), Record::of(FLOOD, it), Record::scoped(None, it)]);
+        all.map(|record| (record.claim_ref().key.hex().to_string(), record.number)).collect()
+    });
+    NUMBERS.get(name.trim_start_matches("idem:")).copied().unwrap_or(LAST + 1)
 }
 
 fn location(address: &str) -> Location {
@@ -130,7 +158,7 @@ fn location(address: &str) -> Location {
 }
 
 fn claim_of(record: &Record) -> (ClaimRef, ClaimTerms, Provenance) {
-    let claim_ref @ ClaimRef { owner, fingerprint, .. } = claim_ref(record.number, record.owner);
+    let claim_ref @ ClaimRef { owner, fingerprint, .. } = record.claim_ref();
     let lock_ttl = if record.is == Is::Abandoned { Duration::from_millis(1) } else { LEASE };
     let terms =
         ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: LIFE, on_abandoned: OnAbandoned::Retain };

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use testkit::envoy::binary;
-use testkit::{Origin, Protocol, RawReply, Reply, Request, eventually, new_payment, refusal, send_once};
+use testkit::{Origin, RawReply, Reply, eventually, new_payment, refusal};
 
 use super::service::{CONTROL, PAID, SECRET, Service, with_control};
 use super::settling::value_of;
@@ -79,10 +79,8 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
     assert_eq!((origin.executions_of(&key), &running.events("audit")[0]["rule"]), (1, &json!("added")));
     assert_eq!(running.ask(&nameless).await.kind(), refusal(424, "failed"));
 
-    let probes =
-        running.events("listening")[0]["admin_listen"].as_str().unwrap()["http://".len()..].parse().unwrap();
     eventually("two records are open, and one question hangs", async || {
-        let metrics = send_once(probes, Protocol::Http1, &Request::get("/metrics")).await.unwrap().text();
+        let metrics = running.probe("/metrics").await.text();
         assert!(metrics.contains("\nidempotency_executed"));
         let hangs =
             service.questions().iter().any(|question| question.body["data"]["labels"]["path"] == "/hangs");

@@ -111,16 +111,10 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         r#"--json '{"event_id":"REAL"}'"#,
         "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
     ] {
-        ran(doubtful, &[], 2, "may be a key", 0);
+        ran(doubtful, &[], 1, "is sent as it is", 2);
         ran(doubtful, &["--dry-run", "--key-header=Idempotency-Key"], 0, "No key was found", 0);
     }
-    ran(
-        "-d a=1 -H 'Request-Id: REAL'",
-        &["--key-header=request"],
-        2,
-        "the header request-id may be a key",
-        0,
-    );
+    ran("-d a=1 -H 'Request-Id: REAL'", &["--key-header=request"], 1, "such as the header request-id,", 2);
     ran(r#"--json '{"id":7}'"#, &[], 1, "such as the field \"id\", is sent as it is", 2);
     ran("-d a=1 -H 'X-Request-Id: trace'", &[], 1, "such as the header x-request-id,", 2);
     ran(r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#, &["--dry-run"], 0, "No key was found", 0);

@@ -27,7 +27,8 @@ struct Plan<'a> {
 }
 
 enum Action {
-    Resolve(Box<(Answer, Protection)>),
+    /// The last says whether it replaces a resolution.
+    Resolve(Box<(Answer, Protection, bool)>),
     Release,
     Forget,
 }
@@ -53,7 +54,9 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         Err(error) => return Ok(subject.page(Some(Notice::of(error, console)), fields)),
     };
     let (verb, answer) = match plan.change() {
-        Change::Resolve { answer, .. } => ("Resolve", Some((answer, Stored::of(&answer.encoded)))),
+        Change::Resolve { answer, replaces, .. } => {
+            (if replaces { "Replace" } else { "Resolve" }, Some((answer, Stored::of(&answer.encoded))))
+        }
         Change::Release => ("Release", None),
         Change::Forget { .. } => ("Forget", None),
     };
@@ -108,7 +111,7 @@ impl<'a> Plan<'a> {
     fn of(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
         let found = unchanged(subject, fields)?.clone();
         let action = match fields.action.as_str() {
-            "resolve" => {
+            "resolve" | "replace" => {
                 let config = subject.config.as_ref().map_err(Error::refused)?;
                 let chosen = || subject.rules().iter().find(|rule| rule.name == fields.rule);
                 let rule = subject.own_rule().or_else(chosen);
@@ -117,7 +120,7 @@ impl<'a> Plan<'a> {
                 })?;
                 let keys =
                     seal::keys(config.protect.as_ref()).map_err(|error| Error::refused(error.message))?;
-                Action::Resolve(Box::new((fields.answer(rule)?, keys)))
+                Action::Resolve(Box::new((fields.answer(rule)?, keys, fields.action == "replace")))
             }
             "release" => Action::Release,
             "forget" => Action::Forget,
@@ -133,7 +136,9 @@ impl<'a> Plan<'a> {
 
     fn change(&self) -> Change<'_> {
         match &self.action {
-            Action::Resolve(parts) => Change::Resolve { answer: &parts.0, protection: &parts.1 },
+            Action::Resolve(parts) => {
+                Change::Resolve { answer: &parts.0, protection: &parts.1, replaces: parts.2 }
+            }
             Action::Release => Change::Release,
             Action::Forget => Change::Forget { force: false },
         }

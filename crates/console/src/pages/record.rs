@@ -58,6 +58,7 @@ struct Record<'a> {
     grpc_statuses: Vec<&'static str>,
     without_config: Option<&'a str>,
     can_release: bool,
+    can_replace: bool,
     can_forget: bool,
 }
 
@@ -128,6 +129,7 @@ impl<'a> Subject<'a> {
             grpc_statuses: Code::ALL.into_iter().filter(|_| may_be_grpc).map(Code::name).collect(),
             without_config: self.config.as_ref().err().map(String::as_str),
             can_release,
+            can_replace: found.state == State::Completed && found.resolved.is_some(),
             can_forget: !can_release && Change::Forget { force: false }.check(found).is_ok(),
         }
     }

@@ -40,8 +40,10 @@ pub struct Bootstrap<L: Display = Listener> {
 pub enum Node {
     ForRds,
     ForEcds,
-    /// It comes with the runtime layers by which `run` stops Envoy.
-    Run,
+    /// It comes with the runtime layers by which `run` stops Envoy, and with its limit of connections.
+    Run {
+        most_connections: u64,
+    },
 }
 
 /// Where the admin interface listens.
@@ -73,6 +75,10 @@ impl<L: Display> Bootstrap<L> {
 
     pub(crate) fn needs_internal_listeners(&self) -> bool {
         self.has_link() || self.execution.as_ref().is_some_and(|execution| execution.address.is_internal())
+    }
+
+    const fn most_connections(&self) -> u64 {
+        if let Some(Node::Run { most_connections }) = self.node { most_connections } else { 10_000 }
     }
 
     const fn has_link(&self) -> bool {

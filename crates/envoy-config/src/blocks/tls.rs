@@ -17,6 +17,8 @@ pub struct Tls {
     pub names: Vec<Socket>,
     /// Envoy's own limit for a cluster is TLS 1.2.
     pub allows_tls_1_3: bool,
+    /// Whether the server may have any key that curl accepts. A build of Envoy for FIPS refuses that.
+    pub allows_any_key: bool,
     pub client: Option<ClientCertificate>,
 }
 
@@ -42,6 +44,7 @@ impl Tls {
             authorities,
             names: servers.to_vec(),
             allows_tls_1_3: !peer.is_store(),
+            allows_any_key: false,
             client: None,
         }
     }

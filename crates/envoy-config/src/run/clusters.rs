@@ -32,16 +32,17 @@ pub fn service(address: &Address, roots: &Path) -> Service {
         version: HttpVersion::Http1WithTrailers,
         removes_internal_mark: true,
         is_of_run: true,
-        ..Service::from_address(address, &roots.to_string_lossy())
+        ..server(address, roots)
     }
 }
 
 pub fn key_server(address: &Address, roots: &Path) -> Service {
-    Service {
-        name: KEY_CLUSTER,
-        tries_each_address: true,
-        ..Service::from_address(address, &roots.to_string_lossy())
-    }
+    Service { name: KEY_CLUSTER, tries_each_address: true, ..server(address, roots) }
+}
+
+fn server(address: &Address, roots: &Path) -> Service {
+    let server = Service::from_address(address, &roots.to_string_lossy());
+    Service { tls: server.tls.map(|tls| Tls { allows_any_key: true, ..tls }), ..server }
 }
 
 pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
@@ -63,7 +64,7 @@ fn tls(redis: &Redis, roots: &Path) -> Tls {
     let authorities = Scalar::quoted(&redis.authorities.as_deref().unwrap_or(roots).to_string_lossy());
     Tls {
         names: redis.names.iter().map(Socket::from).collect(),
-        allows_tls_1_3: true,
+        allows_any_key: true,
         client: redis.client_certificate.as_ref().map(|(chain, key)| ClientCertificate {
             chain: Scalar::from_path(chain),
             key: Scalar::from_path(key),

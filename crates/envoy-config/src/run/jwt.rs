@@ -1,6 +1,7 @@
 //! The `jwt_authn` filter, which verifies the tokens of callers.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use askama::Template;
 use idempotency::config::SAFE_METHODS;
@@ -10,13 +11,18 @@ use crate::address::Address;
 use crate::blocks::Scalar;
 
 pub const KEY_CLUSTER: &str = "jwks";
+/// The name in the metadata of a token whose client is not checked yet.
+pub const UNCHECKED: &str = "idempotency-token";
 
 #[derive(Clone, Template)]
 #[template(path = "run/jwt.yaml", escape = "none")]
 pub struct Jwt {
     pub keys: Keys,
     pub issuer: String,
-    pub audience: String,
+    /// A token must have one of each, unless there are none.
+    pub audiences: Vec<String>,
+    pub clients: Vec<String>,
+    pub clock_skew: Duration,
     /// The `metadata_key` of the rules' scopes.
     pub metadata_key: String,
 }
@@ -26,6 +32,14 @@ pub struct Jwt {
 pub enum Keys {
     File(PathBuf),
     Server { url: String, address: Address },
+}
+
+/// A string of Lua.
+pub fn lua_text(text: &str) -> String {
+    let escaped = |byte: u8| {
+        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("\\{byte:03}") }
+    };
+    format!("\"{}\"", text.bytes().map(escaped).collect::<String>())
 }
 
 impl Keys {

@@ -83,6 +83,12 @@ fn needs_trust(name: &str) -> bool {
     is_forwarded && !["x-forwarded-for", "x-forwarded-proto"].contains(&&*name)
 }
 
+/// The forwarding headers by which a proxy shows, but for those that are `kept`.
+fn usual_names(kept: &BTreeSet<&str>) -> impl Iterator<Item = &'static str> {
+    let usual = ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "forwarded", "x-real-ip"];
+    usual.into_iter().filter(|name| !kept.contains(name))
+}
+
 /// Whether a scope has `x-forwarded-for`, in which Envoy puts the peer's address.
 pub fn has_peer_as_caller(config: &Config) -> bool {
     let is_peer = |part: &ScopePart| matches!(part, ScopePart::Header(name) if name == "x-forwarded-for");

@@ -10,7 +10,7 @@
 //! applies to the next request of each. The blocks that only `run` has are in `templates/run/`.
 
 mod clusters;
-mod jwt;
+pub(crate) mod jwt;
 mod listener;
 mod routes;
 
@@ -53,6 +53,10 @@ pub struct Run {
     pub redis: Option<Redis>,
     /// After this time, the listeners end a request that hangs, unless its route has a time of its own.
     pub idle_timeout: Duration,
+    /// How many connections of clients may be open.
+    pub most_connections: u64,
+    /// Before 1.38, `set_filter_state` can't clear the route cache.
+    pub is_envoy_old: bool,
     pub paths: Paths,
 }
 
@@ -101,7 +105,7 @@ impl Run {
         let service = clusters::service(&self.upstream, &self.paths.roots);
         let key_server = self.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         let bootstrap = Bootstrap {
-            node: Some(Node::Run),
+            node: Some(Node::Run { most_connections: self.most_connections }),
             admin,
             key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),
             has_grpc: self.has_grpc(),

@@ -9,6 +9,9 @@
 {%- endif %}
 
 admin:
+  {%- if let Some(Node::Run { .. }) = node %}
+  ignore_global_conn_limit: true
+  {%- endif %}
   address:
     {%- match admin %}
     {%- when Admin::Port(socket) %}
@@ -23,7 +26,7 @@ overload_manager:
   - name: envoy.resource_monitors.global_downstream_max_connections
     typed_config:
       "@type": type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig
-      max_active_downstream_connections: 10000
+      max_active_downstream_connections: {{ self.most_connections() }}
 
 static_resources:
   listeners:

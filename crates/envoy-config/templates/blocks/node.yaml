@@ -5,6 +5,6 @@ node: { id: idempotency, cluster: idempotency }
 {%- when Self::ForEcds -%}
 # Required for ECDS.
 node: { id: envoy-1, cluster: edge }
-{%- when Self::Run -%}
+{%- when Self::Run { .. } -%}
 {% include "run/node.yaml" %}
 {%- endmatch %}

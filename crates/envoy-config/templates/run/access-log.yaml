@@ -12,6 +12,15 @@ access_log:
         duration_ms: "%DURATION%"
         request_id: "%REQ(x-request-id)%"
         idempotency: "%FILTER_STATE(wasm.idempotency:PLAIN)%"
+        # One byte says that a header is there.
+        set_cookie: "%RESP(set-cookie):1%"
+        allow_origin: "%RESP(access-control-allow-origin):1%"
+        origin: "%REQ(origin):300%"
+        authority: "%REQ(:authority):300%"
+        fetch_site: "%REQ(sec-fetch-site):20%"
+        {%- if let Peers::Others { .. } = peers %}
+        forwarded: "%DYNAMIC_METADATA(idempotency:forwarded)%"
+        {%- endif %}
         {%- if run.jwt.is_some() %}
         token_failure: "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:idempotency-failure:message)%"
         {%- endif %}

@@ -10,6 +10,7 @@ filter_chain_match:
 name: others
 {%- endmatch %}
 {%- if run.tls.is_some() %}
+transport_socket_connect_timeout: 10s
 transport_socket:
   name: envoy.transport_sockets.tls
   typed_config:

@@ -1,4 +1,12 @@
 http_filters:
+{%- if let Peers::Others { .. } = peers %}
+# Tells the access log that the peer has sent forwarding headers.
+- name: forwarded
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.filters.http.header_to_metadata.v3.Config
+    request_rules:
+    - { header: x-idempotency-forwarded-mark, remove: true, on_header_present: { metadata_namespace: idempotency, key: forwarded, value: "yes" } }
+{%- endif %}
 # Before a stop, the runtime key `stopping` refuses new requests on open connections, so that none gets a claim.
 - name: envoy.filters.http.fault
   typed_config:
@@ -7,6 +15,9 @@ http_filters:
     abort_percent_runtime: stopping
 {%- if let Some(jwt) = run.jwt %}
 - {{ jwt|indent(2) }}
+{%- if !jwt.clients.is_empty() %}
+- {% filter indent(2) %}{% include "run/jwt-client.yaml" %}{% endfilter %}
+{%- endif %}
 {%- endif %}
 - name: idempotency
   config_discovery:
@@ -21,11 +32,19 @@ http_filters:
 - name: verdict
   typed_config:
     "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+    {%- if !run.is_envoy_old %}
     clear_route_cache: true
+    {%- endif %}
     on_request_headers:
     - object_key: idempotency.verdict
       factory_key: envoy.string
       format_string: { text_format_source: { inline_string: "%FILTER_STATE(wasm.idempotency:PLAIN)%" } }
+{%- if run.is_envoy_old %}
+- name: reroute
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+    default_source_code: { inline_string: "function envoy_on_request(handle) handle:clearRouteCache() end" }
+{%- endif %}
 {%- endif %}
 - name: envoy.filters.http.router
   typed_config:

@@ -23,6 +23,10 @@ early_header_mutation_extensions:
         append_action: OVERWRITE_IF_EXISTS_OR_ADD
         header: { key: x-idempotency-kept-{{ loop.index }}, value: "%REQ({{ name }})%" }
     {%- endfor %}
+    - append:
+        header:
+          key: x-idempotency-forwarded-mark
+          value: "{% for name in self::usual_names(kept) %}%REQ({{ name }}):1%{% endfor %}"
     # WSGI and CGI read an underscore as a hyphen.
     - remove_on_match: { key_matcher: { safe_regex: { regex: "x[-_]forwarded[-_].*|forwarded|x[-_]real[-_]ip" } } }
     {%- for name in kept %}

@@ -4,7 +4,7 @@ typed_config:
   providers:
     callers:
       issuer: {{ Scalar::json(issuer) }}
-      audiences: [ {{ Scalar::json(audience) }} ]
+      audiences: [ {% for audience in audiences %}{{ Scalar::json(audience) }}{% if !loop.last %}, {% endif %}{% endfor %} ]
       {%- match keys %}
       {%- when Keys::File(path) %}
       local_jwks: { filename: {{ Scalar::from_path(path) }} }
@@ -17,10 +17,10 @@ typed_config:
       # Not from the query, which the service may not read.
       from_headers: [ { name: authorization, value_prefix: "Bearer " }, { name: authorization, value_prefix: "bearer " } ]
       forward: true
-      # The default would accept a token for a minute after its end, and 0 means the default.
-      clock_skew_seconds: 1
+      # 0 would mean a minute.
+      clock_skew_seconds: {{ clock_skew.as_secs().max(1) }}
       jwt_cache_config: {}
-      payload_in_metadata: {{ Scalar::json(metadata_key) }}
+      payload_in_metadata: {% if clients.is_empty() %}{{ Scalar::json(metadata_key) }}{% else %}{{ UNCHECKED }}{% endif %}
       failed_status_in_metadata: idempotency-failure
   # This filter refuses nothing. The next one knows which spellings of a path it covers, and refuses those without a claim.
   rules:

@@ -15,5 +15,7 @@ common_http_protocol_options: { max_headers_count: {{ MOST_HEADERS }} }
 http2_protocol_options: { initial_stream_window_size: {{ window }} }
 {%- endif %}
 server_header_transformation: APPEND_IF_ABSENT
+# A head that has begun counts as a request, for which a stop would wait.
+request_headers_timeout: 10s
 # Ends requests that hang, such as those of a crashed Wasm VM. The routes have their own.
 stream_idle_timeout: {{ Seconds::Millis(*run.idle_timeout) }}

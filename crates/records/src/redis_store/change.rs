@@ -33,13 +33,13 @@ pub fn apply(
     let mut command = redis::cmd("EVAL");
     command.arg([NOW_LUA, RECORD_LUA, FENCE, script].concat()).arg(1).arg(&found.redis_key);
     command.arg(found.state.stored()).arg(&found.owner).arg(found.attempt).arg(lease);
-    if let Change::Resolve { answer, protection } = change {
+    if let Change::Resolve { answer, protection, .. } = change {
         let Completion { owner, response } = Completion::new(found, answer, protection)?;
         command
             .arg(idempotency::request::key::hex(owner.bytes()))
             .arg(millis(answer.rule.record_ttl))
             .arg(response)
-            .arg(found.state.words());
+            .arg(found.unresolved_state());
         command.arg(signature.by).arg(signature.note);
     }
     let is_compact = found.form == RecordFormat::Compact;

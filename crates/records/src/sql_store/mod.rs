@@ -8,13 +8,13 @@ use std::time::Duration;
 use idempotency::record::Owner;
 use idempotency::record::row::{Reply, Request, Resolution, Shown};
 use idempotency::store::redis::MAX_RESPONSE_BYTES;
-use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute};
+use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute, note_forgotten};
 
 use self::scan::RowScan;
 use crate::change::{Change, Completion, Fence, Signature};
 use crate::connection::{Load, Records};
 use crate::kind::Kind;
-use crate::record::Found;
+use crate::record::{Found, State};
 use crate::scan::{Scan, Selection};
 use crate::{Error, ErrorKind};
 
@@ -52,9 +52,13 @@ impl Records for Database {
         change.check(found)?;
         let (key, shown) =
             key_of(&found.redis_key).zip(shown(found, change)).ok_or_else(|| Fence::Unreadable.refusal())?;
+        if matches!(change, Change::Forget { .. }) && found.state == State::Completed {
+            // It only keeps an alert quiet. If the store takes no write, the next one says so.
+            let _ = note_forgotten(&mut *self.backend, &key, &shown.owner);
+        }
         let request = match change {
             Change::Release | Change::Forget { .. } => Request::Forget { shown },
-            Change::Resolve { answer, protection } => {
+            Change::Resolve { answer, protection, .. } => {
                 let Completion { owner, response } = Completion::new(found, answer, protection)?;
                 let resolution = resolution(found, signature)?;
                 Request::Resolve { shown, owner, life: answer.rule.record_ttl, response, resolution }
@@ -103,7 +107,7 @@ fn resolution(found: &Found, Signature { by, note }: Signature<'_>) -> Result<Re
         )));
     }
     Ok(Resolution {
-        from: found.state.words(),
+        from: found.unresolved_state(),
         by: by.to_owned(),
         note: note.to_owned(),
         ..Resolution::default()

@@ -68,7 +68,7 @@ impl Scan for RowScan {
             self.ranges.pop();
         }
         let found = rows.into_iter().filter_map(|Listed { key, expires, head }| {
-            // The range also has keys of other prefixes, and the row with which the engine tests its writes.
+            // The range also has keys of other prefixes, and rows that are no records.
             let is_own =
                 |name: &String| name.strip_prefix(&self.prefix).is_some_and(|digits| digits.len() == DIGITS);
             let name = Some(key.name()).filter(|name| is_own(name) && is_wanted(name))?;

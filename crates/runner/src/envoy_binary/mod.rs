@@ -44,6 +44,11 @@ pub fn find(notify: Notify<'_>) -> Result<PathBuf, Error> {
     })
 }
 
+/// Whether it says that it is older than 1.38.
+pub fn is_old(envoy: &Path) -> bool {
+    Version::from_binary(envoy).is_ok_and(|version| version < Version::CLEARS_ROUTES)
+}
+
 fn place_in_cache() -> Option<PathBuf> {
     let cache = etcetera::choose_base_strategy().ok()?.cache_dir();
     Some(cache.join(format!("idempotency/envoy-{PINNED}/envoy")))

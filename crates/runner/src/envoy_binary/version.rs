@@ -15,6 +15,8 @@ pub struct Version {
 impl Version {
     /// The oldest Envoy that the filter supports.
     pub const OLDEST: Self = Self { major: 1, minor: 36 };
+    /// The first whose `set_filter_state` has `clear_route_cache`.
+    pub const CLEARS_ROUTES: Self = Self { major: 1, minor: 38 };
 
     pub fn from_binary(envoy: &Path) -> Result<Self, String> {
         let answer = Command::new(envoy).arg("--version").stdin(Stdio::null()).output();

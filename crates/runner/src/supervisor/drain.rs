@@ -3,17 +3,19 @@
 use std::time::{Duration, Instant};
 
 use super::{Interruption, Supervisor, TICK};
+use crate::admin::Stats;
 use crate::console::Console;
 use crate::error::Error;
 use crate::event::{Event, Work};
 use crate::probes::Probes;
 
 /// Requests at either listener, claims, and results that the store has not accepted.
-const WORK_STATS: &str =
-    r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox)$";
+const WORK_STATS: &str = r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox|outbox_releases)$";
 
 /// How long event streams and WebSockets alone hold up a stop. They have no end to wait for, and their clients reconnect.
 const STREAM_GRACE: Duration = Duration::from_secs(3);
+/// The same for the keys that the store has yet to release. They have no result that could be lost.
+const RELEASE_GRACE: Duration = Duration::from_secs(5);
 /// The least time between two lines that say what a stop waits for.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -38,14 +40,18 @@ impl Supervisor<'_> {
             let work = own.work().filter(|_| is_closed);
             let is_idle = work.is_some_and(|work| {
                 let streams = if start.elapsed() < STREAM_GRACE { work.streams } else { 0 };
-                Work { streams, ..work } == Work::default()
+                let releases = if start.elapsed() < RELEASE_GRACE { work.releases } else { 0 };
+                Work { streams, releases, ..work } == Work::default()
             });
             if let Some(work) = work.filter(|_| !is_idle)
                 && reported.is_none_or(|(last, at)| last != work && at.elapsed() >= REPORT_PAUSE)
             {
                 reported = Some((work, Instant::now()));
-                let is_only_streams = Work { streams: 0, ..work } == Work::default();
-                let limit = if is_only_streams { STREAM_GRACE } else { own.longest };
+                let limit = match work {
+                    _ if (Work { streams: 0, releases: 0, ..work }) != Work::default() => own.longest,
+                    Work { releases: 0, .. } => STREAM_GRACE,
+                    _ => RELEASE_GRACE,
+                };
                 reporter.event(Event::Waiting { work, limit: limit.saturating_sub(start.elapsed()) });
             }
             let is_audited = console.iter().all(Console::has_ended)
@@ -53,15 +59,19 @@ impl Supervisor<'_> {
                 && !reporter.owes_audit_lines();
             (std::mem::replace(&mut was_idle, is_idle) && is_idle && is_audited).then_some(())
         });
+        let left = self.admin.stats(WORK_STATS);
         let is_stored = match drained {
             Ok(()) => true,
             Err(Interruption::EnvoyEnded) => return Err(self.ended()),
             // What is left may be requests without a claim, such as downloads.
-            Err(_) => self
-                .admin
-                .stats(WORK_STATS)
-                .is_some_and(|stats| stats.sum(".in_flight") + stats.sum(".outbox") == 0),
+            Err(_) => left.as_ref().is_some_and(|stats| stats.sum(".in_flight") + unstored(stats) == 0),
         };
+        if let Some(keys @ 1..) = left.map(|stats| stats.sum(".outbox_releases")) {
+            self.warn(&format!(
+                "the store did not release the keys of {keys} requests that were refused or left no result. Those that it had \
+                 claimed count as abandoned after lock_ttl"
+            ));
+        }
         self.envoy.terminate();
         let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
         if !is_stored {
@@ -83,9 +93,14 @@ impl Supervisor<'_> {
         let streams = open.min(self.streams.len() as u64);
         Some(Work {
             executions: stats.sum(".in_flight").max(stats.sum("idempotency_execute.downstream_rq_active")),
-            unstored: stats.sum(".outbox"),
+            unstored: unstored(&stats),
+            releases: stats.sum(".outbox_releases"),
             requests: open - streams,
             streams,
         })
     }
+}
+
+fn unstored(stats: &Stats) -> u64 {
+    stats.sum(".outbox").saturating_sub(stats.sum(".outbox_releases"))
 }

@@ -9,6 +9,7 @@ use idempotency::store::embedded::{default_namespace, other_rules_warning};
 
 use super::{Interruption, Supervisor};
 use crate::access_log::{Contact, Entry};
+use crate::advice::Advice;
 use crate::envoy::Line;
 use crate::event::Event;
 use crate::network;
@@ -43,6 +44,12 @@ impl Supervisor<'_> {
         {
             self.reporter.event(Event::BufferedStream { path, more });
         }
+        for advice in Advice::for_entry(&entry, &self.plugin.config, &self.setup.options.proxy.trust) {
+            if self.given_advice.insert(advice) {
+                self.warn(advice.text());
+            }
+        }
+        entry.refused_response().into_iter().for_each(|path| self.report_refused_response(path));
         match entry.stream() {
             Some((name, true)) => drop(self.streams.insert(name.to_owned())),
             Some((name, false)) => drop(self.streams.remove(name)),
@@ -65,6 +72,9 @@ impl Supervisor<'_> {
     }
 
     fn report_log(&mut self, line: &str) {
+        if self.take_line_of_client(line) {
+            return;
+        }
         // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
         let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
         self.has_filter_run |= own.is_some();

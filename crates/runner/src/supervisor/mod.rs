@@ -2,9 +2,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "a real process runs in real time")]
 
+mod conditions;
 mod drain;
 mod log;
 mod pace;
+mod refused_responses;
 mod reload;
 mod start;
 
@@ -14,10 +16,12 @@ use std::time::{Duration, Instant};
 use idempotency::config::Config;
 
 use self::pace::Pace;
+use self::refused_responses::RefusedResponses;
 pub use self::reload::Watches;
 use crate::Setup;
 use crate::access_log::Contact;
 use crate::admin::Admin;
+use crate::advice::Advice;
 use crate::change::History;
 use crate::console::{Console, ReservedConsole};
 use crate::envoy::Envoy;
@@ -62,6 +66,13 @@ pub struct Supervisor<'a> {
     has_filter_run: bool,
     uncovered: Pace,
     buffered: Pace,
+    given_advice: BTreeSet<Advice>,
+    refused: RefusedResponses,
+    /// Whether the issuer has yet to give the keys of tokens.
+    lacks_keys: bool,
+    /// How many connections Envoy has refused at its limit.
+    refused_connections: u64,
+    at_limit: Pace,
     /// The event streams and WebSockets that are open during a stop.
     streams: BTreeSet<String>,
 }
@@ -113,6 +124,16 @@ impl<'a> Supervisor<'a> {
             has_filter_run: false,
             uncovered: Pace::default(),
             buffered: Pace::default(),
+            given_advice: BTreeSet::new(),
+            refused: RefusedResponses::default(),
+            lacks_keys: setup
+                .options
+                .proxy
+                .tokens
+                .as_ref()
+                .is_some_and(|tokens| tokens.keys.server().is_some()),
+            refused_connections: 0,
+            at_limit: Pace::default(),
             streams: BTreeSet::new(),
         }
     }
@@ -174,6 +195,7 @@ impl<'a> Supervisor<'a> {
 
     fn report_trouble(&mut self) {
         let Some(database) = &self.setup.database else { return };
+        database.take_new_risks().iter().for_each(|risk| self.warn(&format!("the store: {risk}")));
         let trouble = database.trouble();
         match &trouble {
             same if *same == self.trouble => {}

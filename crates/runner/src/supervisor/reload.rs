@@ -1,5 +1,7 @@
 //! Gives the running Envoy each change of the configuration file, and of the certificate for clients.
 
+use std::time::Duration;
+
 use idempotency_manifest::File;
 
 use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};
@@ -8,15 +10,24 @@ use crate::error::Error;
 use crate::event::Event;
 use crate::options::Options;
 use crate::plugin::Plugin;
-use crate::watch::Watch;
+use crate::watch::{Content, Watch};
 use crate::{change, rights};
 
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
+const CERTIFICATE_STATS: &str =
+    r"^listener\..*\.ssl_context_update_by_sds$|^sds\.certificate\.key_rotation_failed$";
+/// The time between two looks at the conditions of Envoy.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// The files that may change while Envoy runs.
 pub struct Watches {
     config: Option<Watch>,
     certificate: Option<Watch>,
+}
+
+enum Changed {
+    Config(Content),
+    Certificate(Content),
 }
 
 impl Watches {
@@ -29,47 +40,90 @@ impl Watches {
             certificate: options.proxy.tls.clone().map(|tls| Watch::together(vec![tls.chain, tls.key])),
         }
     }
+
+    fn poll(&mut self) -> Option<Changed> {
+        let certificate = self.certificate.as_mut().and_then(Watch::poll).map(Changed::Certificate);
+        certificate.or_else(|| self.config.as_mut()?.poll().map(Changed::Config))
+    }
 }
 
 impl Supervisor<'_> {
     pub(super) fn serve(&mut self, mut watches: Watches) -> Result<(), Interruption> {
+        let mut served = watches.certificate.as_ref().map(|watch| watch.content().clone());
         loop {
-            let changed = self.wait_on(None, |own| {
-                if watches.certificate.as_mut().and_then(Watch::poll).is_some() {
-                    own.renew_certificate();
+            match self.wait_on(Some(PAUSE), |_| watches.poll()) {
+                Ok(Changed::Config(content)) => self.reload(content)?,
+                // Envoy would not read what it serves already.
+                Ok(Changed::Certificate(content)) if served.as_ref() == Some(&content) => {
+                    self.reporter.event(Event::Renewed);
                 }
-                watches.config.as_mut()?.poll()
-            })?;
-            let name = self.setup.options.config.name.clone();
-            let file = changed.map(|bytes| File { name, bytes }).map_err(Error::usage);
-            let loaded = file.and_then(|file| Ok((self.prepare(&file)?, file.name)));
-            match loaded {
-                Ok((plugin, name)) => self.apply(plugin, &name)?,
-                Err(error) => self.reporter.event(Event::NotReloaded(&error)),
+                Ok(Changed::Certificate(content)) => match self.renew_certificate()? {
+                    Ok(()) => {
+                        served = Some(content);
+                        self.reporter.event(Event::Renewed);
+                    }
+                    Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
+                },
+                Err(Interruption::Deadline) => self.check_conditions(),
+                Err(interruption) => return Err(interruption),
             }
         }
     }
 
-    fn renew_certificate(&self) {
-        let checked = self.setup.options.proxy.tls.iter().try_for_each(idempotency_settings::check_pair);
-        match checked
-            .map_err(|mistake| mistake.why)
-            .and_then(|()| self.files.renew_certificate().map_err(|it| it.message))
+    fn reload(&mut self, content: Content) -> Result<(), Interruption> {
+        let name = self.setup.options.config.name.clone();
+        let file = content.map(|bytes| File { name, bytes }).map_err(Error::usage);
+        match file.and_then(|file| Ok((self.prepare(&file)?, file.name))) {
+            Ok((plugin, name)) => self.apply(plugin, &name)?,
+            Err(error) => self.reporter.event(Event::NotReloaded(&error)),
+        }
+        Ok(())
+    }
+
+    /// Gives Envoy the certificate, and waits until it has taken or refused it.
+    fn renew_certificate(&mut self) -> Result<Result<(), String>, Interruption> {
+        if let Err(mistake) =
+            self.setup.options.proxy.tls.iter().try_for_each(idempotency_settings::check_pair)
         {
-            Ok(()) => self.reporter.event(Event::Renewed),
-            Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
+            return Ok(Err(mistake.why));
+        }
+        let answers =
+            |admin: &Admin| admin.stats(CERTIFICATE_STATS).map(|it| (it.sum("by_sds"), it.sum("failed")));
+        let before = self.wait(None, answers)?;
+        if let Err(error) = self.files.renew_certificate() {
+            return Ok(Err(error.message));
+        }
+        match self.wait(Some(ENVOY_TIMEOUT), |admin| answers(admin).filter(|now| *now != before)) {
+            Ok((_, failures)) if failures == before.1 => Ok(Ok(())),
+            Ok(_) => {
+                Ok(Err("Envoy has refused the new one: check each certificate of the chain, and the key"
+                    .to_owned()))
+            }
+            Err(Interruption::Deadline) => Ok(Err("Envoy did not answer".to_owned())),
+            Err(interruption) => Err(interruption),
         }
     }
 
     /// Loads a changed file, unless the running Envoy can't take it.
     fn prepare(&self, file: &File) -> Result<Plugin, Error> {
         let plugin = Plugin::load(file, self.setup)?;
-        if plugin.run != self.plugin.run {
-            let why = "a change under `run` needs a new Envoy: undo it, or restart the command to apply it";
-            return Err(Error::refused(format!("{}: {why}", file.name)));
-        }
-        if let Some(why) = change::refusal(&self.first, &self.history, &self.plugin.config, &plugin.config) {
-            return Err(Error::refused(format!("{}: {why}", file.name)));
+        // A restart applies the whole edit, so what can run a retry again comes before the advice to restart.
+        let store = |plugin: &Plugin| ["store", "redis"].map(|name| plugin.run.as_ref()?.get(name).cloned());
+        let moved = (store(&plugin) != store(&self.plugin)).then(|| {
+            "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records: undo \
+             it, or restart the command to apply it"
+                .to_owned()
+        });
+        let of_rules = change::refusal(&self.first, &self.history, &self.plugin.config, &plugin.config);
+        let of_run = (plugin.run != self.plugin.run).then(|| {
+            "a change under `run` needs a new Envoy: undo it, or restart the command to apply it".to_owned()
+        });
+        let all: Vec<_> = match moved {
+            Some(moved) => [moved].into_iter().chain(of_rules).collect(),
+            None => of_rules.or(of_run).into_iter().collect(),
+        };
+        if !all.is_empty() {
+            return Err(Error::refused(format!("{}: {}", file.name, all.join(". Also, "))));
         }
         rights::check_change(self.setup.redis.as_ref(), &self.plugin.config, &plugin.config)?;
         Ok(plugin)
@@ -88,6 +142,7 @@ impl Supervisor<'_> {
             return Ok(());
         }
         let old = std::mem::replace(&mut self.plugin, plugin);
+        self.setup.database.iter().for_each(|database| database.follow(&self.plugin));
         if let Some(console) = &self.console {
             console.follow(&self.plugin);
         }

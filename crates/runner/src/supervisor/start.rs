@@ -10,8 +10,8 @@ use crate::access_log::Contact;
 use crate::admin::Admin;
 use crate::console::ReservedConsole;
 use crate::event::{Event, Started};
-use crate::network;
 use crate::settle::PreparedSettle;
+use crate::{change, network};
 
 impl Supervisor<'_> {
     pub(super) fn start(
@@ -41,7 +41,13 @@ impl Supervisor<'_> {
         let opened =
             console.map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
         let url = opened.iter().flatten().map(|console| console.url.as_str()).next();
-        let probes = self.setup.probes.as_ref().inspect(|probes| probes.set_ready(self.admin.clone()));
+        // Envoy has asked for the keys before it opened its port.
+        self.check_conditions();
+        let probes = self
+            .setup
+            .probes
+            .as_ref()
+            .inspect(|probes| probes.set_ready(self.admin.clone(), self.lacks_keys));
         self.reporter.event(Event::Started(Started {
             listen,
             is_tls: self.setup.options.proxy.tls.is_some(),
@@ -61,6 +67,7 @@ impl Supervisor<'_> {
         });
         settle.into_iter().for_each(|settle| self.start_settle(settle));
         self.report_warnings(&[]);
+        self.warn_of_hidden_records();
         self.warn_of_open_ports();
         self.warn_of_missing_keys();
         self.warn_of_forwarding_headers();
@@ -80,14 +87,21 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Envoy has asked for the keys before it opened its port.
-    fn warn_of_missing_keys(&self) {
-        let Some(server) = self.setup.options.proxy.tokens.as_ref().and_then(|it| it.keys.server()) else {
-            return;
-        };
-        if self.admin.stats("jwks_fetch_success$").is_some_and(|stats| stats.sum("") == 0) {
+    fn warn_of_hidden_records(&self) {
+        let Some(database) = &self.setup.database else { return };
+        for why in change::hidden_records(&database.earlier, &self.plugin.config) {
             self.warn(&format!(
-                "{server} gives no keys, so covered requests get 401: start it, or correct --jwks"
+                "{} has live records of an earlier configuration. From that one, {why}: if that is a slip, stop now, and undo it",
+                database.location
+            ));
+        }
+    }
+
+    fn warn_of_missing_keys(&self) {
+        let server = self.setup.options.proxy.tokens.as_ref().and_then(|it| it.keys.server());
+        if let Some(server) = server.filter(|_| self.lacks_keys) {
+            self.warn(&format!(
+                "{server} gives no keys, so covered requests get 503: start it, or correct --jwks"
             ));
         }
     }

@@ -29,6 +29,8 @@ pub struct Provided<'a> {
     pub timeouts: Timeouts,
     pub is_upstream_tls: bool,
     pub verifies_tokens: bool,
+    /// Whether the listener passes the service's `server` on, as that of `run` does.
+    pub passes_server: bool,
 }
 
 /// A configuration that the filter accepts.
@@ -47,6 +49,9 @@ impl Provided<'_> {
         complete_execution(&mut top, self.timeouts, self.is_upstream_tls).map_err(|error| vec![error])?;
         if self.verifies_tokens {
             require_callers(&mut top);
+        }
+        if self.passes_server {
+            keep_server(&mut top);
         }
         let json = Value::Object(top.clone()).to_string();
         let (mut config, mut warnings) =
@@ -126,6 +131,27 @@ fn require_callers(top: &mut Object) {
         if parts.filter_map(Value::as_object).any(|part| get(part, "jwt_claim").is_some()) {
             rule.remove(&camel_case("require_caller"));
             rule.insert("require_caller".to_owned(), json!(true));
+        }
+    }
+}
+
+/// Otherwise a replay would name Envoy, unlike the response that it repeats.
+fn keep_server(top: &mut Object) {
+    const KEPT: &str = "keep_response_headers";
+    let defaults = top.get("defaults").and_then(Value::as_object).cloned().unwrap_or_default();
+    let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    for rule in rules.filter_map(Value::as_object_mut) {
+        let list = |name| get(rule, name).or_else(|| get(&defaults, name)).and_then(Value::as_array).cloned();
+        let [mut kept, dropped] = [KEPT, "drop_response_headers"].map(|name| list(name).unwrap_or_default());
+        if !kept
+            .iter()
+            .chain(&dropped)
+            .filter_map(Value::as_str)
+            .any(|name| name.eq_ignore_ascii_case("server"))
+        {
+            kept.push(json!("server"));
+            rule.remove(&camel_case(KEPT));
+            rule.insert(KEPT.to_owned(), Value::Array(kept));
         }
     }
 }

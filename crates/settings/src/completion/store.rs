@@ -21,6 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
 /// About what a record takes in a database besides its response, with its index entries.
 const ROW_BYTES: u64 = 330;
+const PAGE_BYTES: u64 = 4096;
 /// The ranges of `max_records` and `max_bytes`.
 const RECORDS: (u64, u64) = (1, 1 << 24);
 const BYTES: (u64, u64) = (1 << 20, 64 << 30);
@@ -58,12 +59,14 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
     Ok(())
 }
 
-/// Without quotas, one caller could fill the database for all. Rows get half of the limit, and responses the other.
+/// Without quotas, one caller could fill the database for all. Rows get half of the limit, and responses a third, because a row of just
+/// over half a page takes a whole one.
 fn add_quotas(settings: &mut Object, size_limit: u64) {
-    let half = size_limit / 2;
-    for (name, amount, (least, most)) in
-        [("max_records", half / ROW_BYTES, RECORDS), ("max_bytes", half, BYTES)]
-    {
+    let bytes = size_limit / 3;
+    // The least `max_bytes` is too much for so small a limit.
+    let records =
+        if bytes < BYTES.0 { size_limit / (PAGE_BYTES + ROW_BYTES) } else { size_limit / 2 / ROW_BYTES };
+    for (name, amount, (least, most)) in [("max_records", records, RECORDS), ("max_bytes", bytes, BYTES)] {
         if !settings.contains_key(&camel_case(name)) {
             settings.entry(name).or_insert(json!(amount.clamp(least, most)));
         }

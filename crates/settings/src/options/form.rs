@@ -2,8 +2,10 @@
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use envoy_configuration::starter::RunSetting;
+use idempotency::config::shown;
 use serde_json::{Value, json};
 
 use crate::member::Member;
@@ -36,6 +38,18 @@ pub fn list<T: Display + 'static, E: Display>(
         move |member, name| member.list(name, &parse),
         |items, _| items.iter().map(T::to_string).collect(),
     )
+}
+
+/// A list that is written without brackets if it has one item.
+pub fn texts() -> Form<Vec<String>> {
+    Form::new(
+        |member, name| member.list(name, str::parse::<String>),
+        |items, _| if let [only] = items.as_slice() { json!(only) } else { json!(items) },
+    )
+}
+
+pub fn duration(parse: fn(&str) -> Result<Duration, String>) -> Form<Option<Duration>> {
+    Form::new(move |member, name| member.value(name, parse), |time, _| json!(time.map(shown)))
 }
 
 pub fn text() -> Form<Option<String>> {

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use envoy_configuration::timeouts::{LONGEST, Timeouts};
 use idempotency::config::shown;
-use serde_json::json;
 
 use super::declare::options;
-use super::form::{Form, switch};
+use super::form::{duration, switch};
 use crate::mistake::Mistake;
 use crate::values::parse_duration;
 
@@ -20,12 +19,12 @@ options! {
     pub struct Handling {
         /// How long a client waits for the service, before it gets 504 [default: 30s].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
-        timeout: Option<Duration> = time_limit().comment("How long the service may take to begin its response to a covered request."),
+        timeout: Option<Duration> = duration(parse_timeout).comment("How long the service may take to begin its response to a covered request."),
 
         /// How long a request may run in all. One that ends after its client's 504 is stored, and the retry gets its response
         /// [default: --timeout; with init --upstream twice that, and at least 2m].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
-        execute_timeout: Option<Duration> = time_limit(),
+        execute_timeout: Option<Duration> = duration(parse_timeout),
 
         #[arg(skip)]
         transparent: bool = switch().comment("Paths arrive as they were sent, and requests that no rule covers have no time limit."),
@@ -51,10 +50,6 @@ impl Handling {
             _ => Ok(()),
         }
     }
-}
-
-fn time_limit() -> Form<Option<Duration>> {
-    Form::new(|member, name| member.value(name, parse_timeout), |limit, _| json!(limit.map(shown)))
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use envoy_configuration::address::Address;
 use envoy_configuration::run::Keys;
@@ -10,9 +11,9 @@ use ipnet::IpNet;
 use serde_json::json;
 
 use super::declare::options;
-use super::form::{Form, checked, list, path, text, value};
+use super::form::{Form, checked, duration, list, path, text, texts, value};
 use crate::endpoint::Endpoint;
-use crate::values::parse_local;
+use crate::values::{parse_duration, parse_local};
 
 pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10000);
 const ANY_PORT: &str = "127.0.0.1:0";
@@ -39,9 +40,17 @@ options! {
         #[arg(long, value_name = "ISSUER", help_heading = TOKENS)]
         jwt_issuer: Option<String> = text(),
 
-        /// What a token must have in `aud`.
+        /// What a token must have in `aud`; repeat it to accept several.
         #[arg(long, value_name = "AUDIENCE", help_heading = TOKENS)]
-        jwt_audience: Option<String> = text(),
+        jwt_audience: Vec<String> = texts(),
+
+        /// What a token must have as `client_id` or `azp`, for an issuer that sets no `aud`; repeat it to accept several.
+        #[arg(long, value_name = "ID", help_heading = TOKENS)]
+        jwt_client: Vec<String> = texts(),
+
+        /// How far the issuer's clock may differ, at a token's `nbf` and `exp` [default: 1s; 30s with init].
+        #[arg(long, value_name = "DURATION", value_parser = parse_clock_skew, help_heading = TOKENS)]
+        jwt_clock_skew: Option<Duration> = duration(parse_clock_skew).comment("How far the issuer's clock may differ."),
 
         /// Addresses besides loopback whose X-Forwarded-* and x-request-id reach the service; repeat it for several. With `none`,
         /// not even those of loopback do.
@@ -99,6 +108,13 @@ fn parse_peers(text: &str) -> Result<Peers, &'static str> {
     }
     let range = text.trim().parse().or_else(|_| text.trim().parse::<IpAddr>().map(IpNet::from));
     range.map(Peers::Range).map_err(|_| "expected an IP address, a range such as 10.0.0.0/8, or none")
+}
+
+fn parse_clock_skew(text: &str) -> Result<Duration, String> {
+    let is_allowed = |skew: &Duration| (1..=600).contains(&skew.as_secs()) && skew.subsec_nanos() == 0;
+    Some(parse_duration(text)?)
+        .filter(is_allowed)
+        .ok_or_else(|| "expected whole seconds from 1s to 10m".to_owned())
 }
 
 /// A URL, or a path that is relative to the file.

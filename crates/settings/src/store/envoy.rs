@@ -5,7 +5,8 @@ use std::time::Duration;
 use envoy_configuration::address::Address;
 use idempotency_manifest::InputError;
 use idempotency_records::session::{self, PASSWORD};
-use idempotency_redis_client::Access;
+use idempotency_redis_client::{Access, Certificates};
+use idempotency_transport::tls::check_for_envoy;
 
 use super::RedisStore;
 use crate::address::{MALFORMED, for_envoy};
@@ -46,6 +47,7 @@ impl RedisStore {
                 "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
             )));
         }
+        self.check_files_for_envoy()?;
         let access = self.access_with(address.user.as_deref(), address.password.as_deref())?;
         // Envoy keeps the password with which it starts, so the command does too.
         let access = Access { password_file: None, ..access };
@@ -53,5 +55,11 @@ impl RedisStore {
             address,
             session: session::Store { access, timeout: TIMEOUT, cluster_option: "--cluster" },
         })
+    }
+
+    pub(super) fn check_files_for_envoy(&self) -> Result<(), InputError> {
+        let Certificates { authorities, client } = &self.certificates()?;
+        let mut files = authorities.iter().chain(client.iter().flat_map(|(chain, key)| [chain, key]));
+        files.try_for_each(|file| check_for_envoy(file)).map_err(usage)
     }
 }

@@ -65,7 +65,7 @@ impl Store {
     /// Checks the files for TLS. It needs no password.
     pub fn check_files(&self) -> Result<(), InputError> {
         match self {
-            Self::Redis(redis) => redis.certificates().map(drop),
+            Self::Redis(redis) => redis.check_files_for_envoy(),
             Self::Database(Database { location: Location::Postgres(server), .. }) => {
                 server.check_files().map_err(|error| usage(format!("--store: {error}")))
             }

@@ -13,6 +13,7 @@ use idempotency_manifest::File;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::request::ClientRequest;
+use self::shell::Word;
 
 /// A parsed command.
 #[derive(Debug, Default)]
@@ -21,6 +22,8 @@ pub struct Curl {
     pub transfer: Transfer,
     /// An option that changes how the request travels, and that `transfer` lacks.
     pub unread_transfer: Option<String>,
+    /// The headers whose value only a shell knows, each with a sentence that says so.
+    pub unexpanded: Vec<(String, String)>,
 }
 
 /// How the request reaches the server.
@@ -85,6 +88,8 @@ struct Parser {
     is_query: bool,
     /// The headers of options such as `-A`. One of `-H` wins over them.
     own_headers: BTreeMap<&'static str, String>,
+    /// Those of `-H 'name;'`.
+    empty_headers: Vec<String>,
     /// It wins over a user and a password.
     bearer: Option<String>,
     has_no_globs: bool,
@@ -94,19 +99,52 @@ struct Parser {
 impl Curl {
     /// Parses a shell command line, with or without the leading `curl`.
     pub fn parse(line: &str) -> Result<Self, String> {
-        let is_program = |word: &String| matches!(word.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
+        let curl = Self::parse_with_variables(line)?;
+        curl.unexpanded.first().map(|(_, why)| why.clone()).map_or(Ok(curl), Err)
+    }
+
+    /// The same, but a header's value may have a variable, which stays as it is written.
+    pub fn parse_with_variables(line: &str) -> Result<Self, String> {
+        let is_program = |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
         let words = shell::split(line.trim_start_matches('\u{feff}').trim())?;
         let (mut words, mut parser) = (words.into_iter().skip_while(is_program), Parser::default());
-        while let Some(word) = words.next() {
-            let (options, mut attached) = words::options_in(&word);
+        let mut unexpanded = Vec::new();
+        while let Some(Word { text, unexpanded: of_option }) = words.next() {
+            let (options, attached) = words::options_in(&text);
+            let mut attached = match (attached, of_option) {
+                (None, Some(why)) => return Err(why),
+                (attached, unexpanded) => attached.map(|text| Word { text, unexpanded }),
+            };
             for option in options {
                 parser.read(&option, || {
-                    attached.take().or_else(|| words.next()).ok_or_else(|| format!("{option} has no value"))
+                    let value = attached
+                        .take()
+                        .or_else(|| words.next())
+                        .ok_or_else(|| format!("{option} has no value"))?;
+                    if let Some(why) = value.unexpanded {
+                        unexpanded.push((header_of(&option, &value.text).ok_or_else(|| why.clone())?, why));
+                    }
+                    Ok(value.text)
                 })?;
             }
         }
-        parser.finish()
+        Ok(Self { unexpanded, ..parser.finish()? })
     }
+}
+
+/// The header that an option with this value sets, if its name is plain.
+fn header_of(option: &str, value: &str) -> Option<String> {
+    let name = match option {
+        "-H" | "--header" => value.split_once(':')?.0.trim(),
+        "-A" | "--user-agent" => "user-agent",
+        "-e" | "--referer" => "referer",
+        "-u" | "--user" | "--oauth2-bearer" => "authorization",
+        "-b" | "--cookie" => "cookie",
+        _ => return None,
+    };
+    name.bytes()
+        .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+        .then(|| name.to_ascii_lowercase())
 }
 
 impl Parser {
@@ -124,7 +162,14 @@ impl Parser {
                 for line in
                     String::from_utf8_lossy(&content(&value()?)?).lines().filter(|line| !line.is_empty())
                 {
-                    request.header(line).ok_or("-H: expected 'name: value'")?;
+                    match line
+                        .trim()
+                        .strip_suffix(';')
+                        .filter(|name| !name.is_empty() && !name.contains([':', ';', ' ']))
+                    {
+                        Some(name) => self.empty_headers.push(name.to_ascii_lowercase()),
+                        None => request.header(line).ok_or("-H: expected 'name: value'")?,
+                    }
                 }
             }
             "-A" | "--user-agent" => header("user-agent", value()?),
@@ -236,6 +281,7 @@ impl Parser {
         if !self.cookies.is_empty() {
             self.own_headers.insert("cookie", self.cookies.join("; "));
         }
+        request.headers.extend(self.empty_headers.iter().map(|name| (name.clone(), String::new())));
         self.own_headers.iter().for_each(|(name, value)| request.default_header(name, value));
         if let Some(data) = self.data.take_if(|_| self.is_query) {
             // Curl then leaves out `--url-query`.
@@ -252,7 +298,7 @@ impl Parser {
         }
         request.default_header("accept", "*/*");
         // `-H 'name:'` only keeps curl from sending a header of its own.
-        request.headers.retain(|(_, value)| !value.is_empty());
+        request.headers.retain(|(name, value)| !value.is_empty() || self.empty_headers.contains(name));
         request.method =
             self.method.unwrap_or_else(|| if self.data.is_some() { "POST" } else { "GET" }.to_owned());
         request.body = self.data.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Splits a command line into words as Bash does, and refuses what it would take a shell to know.
+//! Splits a command line into words as Bash does, and refuses or marks what it would take a shell to know.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -8,25 +8,29 @@ const OF_CMD: &str =
 
 struct Splitter<'l> {
     letters: Peekable<Chars<'l>>,
-    words: Vec<String>,
+    words: Vec<Word>,
     /// `None` between two words.
     word: Option<Vec<u8>>,
     /// The word has a `{` without quotes.
     has_brace: bool,
+    unexpanded: Option<String>,
 }
 
-pub fn split(line: &str) -> Result<Vec<String>, String> {
+pub struct Word {
+    pub text: String,
+    /// Why `text` is not what a shell would make of it.
+    pub unexpanded: Option<String>,
+}
+
+pub fn split(line: &str) -> Result<Vec<Word>, String> {
+    let letters = line.chars().peekable();
     let mut splitter =
-        Splitter { letters: line.chars().peekable(), words: Vec::new(), word: None, has_brace: false };
-    splitter.read().map_err(|why| {
-        // Only the name of an option is sure to be no credential.
-        let is_option = |word: &&String| word.len() == 2 || word.starts_with("--") && !word.contains('=');
-        match splitter.words.last().filter(|word| word.starts_with('-')).filter(is_option) {
-            Some(option) => format!("after {option}: {why}"),
-            None => why,
-        }
-    })?;
-    Ok(splitter.words)
+        Splitter { letters, words: Vec::new(), word: None, has_brace: false, unexpanded: None };
+    match splitter.read() {
+        Ok(()) => Ok(splitter.words),
+        // What follows `$(` only looks wrong.
+        Err(why) => Err(splitter.unexpanded.take().unwrap_or_else(|| splitter.placed(why))),
+    }
 }
 
 impl Splitter<'_> {
@@ -69,6 +73,21 @@ impl Splitter<'_> {
         self.end_word()
     }
 
+    fn placed(&self, why: String) -> String {
+        // Only the name of an option is sure to be no credential.
+        let is_option = |word: &&str| word.len() == 2 || word.starts_with("--") && !word.contains('=');
+        match self
+            .words
+            .last()
+            .map(|word| word.text.as_str())
+            .filter(|word| word.starts_with('-'))
+            .filter(is_option)
+        {
+            Some(option) => format!("after {option}: {why}"),
+            None => why,
+        }
+    }
+
     fn push(&mut self, letter: char) {
         self.word.get_or_insert_default().extend(letter.encode_utf8(&mut [0; 4]).bytes());
     }
@@ -77,8 +96,9 @@ impl Splitter<'_> {
         self.has_brace = false;
         let Some(bytes) = self.word.take() else { return Ok(()) };
         let word = String::from_utf8(bytes).ok().filter(|word| !word.contains('\0'));
-        self.words
-            .push(word.ok_or("$'…' has bytes that are no text: give such a body with --data-binary @FILE")?);
+        let text =
+            word.ok_or("$'…' has bytes that are no text: give such a body with --data-binary @FILE")?;
+        self.words.push(Word { text, unexpanded: self.unexpanded.take() });
         Ok(())
     }
 
@@ -148,9 +168,12 @@ impl Splitter<'_> {
                 return Ok(());
             }
         };
-        Err(format!(
+        let why = format!(
             "only a shell can expand {part}: write the value in its place, and text in single quotes"
-        ))
+        );
+        self.unexpanded = self.unexpanded.take().or_else(|| Some(self.placed(why)));
+        self.push(letter);
+        Ok(())
     }
 
     /// Tells `%NAME%` from two escapes of a URL, such as `%C3%A9`.

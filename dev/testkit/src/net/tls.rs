@@ -19,11 +19,23 @@ pub struct Tls {
 impl Tls {
     /// `name` is the subject alternative name, such as `IP:127.0.0.1` or `DNS:redis.test`.
     pub fn new(name: &str) -> Tls {
+        Tls::on_curve(name, "P-256")
+    }
+
+    pub fn on_curve(name: &str, curve: &str) -> Tls {
         let (directory, port) = (tempfile::tempdir().expect("a temporary directory"), Port::new());
         let mut tls = Tls { directory, port, arguments: vec![] };
         let (certificate, key) = (tls.certificate(), tls.key());
         run(Command::new("openssl")
-            .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"])
+            .args([
+                "req",
+                "-x509",
+                "-newkey",
+                "ec",
+                "-pkeyopt",
+                &format!("ec_paramgen_curve:{curve}"),
+                "-nodes",
+            ])
             .args(["-days", "2", "-subj", "/CN=redis", "-addext", &format!("subjectAltName={name}")])
             .args(["-addext", "basicConstraints=critical,CA:FALSE", "-keyout", &key, "-out", &certificate]));
         tls.arguments = [

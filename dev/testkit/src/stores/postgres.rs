@@ -281,7 +281,7 @@ fn give_away(path: &Path) {
 }
 
 /// A program of the newest PostgreSQL that Debian has installed, or else of `PATH`.
-fn program(name: &str, directory: &Path) -> Command {
+pub fn program(name: &str, directory: &Path) -> Command {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let newest =
         versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("postgres").exists()).max();

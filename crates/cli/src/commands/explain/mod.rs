@@ -61,6 +61,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // There is no reader here, and the body gives the same result on either way.
     config.body_from = idempotency::config::BodyFrom::Envoy;
     let request = Request::new(args)?;
+    request.check_variables(&config.rules)?.iter().for_each(|warning| output.warn(warning));
     let report = explain(&config, &request)?;
     if output.json {
         output.print_json(&serde_json::json!(report));

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use idempotency::config::Rule;
+use idempotency::config::{KeyPart, Rule, Scope, ScopePart};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
 use idempotency_manifest::File;
@@ -18,6 +18,8 @@ pub struct Request {
     pub body: Vec<u8>,
     pub attributes: ConnectionFacts,
     pub route: RouteOverride,
+    /// As in [`Curl`].
+    unexpanded: Vec<(String, String)>,
 }
 
 /// Attributes from the command line.
@@ -45,8 +47,13 @@ impl Attributes for ConnectionFacts {
 
 impl Request {
     pub fn new(args: &Args) -> Result<Self, Failure> {
+        let mut unexpanded = Vec::new();
         let mut given = match (&args.curl, &args.har) {
-            (Some(line), _) => parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?,
+            (Some(line), _) => {
+                let curl = parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?;
+                unexpanded = curl.unexpanded;
+                curl.request
+            }
             (None, Some(file)) => har::read(file, args.body.is_some() || args.data.is_some())?,
             (None, None) => ClientRequest {
                 method: args.method.clone(),
@@ -98,7 +105,23 @@ impl Request {
                 None if args.route_off => RouteOverride::Off,
                 None => RouteOverride::None,
             },
+            unexpanded,
         })
+    }
+
+    /// Fails if a variable of the shell stands in a header that the filter reads. Returns a warning for each other one.
+    pub fn check_variables(&self, rules: &[Rc<Rule>]) -> Result<Vec<String>, Failure> {
+        let rule =
+            if let Coverage::Covered(rule) = self.covered_by(rules, &self.route) { Some(rule) } else { None };
+        let check = |(name, why): &(String, String)| {
+            if is_of_protocol(name) || rule.is_some_and(|rule| reads(rule, name)) {
+                return Err(Failure::usage(format!("--curl: {why}")));
+            }
+            Ok(format!(
+                "--curl: the header {name} has something that only a shell can expand, but no rule reads it"
+            ))
+        };
+        self.unexpanded.iter().map(check).collect()
     }
 
     pub fn head(&self) -> RequestHead<'_> {
@@ -111,13 +134,41 @@ impl Request {
     }
 }
 
-fn parse_curl(line: &str) -> Result<ClientRequest, String> {
-    let request = Curl::parse(line)?.request;
+fn is_of_protocol(name: &str) -> bool {
+    ["content-", "grpc-", "mcp-", "ce-"].iter().any(|start| name.starts_with(start))
+        || ["host", "origin", "upgrade", "connection", "transfer-encoding"].contains(&name)
+}
+
+fn reads(rule: &Rule, name: &str) -> bool {
+    let in_property = |path: &[String]| matches!(path, [of, all, rest @ ..] if of == "request" && all == "headers" && rest.first().is_none_or(|it| it == name));
+    let in_scope = |part: &ScopePart| match part {
+        ScopePart::Header(own) => own == name,
+        ScopePart::Authorization => name == "authorization",
+        ScopePart::Cookie(_) => name == "cookie",
+        ScopePart::Property(path) => in_property(path),
+        ScopePart::JwtClaim { .. } | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => false,
+    };
+    let mut parts = rule
+        .key_from
+        .iter()
+        .flat_map(|source| &source.0)
+        .chain(rule.labels.values.iter().map(|label| &label.from));
+    rule.header == name
+        || rule.fingerprint.headers.iter().any(|own| own == name)
+        || matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(in_scope))
+        || parts.any(|part| {
+            matches!(part, KeyPart::Header(own) if own == name)
+                || matches!(part, KeyPart::Property(path) if in_property(path))
+        })
+}
+
+fn parse_curl(line: &str) -> Result<Curl, String> {
+    let curl = Curl::parse_with_variables(line)?;
     // Versions of curl differ in what they send for these.
-    if !request.path.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if !curl.request.path.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("the URL has a space or a character outside ASCII: write it with %".to_owned());
     }
-    Ok(request)
+    Ok(curl)
 }
 
 fn pairs(option: &str, given: &[String]) -> Result<Vec<(String, String)>, Failure> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::starter::{Caller, Head, Memory, RunSetting};
-use idempotency::config::{Config, ConfigErrors};
+use idempotency::config::{Config, ConfigErrors, LabelWord};
 use idempotency_manifest as manifest;
 use idempotency_settings::{
     Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy, parse_duration,
@@ -24,6 +24,9 @@ use crate::rule_args::RuleArgs;
 
 /// The limit of `shared_data.max_records`.
 const MOST_RECORDS: u64 = 1 << 24;
+/// The command invents none, because the store keys of a file that it writes again must stay.
+const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults` before its \
+                             first request, or one gets the other's responses.";
 
 /// Write a short configuration with comments.
 ///
@@ -51,7 +54,7 @@ pub struct Args {
     /// Replace the file if it exists.
     #[arg(long, display_order = 100)]
     force: bool,
-    /// How long a retry gets the stored response [default: 24h, or the recipe's].
+    /// How long a retry gets the stored response, or the 424 of a failure [default: 24h, or the recipe's].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
     /// How many new keys per second the store in memory must sustain [default: 10, or less if a recipe keeps them beyond a day].
@@ -76,11 +79,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         write(args, &yaml)?;
         let is_forgetful = rules.has_webhooks() && !args.has_run();
         let note = if is_forgetful { format!("{}\n", recipe::NEEDS_STORE) } else { String::new() };
-        format!("wrote {name}\n{note}next: {}\n", args.next_command(&name))
+        let shared = if args.may_share_store() { format!("{OWN_NAMESPACE}\n") } else { String::new() };
+        format!("wrote {name}\n{note}{shared}next: {}\n", args.next_command(&name))
     };
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
-            output.warn(&format!("--settle: {gap}: see docs/labels.md. --labels key,caller adds both, unless the caller is a credential"));
+            output.warn(&format!("--settle: {gap}: see docs/labels.md. --labels method,path,key,caller adds them, unless the caller is a secret such as an API key"));
         }
     }
     output.warn_of(StoreArgs::unread_variables("init"));
@@ -97,7 +101,12 @@ fn plain(args: &Args) -> Result<String, Failure> {
     let scope = args.rules.scope.clone().unwrap_or_else(|| Caller::Header("x-account-id".to_owned()));
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
-    Ok(args.rules.starter(&scope, args.head(memory, args.rules.inline)?, record_ttl))
+    let mut rules = args.rules.clone();
+    // `settle` needs the caller. A claim is no secret, but a header may be.
+    if args.proxy.settle.is_some() && rules.labels.is_empty() && matches!(scope, Caller::Jwt(_)) {
+        rules.labels = vec![LabelWord::Method, LabelWord::Path, LabelWord::Key, LabelWord::Caller];
+    }
+    Ok(rules.starter(&scope, args.head(memory, rules.inline)?, record_ttl))
 }
 
 fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
@@ -129,6 +138,11 @@ impl Args {
     /// Whether the file gets the member `run`, which names the store.
     fn has_run(&self) -> bool {
         self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
+    }
+
+    fn may_share_store(&self) -> bool {
+        let options = &self.store.options;
+        !options.redis.is_empty() || options.store.as_ref().is_some_and(|store| store.contains("://"))
     }
 
     /// `is_inline` says that no rule has a time limit of its own.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
+use envoy_configuration::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
 use envoy_configuration::recipe;
 use envoy_configuration::recipe_rule::RecipeRule;
 use envoy_configuration::starter::{Caller, Head, Memory, Recipes};
@@ -64,9 +64,6 @@ impl Rules {
             if let Some(max_body) = &args.max_body {
                 rule.0.set("max_request_body_bytes", max_body);
             }
-            if has_run && !rule.is_webhook() && rule.0.get("on_abandoned").is_none() {
-                rule.0.set("on_abandoned", OnAbandoned::Retain.setting());
-            }
         }
         self.set_execution(args, has_run)
     }
@@ -108,6 +105,10 @@ impl Rules {
                 return Err(rule.contradicts("--record-ttl", &why));
             }
             rule.0.set("record_ttl", &shown(record_ttl));
+            // A webhook's failure leaves no record.
+            if record_ttl > FAILED_TTL && !rule.is_webhook() {
+                rule.0.insert_below("record_ttl", "failed_ttl", &shown(record_ttl), None);
+            }
         }
         Ok(())
     }
@@ -199,10 +200,11 @@ impl Rule {
         }
     }
 
-    /// An inline rule has `takeover` by default.
     fn make_inline(&mut self) {
-        for setting in ["execution", "execute_timeout", "on_abandoned"] {
-            self.0.remove(setting);
+        if self.is_detached() {
+            self.0.remove("execution");
+            self.0.remove("execute_timeout");
+            self.0.insert_below("statuses", "execution", "inline", None);
         }
     }
 

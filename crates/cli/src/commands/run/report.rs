@@ -247,6 +247,7 @@ impl Report {
         let parts = [
             (work.executions, "execution", "executions"),
             (work.unstored, "result that is not stored yet", "results that are not stored yet"),
+            (work.releases, "key that is not released yet", "keys that are not released yet"),
             (work.requests, "open request", "open requests"),
             (work.streams, "event stream or WebSocket", "event streams or WebSockets"),
         ];

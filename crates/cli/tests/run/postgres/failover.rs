@@ -15,6 +15,8 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     let ended = run(&[&start[..], &[&standby.url()]].concat());
     assert!(ended.code != 0 && ended.err.contains("it is a standby"), "{ended:?}");
 
+    // The store's own transactions must wait for the standby, and hear of a cancelled wait, whatever the role has set.
+    primary.sql("ALTER ROLE postgres SET client_min_messages = error; ALTER ROLE postgres SET synchronous_commit = local");
     primary.set("synchronous_standby_names", "*");
     let mut shop =
         Shop::open(&format!("postgres://postgres@{},{}/postgres", standby.addr(), primary.addr())).await;

@@ -1,9 +1,10 @@
 //! A single server in trouble: new keys get 503, nothing is lost, and service resumes.
 
 use testkit::postgres::PgBouncer;
-use testkit::{Client, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
+use testkit::{Client, Origin, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
 
 use super::shop::Shop;
+use crate::run::running::{Running, url};
 
 /// Functions that stand before the server's own in the search path, and add `fake.jump` to its time.
 const FAKE_CLOCK: &str = "CREATE SCHEMA fake;
@@ -122,6 +123,8 @@ async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
 }
 
 async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
+    // It forbids updates of a table without a primary key.
+    postgres.sql("ALTER TABLE fake.jump REPLICA IDENTITY FULL; CREATE PUBLICATION everything FOR ALL TABLES");
     for days in [40, -40] {
         let path = format!("/jump/{days}");
         let (handler, (_, request)) = (shop.origin.hold(&path), new_payment(&path));
@@ -146,6 +149,30 @@ async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
     // This fails if the schema was created again.
     postgres.sql("ALTER SCHEMA gone RENAME TO idempotency_v1");
     shop.assert_resumes().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead_store() {
+    let (mut postgres, origin) = (Postgres::start(), Origin::start().await);
+    let options =
+        ["--store", &postgres.url(), "--store-limit", "1MiB", "--scope", "shared", "--timeout", "10m"];
+    let mut running = Running::start(&url(&origin), &options).await;
+    postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
+    let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+    postgres.sql(
+        "INSERT INTO idempotency_v1.records (key, version, expires, head, response)
+        SELECT int4send(n), 0, 0, repeat('a', 1000)::bytea, '' FROM generate_series(1, 2000) AS n",
+    );
+    for risk in ["is unlogged", "has autovacuum off", "far beyond the limit"] {
+        running.wait_output(risk).await;
+    }
+
+    postgres.pause();
+    assert_eq!(running.ask(&new_payment("/pay").1).await.status, 503);
+    postgres.kill();
+    running.signal(libc::SIGTERM);
+    assert_eq!((running.exit_code().await, origin.requests().len()), (Some(0), 0));
+    assert!(!running.output().contains("may have run"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,8 @@
 
 mod failover;
 mod faults;
+mod psql;
 mod race;
+mod restore;
 mod shop;
 mod start;

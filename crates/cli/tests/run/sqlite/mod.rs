@@ -4,6 +4,7 @@ pub mod disk;
 mod faults;
 mod refusals;
 mod restarts;
+mod room;
 
 use std::collections::BTreeMap;
 use std::path::Path;

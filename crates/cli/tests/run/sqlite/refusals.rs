@@ -13,6 +13,7 @@ use testkit::{PATIENCE, Process, wait_until};
 use super::contents;
 use crate::configuration::{Scratch, read};
 use crate::records::command::command;
+use crate::run::running::after_script;
 
 pub const RUN: &[&str] = &["run", "--upstream=http://127.0.0.1:1", "--listen=127.0.0.1:0", "--scope=shared"];
 const SERVE: &[&str] = &["serve-store", "--listen=127.0.0.1:0"];
@@ -41,7 +42,7 @@ fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
     output
 }
 
-fn create(path: &Path) {
+pub fn create(path: &Path) {
     Location::File(path.to_owned()).serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
 }
 
@@ -83,6 +84,40 @@ fn a_slip_creates_no_file() {
 }
 
 #[test]
+fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
+    let scratch = Scratch::new();
+    let start = |value: &str| {
+        let config = format!("run:\n  store: {value}\nrules: [{{ name: a, scope: shared }}]");
+        command(&[&RUN[..3], &["--config", &scratch.put("own.yaml", &config)]].concat())
+    };
+    for (value, says) in [
+        ("<no value>", "not filled in"),
+        ("'{{ .Values.store }}'", "not filled in"),
+        ("'%DATABASE_URL%'", "not filled in"),
+        ("DATABASE_URL", "not filled in"),
+        ("undefined", "not filled in"),
+        ("!ENV records", "a tag such as !ENV"),
+    ] {
+        expect_refusal(scratch.path(), start(value), says);
+    }
+    assert_eq!(contents(scratch.path()).len(), 1);
+    // This refusal tells that the file was chosen.
+    for (value, file) in [("<no value>", "<no value>"), ("!ENV DATABASE_URL", "DATABASE_URL")] {
+        scratch.put(file, "");
+        expect_refusal(scratch.path(), start(value), "is empty");
+    }
+}
+
+#[test]
+fn a_file_that_is_mounted_without_its_folder_is_refused() {
+    let scratch = Scratch::with_files(&[("records.db", "")]);
+    create(&scratch.path().join("host.db"));
+    let arguments = [RUN, &["--store=records.db"]].concat();
+    let mounted = after_script(scratch.path(), "mount --bind host.db records.db", &arguments);
+    expect_refusal(scratch.path(), mounted, "mount its folder");
+}
+
+#[test]
 fn a_password_is_refused_and_not_repeated() {
     let scratch = Scratch::new();
     for url in [
@@ -109,7 +144,7 @@ fn an_unknown_option_of_a_url_is_named_without_a_value() {
     for (options, says) in [
         ("sslmode=disable&connect_timeout=1&colour=sesame", "--store: unknown option `colour`: expected"),
         ("sslpassword=sesame", "--store: unknown option `sslpassword`: expected"),
-        ("connect_timeout=sesame", "--store: expected"),
+        ("connect_timeout=sesame", "--store: connect_timeout: this value is not supported"),
         ("sesame&colour", "--store: expected"),
         ("password:sesame=", "--store: expected"),
         ("password=open&sesame=", "--store: expected"),

@@ -161,3 +161,24 @@ async fn the_option_also_takes_the_url_of_redis() {
     assert!(String::from_utf8_lossy(&redis.blocking().call(b"KEYS *\r\n")).contains("idem:"));
     assert!(contents(scratch.path()).is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it() {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "8MiB"]).await;
+    let paid = Paid::at(&running, "/pay").await;
+    let before = crate::configuration::read(scratch.path().join("idempotency.yaml"));
+    let edited = before.replace("8MiB", "9MiB").replace("defaults:\n", "defaults:\n  namespace: other\n");
+    scratch.put("idempotency.yaml", &edited);
+    running.wait_output("another namespace").await;
+    assert!(!running.output().contains("needs a new Envoy"));
+    stop(running).await;
+
+    let running = Running::start_in(scratch.path()).await;
+    running.wait_output("has live records of an earlier configuration").await;
+    stop(running).await;
+    scratch.put("idempotency.yaml", &before);
+    let running = Running::start_in(scratch.path()).await;
+    paid.assert_kept(&running, &origin).await;
+    assert!(!running.output().contains("earlier configuration"));
+}

@@ -100,7 +100,8 @@ impl Operator {
 
     /// The form of a record's page, with who, why and `fields` entered.
     pub async fn form(&self, key: &str, fields: &[(&str, &str)]) -> Form {
-        self.record(key).await.form().with(&[("by", "ann"), ("note", "ticket 7")]).with(fields)
+        let action = fields.iter().find(|(name, _)| *name == "action").map_or("", |(_, action)| action);
+        self.record(key).await.form_for(action).with(&[("by", "ann"), ("note", "ticket 7")]).with(fields)
     }
 
     /// The form of the preview, which makes the change.

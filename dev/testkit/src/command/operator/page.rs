@@ -61,8 +61,16 @@ impl Page {
 
     #[track_caller]
     pub fn form(&self) -> Form {
-        let start = self.html.find("<form method=\"post\"").unwrap_or_else(|| panic!("{}", self.text()));
-        let html = self.html[start..].split("</form>").next().unwrap();
+        self.form_for("")
+    }
+
+    /// The form with a button for this action, or else the first.
+    #[track_caller]
+    pub fn form_for(&self, action: &str) -> Form {
+        let starts = self.html.match_indices("<form method=\"post\"");
+        let mut forms = starts.map(|(start, _)| self.html[start..].split("</form>").next().unwrap());
+        let own = forms.clone().find(|html| html.contains(&format!("name=\"action\" value=\"{action}\"")));
+        let html = own.or_else(|| forms.next()).unwrap_or_else(|| panic!("{}", self.text()));
         let field = |found: regex_lite::Captures<'_>| {
             let tag = found.get(0).unwrap();
             let content = html[tag.end()..].split(&format!("</{}>", &found[1])).next().unwrap();

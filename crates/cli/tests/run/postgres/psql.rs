@@ -1,0 +1,126 @@
+//! With the same URL, the command reaches the server that `psql` reaches, or says what it refuses.
+
+use std::net::TcpListener;
+use std::process::Command;
+
+use idempotency_sql_store::{Location, Purpose};
+use testkit::postgres::program;
+use testkit::{PATIENCE, Postgres, process};
+
+use crate::configuration::{Scratch, read};
+use crate::records::command::run_in;
+
+/// As in PostgreSQL's manual: `own` is self-signed, and `old` is signed by `root` as X.509 version 1.
+const CERTIFICATES: &str = r#"
+new() { name=$1; subject=$2; shift 2; openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout "$name.key" -subj "/CN=$subject" "$@"; }
+new own db.test -x509 -out own.crt
+new other db.test -x509 -out other.crt
+new root root.test -x509 -out root.crt
+new old db.test -out old.csr
+openssl x509 -req -in old.csr -CA root.crt -CAkey root.key -CAcreateserial -out old.crt
+echo subjectAltName=DNS:db.test | openssl x509 -req -in old.csr -CA root.crt -CAkey root.key -extfile /dev/stdin -out signed.crt
+cp old.key signed.key
+chmod a+rx . ./*.crt
+"#;
+
+#[derive(Clone, Copy)]
+enum Both {
+    Connect,
+    Refuse,
+    /// `psql` connects, and the command says this.
+    Differ(&'static str),
+}
+
+fn is_version_1(scratch: &Scratch) -> bool {
+    let text = process::run(
+        Command::new("openssl").args(["x509", "-text", "-in"]).arg(scratch.path().join("old.crt")),
+    );
+    text.contains("Version: 1 ")
+}
+
+#[test]
+fn urls_and_certificates_mean_what_they_do_to_psql() {
+    use Both::{Connect, Differ, Refuse};
+    let (mut postgres, scratch, silent) =
+        (Postgres::start(), Scratch::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    process::run(Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(scratch.path()));
+    Location::parse(&postgres.url(), scratch.path())
+        .unwrap()
+        .serve(Purpose::Run, None)
+        .unwrap()
+        .engine
+        .close(PATIENCE);
+    let (port, silent) = (postgres.addr().port(), silent.local_addr().unwrap());
+    let at = |host: &str, options: &str| format!("{host}:{port}/postgres?hostaddr=127.0.0.1&{options}");
+    let with = |options: &str| at("127.0.0.1", options);
+    // OpenSSL 3.2 no longer makes version 1.
+    let of_old = if is_version_1(&scratch) { Differ("openssl x509 -req") } else { Connect };
+    let of_own = vec![
+        (with("sslmode=require"), Connect),
+        (at("db.test", "sslmode=verify-full&sslrootcert=own.crt"), Connect),
+        (at("wrong.test", "sslmode=verify-full&sslrootcert=own.crt"), Refuse),
+        (at("wrong.test", "sslmode=verify-ca&sslrootcert=own.crt"), Connect),
+        (at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"), Refuse),
+        (at("db.test", "sslmode=require&sslrootcert=other.crt"), Refuse),
+        (at("db.test", "sslmode=verify-full&sslrootcert=system"), Refuse),
+        (with("sslmode=prefer&sslrootcert=other.crt"), Connect),
+        (with("ssl=true"), Connect),
+        (with("target_session_attrs=primary&gssencmode=disable&client_encoding=UTF8"), Connect),
+        (with("keepalives=1&keepalives_idle=5&keepalives_count=3&tcp_user_timeout=9000"), Connect),
+        (with("application_name=a&options=-c%20geqo%3Doff&ssl_min_protocol_version=TLSv1.2"), Connect),
+        (with("ssl_min_protocol_version=TLSv1.3"), Differ("ssl_min_protocol_version: only")),
+        (with("sslcrl=none.crl"), Differ("unknown option `sslcrl`")),
+        (with("gssencmode=require"), Refuse),
+        (with("channel_binding=require"), Refuse),
+        (with("target_session_attrs=standby"), Refuse),
+        (format!("{silent},127.0.0.1:{port}/postgres?connect_timeout=2"), Connect),
+    ];
+    let of_version_1 = vec![
+        (with("sslmode=require"), Connect),
+        (at("db.test", "sslmode=verify-ca&sslrootcert=root.crt"), of_old),
+        (at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"), Refuse),
+    ];
+    let of_signed = vec![
+        (at("db.test", "sslmode=verify-full&sslrootcert=root.crt"), Connect),
+        (at("wrong.test", "sslmode=verify-full&sslrootcert=root.crt"), Refuse),
+    ];
+    let mut wrong = Vec::new();
+    for (name, version, rows) in [
+        ("own", "1.3", of_own),
+        ("old", "1.3", of_version_1.clone()),
+        ("old", "1.2", of_version_1),
+        ("signed", "1.3", of_signed),
+    ] {
+        for kind in ["crt", "key"] {
+            postgres.put(&format!("server.{kind}"), &read(scratch.path().join(format!("{name}.{kind}"))));
+        }
+        postgres
+            .put("postgresql.auto.conf", &format!("ssl = on\nssl_max_protocol_version = 'TLSv{version}'\n"));
+        postgres.restart();
+        for (rest, both) in rows {
+            let url = format!("postgres://postgres@{rest}");
+            let psql = program("psql", scratch.path())
+                .env("HOME", scratch.path())
+                .args(["-Xc", "", &url])
+                .output()
+                .unwrap();
+            let own = run_in(scratch.path(), &["list", "--store", &url]);
+            let is_right = match both {
+                Connect => psql.status.success() && own.code == 0,
+                Refuse => !psql.status.success() && own.code != 0,
+                Differ(says) => psql.status.success() && own.code != 0 && own.err.contains(says),
+            };
+            if !is_right {
+                wrong.push(format!(
+                    "{name}, TLS {version}, {rest}: {} {}",
+                    String::from_utf8_lossy(&psql.stderr),
+                    own.err
+                ));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    // Before version 16, `psql` takes `system` for a file, and then verifies nothing under `require`.
+    let system = format!("postgres://postgres@{}", at("db.test", "sslmode=require&sslrootcert=system"));
+    run_in(scratch.path(), &["list", "--store", &system]).expect(3, "UnknownIssuer");
+}

@@ -1,0 +1,62 @@
+//! A restore beside a running instance.
+
+use std::path::Path;
+
+use testkit::postgres::program;
+use testkit::{Postgres, eventually, process};
+
+use super::shop::Shop;
+use crate::configuration::{Scratch, read};
+
+/// The command of the manual that begins so, for this server.
+fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
+    let manual =
+        read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/databases.md")).replace("\\\n", "");
+    let line = manual.lines().find_map(|line| line.strip_prefix(&format!("{name} "))).unwrap();
+    let word = |word: &str| match word {
+        "backup.dump" => dump.to_owned(),
+        _ if word.starts_with("postgres://") => postgres.url(),
+        _ => word.to_owned(),
+    };
+    let mut command = program(name, "/".as_ref());
+    command.args(line.split_whitespace().map(word));
+    command
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
+    let (postgres, scratch) = (Postgres::start(), Scratch::new());
+    // PostgreSQL's programs may run as another user.
+    process::run(std::process::Command::new("chmod").arg("777").arg(scratch.path()));
+    let dump = scratch.path().join("backup.dump").display().to_string();
+    let mut shop = Shop::open(&postgres.url()).await;
+    let (request, first) = shop.first_payment().clone();
+    process::run(&mut of_manual("pg_dump", &postgres, &dump));
+
+    // A plain restore makes the table, fills it, and only then gives it its primary key.
+    let restore = |section: &str| {
+        let mut command = program("pg_restore", "/".as_ref());
+        process::run(command.args(["--section", section, "--dbname", &postgres.url(), &dump]));
+    };
+    postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
+    restore("pre-data");
+    postgres.sql("INSERT INTO idempotency_v1.clock VALUES (0)");
+    eventually("the table is found without its key", async || {
+        assert_eq!((shop.running.ask(&request).await.status, shop.executions(&request)), (503, 1));
+        shop.running.output().contains("has no primary key")
+    })
+    .await;
+    postgres.sql("DELETE FROM idempotency_v1.clock");
+    restore("data");
+    shop.assert_refuses_new_keys().await;
+    restore("post-data");
+    shop.assert_resumes().await;
+
+    let mut whole = of_manual("pg_restore", &postgres, &dump).spawn().unwrap();
+    eventually("the restore ends", async || {
+        assert!(!shop.running.ask(&request).await.ran());
+        whole.try_wait().unwrap().inspect(|status| assert!(status.success())).is_some()
+    })
+    .await;
+    shop.assert_replayed(&request, &first).await;
+}

@@ -1,0 +1,61 @@
+//! What `run` says once, at the first request that shows that a setting is missing.
+
+use envoy_configuration::run::Trust;
+use idempotency::config::{Config, Rule, Scope, ScopePart};
+
+use crate::access_log::Entry;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Advice {
+    KeepCookies,
+    SetCors,
+    TrustProxy,
+}
+
+impl Advice {
+    pub fn for_entry(entry: &Entry, config: &Config, trust: &Trust) -> impl Iterator<Item = Self> {
+        let request = entry.request();
+        let rule = || {
+            config.rules.iter().find(|rule| request.as_ref().is_some_and(|it| it.rule == Some(&rule.name)))
+        };
+        let is_stored = request.as_ref().is_some_and(|request| request.outcome == "executed");
+        let all = [
+            (
+                Self::KeepCookies,
+                is_stored && entry.sets_cookie() && rule().is_some_and(|it| drops_cookies(it)),
+            ),
+            (
+                Self::SetCors,
+                entry.is_hidden_from_page() && rule().is_some_and(|it| it.refusals.cors.is_none()),
+            ),
+            (Self::TrustProxy, entry.has_lost_forwarding_headers() && !matches!(trust, Trust::Nobody)),
+        ];
+        all.into_iter().filter_map(|(advice, is_due)| is_due.then_some(advice))
+    }
+
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::KeepCookies => {
+                "a response has Set-Cookie, which its replay will lack, so a double click can leave a cart full. To keep it, give \
+                 that path's rule `keep_response_headers: [set-cookie]`, and set `protect`, since a stored cookie can be a live \
+                 session: docs/howto/web-application.md"
+            }
+            Self::SetCors => {
+                "a page of another origin can't read an answer of the filter, so its `fetch` fails. If the page is yours, add \
+                 `cors: { origins: [ORIGIN] }` under `defaults`"
+            }
+            Self::TrustProxy => {
+                "the X-Forwarded-* headers of a peer that is not trusted were removed, so the service doesn't see its client's \
+                 address and protocol. If that peer is your proxy, name it with --trusted-proxy"
+            }
+        }
+    }
+}
+
+/// A rule that lists the header to drop has been told.
+fn drops_cookies(rule: &Rule) -> bool {
+    let is_cookie = |part: &ScopePart| matches!(part, ScopePart::Cookie(_));
+    let mut listed = rule.keep_response_headers.iter().chain(&rule.drop_response_headers);
+    matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(is_cookie))
+        && listed.all(|name| name != "set-cookie")
+}

@@ -1,0 +1,28 @@
+//! What only Envoy's statistics show: that it lacks the keys of tokens, or refuses connections.
+
+use std::time::Instant;
+
+use super::Supervisor;
+use crate::probes::Probes;
+
+const STATS: &str = "jwks_fetch_success$|downstream_global_cx_overflow$";
+
+impl Supervisor<'_> {
+    pub(super) fn check_conditions(&mut self) {
+        let Some(stats) = self.admin.stats(STATS) else { return };
+        if self.lacks_keys && stats.sum("jwks_fetch_success") > 0 {
+            self.lacks_keys = false;
+            self.setup.probes.iter().for_each(Probes::set_has_keys);
+        }
+        let refused = stats.sum("downstream_global_cx_overflow");
+        if std::mem::replace(&mut self.refused_connections, refused) < refused
+            && self.at_limit.admit(Instant::now()).is_some()
+        {
+            self.warn(&format!(
+                "{} connections are open, which is the limit, so new ones are refused: add an instance. Below \
+                 50,000, a higher limit of open files helps too (ulimit -Hn, or LimitNOFILE)",
+                self.files.most_connections()
+            ));
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Says why Envoy has refused a response of the service as invalid HTTP.
+//!
+//! Only a debug line of Envoy's HTTP client has the cause, and that client logs each request. So it is switched on after a refusal,
+//! and off again at the next one, or after a number of lines.
+
+use std::time::Instant;
+
+use super::Supervisor;
+use super::pace::Pace;
+
+const CAUSE: &str = "Error dispatching received data: ";
+/// How the lines about a connection begin.
+const OF_CONNECTION: &str = "[Tags: \"ConnectionId\"";
+const MOST_LINES: u32 = 10_000;
+
+#[derive(Default)]
+pub struct RefusedResponses {
+    pace: Pace,
+    /// While the client logs.
+    lines_left: Option<u32>,
+    /// Some of its lines are still on their way after it was switched off.
+    has_logged: bool,
+}
+
+impl Supervisor<'_> {
+    pub(super) fn report_refused_response(&mut self, path: &str) {
+        if self.refused.pace.admit(Instant::now()).is_none() {
+            return;
+        }
+        self.refused.has_logged = true;
+        self.refused.lines_left = self.admin.log_client(true).map(|()| MOST_LINES);
+        self.warn(&format!(
+            "Envoy has refused the service's response for {} as invalid HTTP, so the client got 502 although the request has run. \
+             A usual cause is a 204 with Content-Length or Transfer-Encoding; the next such response gets a line with its cause",
+            path.escape_debug()
+        ));
+    }
+
+    /// Returns whether the line is one of the HTTP client's.
+    pub(super) fn take_line_of_client(&mut self, line: &str) -> bool {
+        if !self.refused.has_logged || !line.starts_with(OF_CONNECTION) {
+            return false;
+        }
+        let Some(left) = self.refused.lines_left else { return true };
+        let cause = line.split_once(CAUSE).map(|(_, cause)| cause);
+        self.refused.lines_left = left.checked_sub(1).filter(|_| cause.is_none());
+        if self.refused.lines_left.is_none() {
+            self.admin.log_client(false);
+        }
+        if let Some(cause) = cause {
+            self.warn(&format!(
+                "Envoy has refused a response of the service: {}",
+                cause.escape_debug().to_string().replace("\\'", "'")
+            ));
+        }
+        true
+    }
+}
