@@ -154,18 +154,22 @@ test-rest: full-tools checks other-tests
 NEXTEST = "$$(scripts/tool.sh cargo-nextest)/cargo-nextest" nextest run $(WORKSPACE) --lib --bin idempotency --test '*' --test-threads $(RUST_TEST_THREADS)
 NOT_FIRST = not (kind(lib) | kind(cdylib) $(foreach name,$(FIRST_TESTS),| binary(=$(name)))) $(foreach name,$(LATER),| test($(name)))
 
-# Each test that `make test` leaves out, once.
+# Each test that `make test` leaves out, once, but for the longest.
 .PHONY: other-tests
 other-tests: setup setup-prometheus build-test-hooks build-tests validate validate-native story
-	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY))'
+	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY) | $(LONGEST))'
 	$(WITH_NATIVE_HOOKS) $(NEXTEST) -E '$(ON_UNCHANGED_ENVOY)'
 
 # Where V8's compiler matters.
 ON_UNCHANGED_ENVOY := binary(=mesh) | (binary(=e2e) & test(/^overload::/))
 
-# Some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
+# The largest sizes, and the histories but for that of SQLite. With them, `.ci/run` would take too long on two cores.
+LONGEST := test(floods_of_distinct_keys) | test(a_million_keys) | test(a_hundred_thousand_records) | test(/^history::(postgres::)?through_two/)
+
+# The longest tests, and some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
 .PHONY: test-repeats
 test-repeats: e2e-reader repeat-on-native
+	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) $(NEXTEST) --profile liftoff -E '$(LONGEST)'
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test released
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e --test main -- --skip postgres:: exchanges::requests:: failures::outcomes:: failures::guarantees:: \

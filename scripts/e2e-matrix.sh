@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the end-to-end suite on each Envoy version given, and prints what differs. The modules and the test binary are
-# built once. Usage: scripts/e2e-matrix.sh VERSION… -- [ARGUMENTS OF THE TEST BINARY…]
+# Runs the end-to-end suite and the tests of `run` on each Envoy version given, and prints what differs. The modules and
+# the test binaries are built once. Usage: scripts/e2e-matrix.sh VERSION… -- [ARGUMENTS OF THE TEST BINARY…]
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
@@ -13,6 +13,8 @@ done
 [ $# -eq 0 ] || shift
 logs="${CARGO_TARGET_DIR:-target}/e2e-matrix"
 mkdir -p "$logs"
+cargo_test=(cargo test --locked --workspace --features idempotency-native/test-hooks)
+of_run=(run::advice:: run::callers:: run::connections:: run::forwarding:: run::operation:: run::reload:: run::requests:: run::uncovered::)
 failed=0
 table=''
 for version in "${versions[@]}"; do
@@ -22,7 +24,8 @@ for version in "${versions[@]}"; do
     started=$SECONDS
     printf '=== Envoy %s (log: %s)\n' "$version" "$log"
     status=passed
-    ENVOY_PATH="$envoy" cargo test --locked --workspace --features idempotency-native/test-hooks --test e2e -- "$@" >"$log" 2>&1 || status=FAILED
+    ENVOY_PATH="$envoy" "${cargo_test[@]}" --test main -- "${of_run[@]}" >"$log" 2>&1 || status=FAILED
+    ENVOY_PATH="$envoy" "${cargo_test[@]}" --test e2e -- "$@" >>"$log" 2>&1 || status=FAILED
     counts=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]* passed; [0-9]* failed\).*/\1/p' "$log" | tail -n 1)
     if [ -z "$counts" ]; then
         counts='no test ran'
