@@ -78,7 +78,7 @@ metrics! {
         /// Also requests whose body no body reader provides.
         StopIterationMissing = "headers_stop_iteration_missing",
         /// Executions whose retry may come as another caller, and run again: the response rewrites the scope's cookie, or the
-        /// scope's `authorization` signs each request.
+        /// scope has a signature in `authorization`, or a claim or header such as `jti` or `x-request-id`.
         ScopeUnstable = "scope_unstable",
         /// Abandoned records that a retry took over.
         Takeovers = "takeovers",

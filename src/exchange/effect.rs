@@ -143,6 +143,8 @@ pub enum Warning {
     CookieRewritten,
     /// The scope's credentials are good for one request.
     CredentialsSigned,
+    /// The scope has a claim or a header such as `jti` or `x-request-id`.
+    ScopeOfOneRequest,
     /// `jwt_authn` can't get the keys that verify tokens.
     TokenKeysMissing,
     ControlMalformed,
@@ -261,6 +263,10 @@ impl Warning {
             Self::CredentialsSigned => {
                 "a retry can run again, because clients sign each request anew in authorization, and each signature is a new \
                  caller. Use a header with the account that a gateway has verified"
+            }
+            Self::ScopeOfOneRequest => {
+                "a retry can run again, because the scope has a claim or a header that is new in each token or request, and that \
+                 is a new caller. Use one that names the account, such as the claim sub"
             }
             Self::TokenKeysMissing => {
                 "requests get 503, because jwt_authn can't fetch the keys that verify their tokens"

@@ -109,7 +109,8 @@ fn caller(rule: &Rule, head: &RequestHead<'_>, cx: &mut StepContext<'_>) -> Resu
         if let Some(warning) = warning.or(is_no_scalar.then_some(Warning::ScopeNotAScalar)) {
             cx.push(Effect::WarnOfRule(warning, format!("rule {}, {error}", rule.name)));
         }
-        let why = of_token.map_or_else(|| error.to_string(), |why| format!("{error} ({why})"));
+        let why =
+            of_token.map_or_else(|| error.to_string(), |why| format!("the token was not accepted: {why}"));
         let problem = if rule.require_caller {
             Problem::Unauthenticated { why }
         } else {

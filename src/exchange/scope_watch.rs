@@ -12,22 +12,28 @@ const ONE_TIME_SCHEMES: [&[u8]; 10] = [
     b"goog4",
     b"sharedkey",
     b"hmac",
-    b"hawk",
-    b"mac",
-    b"digest",
-    b"signature",
-    b"negotiate",
-    b"ntlm",
+    b"hawk ",
+    b"mac ",
+    b"digest ",
+    b"signature ",
+    b"negotiate ",
+    b"ntlm ",
 ];
 /// The parameters by which other schemes show the same, as in OAuth 1.0.
 const ONE_TIME_PARAMETERS: [&[u8]; 2] = [b"signature=", b"nonce="];
+
+/// The claims that are new in each token, and the headers that are new in each request.
+const ONE_TIME_CLAIMS: [&str; 4] = ["jti", "iat", "nbf", "exp"];
+const ONE_TIME_HEADERS: [&str; 7] =
+    ["x-request-id", "x-correlation-id", "traceparent", "x-b3-traceid", "x-amzn-trace-id", "date", "dpop"];
 
 /// What a request has presented as its scope. No `Debug` output shows it.
 #[derive(Default)]
 pub(super) struct ScopeWatch {
     /// The name and the value of each cookie.
     cookies: Vec<(String, Vec<u8>)>,
-    is_signed: bool,
+    /// Why the retry is likely to have another scope, whatever the response says.
+    doubt: Option<Warning>,
 }
 
 impl std::fmt::Debug for ScopeWatch {
@@ -41,11 +47,27 @@ impl ScopeWatch {
         let mut watch = Self::default();
         let Scope::Parts(parts) = &rule.scope else { return watch };
         for part in parts {
-            if let ScopePart::Cookie(name) = part {
-                watch.cookies.extend(cookie_value(head, name).map(|value| (name.clone(), value.to_vec())));
-            } else if *part == ScopePart::Authorization {
-                watch.is_signed = head.headers.first("authorization").is_some_and(is_for_one_request);
-            }
+            let doubt = match part {
+                ScopePart::Cookie(name) => {
+                    watch
+                        .cookies
+                        .extend(cookie_value(head, name).map(|value| (name.clone(), value.to_vec())));
+                    None
+                }
+                ScopePart::Authorization => head
+                    .headers
+                    .first("authorization")
+                    .is_some_and(is_for_one_request)
+                    .then_some(Warning::CredentialsSigned),
+                ScopePart::Header(name) => {
+                    ONE_TIME_HEADERS.contains(&name.as_str()).then_some(Warning::ScopeOfOneRequest)
+                }
+                ScopePart::JwtClaim { claim, .. } => {
+                    ONE_TIME_CLAIMS.contains(&claim.as_str()).then_some(Warning::ScopeOfOneRequest)
+                }
+                ScopePart::Property(_) | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => None,
+            };
+            watch.doubt = watch.doubt.or(doubt);
         }
         watch
     }
@@ -54,7 +76,7 @@ impl ScopeWatch {
     fn rewritten_cookie(&self, response: &HeaderBlock) -> Option<&str> {
         let is_rewritten = |(name, sent): &&(String, Vec<u8>)| {
             let last = response.lines("set-cookie").filter_map(|line| value_set(line, name)).last();
-            last.is_some_and(|value| value != sent && !matches!(value, b"" | b"deleted"))
+            last.is_some_and(|value| !value.is_empty() && value != sent)
         };
         self.cookies.iter().find(is_rewritten).map(|(name, _)| name.as_str())
     }
@@ -63,31 +85,36 @@ impl ScopeWatch {
 impl StepContext<'_> {
     /// Sees the head of the service's response to a covered request.
     pub(super) fn watch_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
-        let (warning, place) = match self.scope_watch.rewritten_cookie(response) {
-            Some(name) => (Warning::CookieRewritten, format!("rule {}, cookie {name}", rule.name)),
-            None if self.scope_watch.is_signed => (Warning::CredentialsSigned, format!("rule {}", rule.name)),
-            None => return,
+        let (warning, place) = match (self.scope_watch.rewritten_cookie(response), self.scope_watch.doubt) {
+            (Some(name), _) => (Warning::CookieRewritten, format!("rule {}, cookie {name}", rule.name)),
+            (None, Some(doubt)) => (doubt, format!("rule {}", rule.name)),
+            (None, None) => return,
         };
         self.count(Counter::ScopeUnstable);
         self.push(Effect::WarnOfRule(warning, place));
     }
 }
 
-/// RFC 6265 section 5.2.
+/// RFC 6265 section 5.2. A cookie that the line deletes is empty.
 fn value_set<'a>(line: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let pair = line.split(|byte| *byte == b';').next()?;
     let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
-    Some(unquoted(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1))
+    let value = unquoted(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1);
+    Some(if has(line, b"max-age=0") || has(line, b"1970 00:00:0") { b"" } else { value })
 }
 
 fn is_for_one_request(credentials: &[u8]) -> bool {
     let begins = |word: &[u8]| credentials.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
-    let has = |word: &[u8]| credentials.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word));
     // A bare API key has no scheme.
     !begins(b"bearer ")
         && !begins(b"basic ")
         && credentials.contains(&b' ')
-        && (ONE_TIME_SCHEMES.into_iter().any(begins) || ONE_TIME_PARAMETERS.into_iter().any(has))
+        && (ONE_TIME_SCHEMES.into_iter().any(begins)
+            || ONE_TIME_PARAMETERS.into_iter().any(|word| has(credentials, word)))
+}
+
+fn has(text: &[u8], word: &[u8]) -> bool {
+    text.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]
@@ -96,14 +123,15 @@ mod tests {
 
     #[test]
     fn only_another_value_of_the_scopes_cookie_is_a_rewrite() {
-        let watch = ScopeWatch { cookies: vec![("sid".to_owned(), b"a".to_vec())], is_signed: false };
+        let watch = ScopeWatch { cookies: vec![("sid".to_owned(), b"a".to_vec())], doubt: None };
         for (lines, is_rewritten) in [
             (&["sid=b; Path=/"][..], true),
             (&["theme=dark", " sid = \"b\""], true),
             (&["sid=a; Max-Age=600"], false),
             (&["sid=\"a\""], false),
             (&["sid=b", "sid=a"], false),
-            (&["sid=; Max-Age=0"], false),
+            (&["sid=null; Max-Age=0"], false),
+            (&["sid=deleted; expires=Thu, 01-Jan-1970 00:00:01 GMT"], false),
             (&["sid2=b", "other=sid=b", "x=1; sid=b"], false),
         ] {
             let response = HeaderBlock::from_pairs(lines.iter().map(|line| ("set-cookie", *line)));
@@ -122,7 +150,9 @@ mod tests {
         ] {
             assert!(is_for_one_request(signed.as_bytes()), "{signed}");
         }
-        for token in ["Bearer nonce=", "basic YTpi", "Token abc", "OAuth abc", "DPoP abc", "aws0123"] {
+        for token in
+            ["Bearer nonce=", "basic YTpi", "Token abc", "OAuth abc", "DPoP abc", "aws0123", "Macaroon abc"]
+        {
             assert!(!is_for_one_request(token.as_bytes()), "{token}");
         }
     }

@@ -147,8 +147,9 @@ impl Starter<'_> {
         self.has_grpc || !self.head.run.is_empty()
     }
 
-    fn failed_ttl(&self) -> Duration {
-        self.record_ttl.max(FAILED_TTL)
+    /// A file without the setting gets a warning when somebody raises `record_ttl`.
+    fn raises_failed_ttl(&self) -> bool {
+        self.record_ttl > FAILED_TTL
     }
 
     fn execute_timeout(&self) -> Duration {

@@ -28,6 +28,7 @@ pub struct Entry {
     allow_origin: Option<String>,
     origin: Option<String>,
     authority: Option<String>,
+    fetch_mode: Option<String>,
     fetch_site: Option<String>,
     /// Set if a peer that is not trusted has sent forwarding headers.
     forwarded: Option<String>,
@@ -139,7 +140,8 @@ impl Entry {
             Some(site) => site != "same-origin",
             None => host != self.authority.as_deref(),
         };
-        is_own && self.allow_origin.is_none() && host.is_some() && is_elsewhere
+        let needs_cors = self.fetch_mode.as_deref().is_none_or(|mode| mode == "cors");
+        is_own && needs_cors && self.allow_origin.is_none() && host.is_some() && is_elsewhere
     }
 
     fn is_event_stream(&self) -> bool {

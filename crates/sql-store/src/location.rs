@@ -60,7 +60,7 @@ impl Location {
         // Version 0.4.0 may have made it, and it has records then.
         if slip::is_placeholder(text) && !path.exists() {
             return Err(Error::invalid(format!(
-                "it looks like a variable or a template that was not filled in: {EXPECTED}. For a file of such a name, begin \
+                "it looks like a host, or a variable or template that was not filled in: {EXPECTED}. For a file of such a name, begin \
                  with ./"
             )));
         }

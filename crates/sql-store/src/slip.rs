@@ -22,13 +22,19 @@ pub fn is_address(text: &str) -> bool {
         || KINDS_OF_STORE.contains(&first)
 }
 
-/// Whether it stands for a value that was not filled in. A folder with such a name would have to exist, so only the file's counts.
+/// Whether it stands for a value that was not filled in, or is a host in a country's domain. A folder with such a name would have to exist, so only the file's counts.
 pub fn is_placeholder(text: &str) -> bool {
     let name = text.rsplit('/').next().unwrap_or_default();
     let is_of_variable = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
     let is_variable = text.contains('_') && text.chars().all(is_of_variable);
     let is_unfilled =
         name.contains(MARKS) || name.starts_with('!') || NOTHING.contains(&&*text.to_ascii_lowercase());
+    let is_host =
+        matches!(*text.split('.').collect::<Vec<_>>(), [_, _, .., last] if last.len() == 2 && last != "db");
     !text.starts_with("./")
-        && (is_variable || is_unfilled || text != text.trim() || text.contains(char::is_control))
+        && ((is_host && name == text)
+            || is_variable
+            || is_unfilled
+            || text != text.trim()
+            || text.contains(char::is_control))
 }

@@ -43,7 +43,13 @@ impl Name {
         if all.iter().all(|it| it.beginning.is_some() || is_whole(&it.word)) {
             return Ok(all);
         }
-        if words.iter().skip(1).any(|word| is_whole(word) || pasted(word) != *word) {
+        let may_be_record = |word: &str| {
+            let word = word.trim_matches([',', ';', '.']);
+            is_whole(word)
+                || pasted(word) != word
+                || (word.len() >= LOGGED_DIGITS - 1 && is_hexadecimal(word))
+        };
+        if words.iter().skip(1).any(|word| may_be_record(word)) {
             return Err(Failure::usage(
                 "--redis-key -: a line has several records, and words that are none: give one on each line. Nothing was changed",
             ));
@@ -86,6 +92,8 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
             }
         }
     }
+    let mut seen = BTreeSet::new();
+    keys.retain(|key| seen.insert(key.clone()));
     if keys.is_empty() && ambiguous > 0 {
         return Err(Failure::refused("none of these records can be changed"));
     }

@@ -185,7 +185,8 @@ fn a_released_record_lets_the_retry_run() {
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
         let key = redis.completed(2, b"");
-        run(&["resolve", "--release", "--yes", "--redis", &url, "--redis-key", &key]).expect(4, "`forget`");
+        run(&["resolve", "--release", "--yes", "--redis", &url, "--redis-key", &key])
+            .expect(4, "the service's own response");
     }
 }
 

@@ -23,6 +23,7 @@ async fn a_scope_that_changes_with_each_request_gets_a_warning_and_a_metric() {
     const RULES: &str = "\
 rules:
 - { name: form, match: { path: { prefix: /form } }, scope: [{ cookie: session }] }
+- { name: traced, match: { path: { prefix: /traced } }, scope: [{ header: traceparent }] }
 - { name: api, scope: [{ authorization: true }] }
 ";
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -35,9 +36,13 @@ rules:
         ("/api", "Bearer s3cret", "", 0),
         ("/form/laravel", "", "gives the scope's cookie a new value", 1),
         ("/api", "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret", "sign each request anew", 2),
+        ("/traced", "", "new in each token or request", 3),
     ] {
         let (key, request) = new_payment(path);
-        let request = request.header("cookie", "session=s3cret").header("authorization", credentials);
+        let request = request
+            .header("cookie", "session=s3cret")
+            .header("authorization", credentials)
+            .header("traceparent", "1");
         let first = running.ask(&request).await;
         assert!(running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1, "{first:?}");
         running.wait_output(says).await;
@@ -62,12 +67,13 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
 
     let from = |page: &str| Request::post("/pay").authority("api.test").header("origin", page);
     running.ask(&from("https://api.test")).await;
+    running.ask(&from("https://shop.test").header("sec-fetch-mode", "navigate")).await;
     settle(&running).await;
     assert_eq!(times(&running, "cors: { origins"), 0);
     for _ in 0..2 {
         assert_eq!(running.ask(&from("https://shop.test")).await.status, 400);
     }
-    eventually("each request has its line", async || running.events("request").len() == 6).await;
+    eventually("each request has its line", async || running.events("request").len() == 7).await;
     running.wait_output("cors: { origins").await;
     assert_eq!(times(&running, "cors: { origins"), 1);
 }

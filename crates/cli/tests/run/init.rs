@@ -47,6 +47,9 @@ fn a_failure_is_kept_as_long_as_a_response() {
         run(&["validate", "--strict", &scratch.put("one.yaml", &without.join("\n"))])
             .expect(1, "its retry then runs again");
     }
+    let edited = run(&["init", "-"]).out.replace("record_ttl: 24h", "record_ttl: 30d");
+    run(&["validate", "--strict", &scratch.put("edited.yaml", &edited)])
+        .expect(1, "its retry then runs again");
 }
 
 #[test]

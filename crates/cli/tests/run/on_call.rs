@@ -54,9 +54,12 @@ async fn a_list_is_changed_whole_or_not_at_all() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::status(500));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
-    for (before, between, code) in [("", " ", 0), ("", "\r", 0), ("\u{feff}", "\r\n", 0), ("", " and ", 2)] {
+    for (before, between, code) in
+        [("", " ", 0), ("", "\r", 0), ("\u{feff}", "\r\n", 0), ("", " and ", 2), ("", ", ", 2)]
+    {
         let all = [failed(&running, "/pay").await, failed(&running, "/pay").await];
-        let names = [before, &all[0].2, between, &all[1].2].concat();
+        let digits = &all[1].2.rsplit('/').next().unwrap()[..8];
+        let names = [before, &all[0].2, between, digits, between, digits].concat();
         run_with(&["forget", "-", "--yes"], names.as_bytes(), |command| {
             command.current_dir(scratch.path());
         })

@@ -17,6 +17,7 @@ access_log:
         allow_origin: "%RESP(access-control-allow-origin):1%"
         origin: "%REQ(origin):300%"
         authority: "%REQ(:authority):300%"
+        fetch_mode: "%REQ(sec-fetch-mode):20%"
         fetch_site: "%REQ(sec-fetch-site):20%"
         {%- if let Peers::Others { .. } = peers %}
         forwarded: "%DYNAMIC_METADATA(idempotency:forwarded)%"

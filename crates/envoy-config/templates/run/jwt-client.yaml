@@ -12,6 +12,6 @@ typed_config:
         if claims and CLIENTS[claims.client_id or claims.azp or false] then
           metadata:set(FILTER, {{ crate::run::jwt::lua_text(jwt.metadata_key) }}, claims)
         elseif claims then
-          metadata:set(FILTER, "idempotency-failure", { message = "Jwt is for another client" })
+          metadata:set(FILTER, "idempotency-failure", { message = "Jwt has no accepted client_id or azp" })
         end
       end

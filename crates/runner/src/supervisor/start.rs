@@ -91,7 +91,8 @@ impl Supervisor<'_> {
         let Some(database) = &self.setup.database else { return };
         for why in change::hidden_records(&database.earlier, &self.plugin.config) {
             self.warn(&format!(
-                "{} has live records of an earlier configuration. From that one, {why}: if that is a slip, stop now, and undo it",
+                "{} may have live records of an earlier configuration. Since that one, {why}. If this change is a slip, stop now \
+                 and undo it; if it undoes a slip, go on",
                 database.location
             ));
         }

@@ -95,6 +95,7 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
         ("'{{ .Values.store }}'", "not filled in"),
         ("'%DATABASE_URL%'", "not filled in"),
         ("DATABASE_URL", "not filled in"),
+        ("db.example.de", "like a host"),
         ("undefined", "not filled in"),
         ("!ENV records", "a tag such as !ENV"),
     ] {

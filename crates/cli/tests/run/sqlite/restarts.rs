@@ -175,7 +175,7 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     stop(running).await;
 
     let running = Running::start_in(scratch.path()).await;
-    running.wait_output("has live records of an earlier configuration").await;
+    running.wait_output("may have live records of an earlier configuration").await;
     stop(running).await;
     scratch.put("idempotency.yaml", &before);
     let running = Running::start_in(scratch.path()).await;
