@@ -57,7 +57,12 @@ def licence_files(package):
     """The texts that a crate ships, by name."""
     folder = pathlib.Path(package["manifest_path"]).parent
     wanted = re.compile(r"(LICEN[CS]E|COPYING|UNLICENSE|NOTICE)", re.IGNORECASE)
-    return [path for path in sorted(folder.iterdir()) if wanted.match(path.name) and path.is_file()]
+    # A crate that wraps a library of C may have the text only in that library's folder.
+    for pattern in ("*", "*/*"):
+        found = [path for path in sorted(folder.glob(pattern)) if wanted.match(path.name) and path.is_file()]
+        if found:
+            return found
+    return []
 
 
 # --- dependencies ---------------------------------------------------------------------------------------------------
@@ -212,7 +217,13 @@ def third_party_licences(parts, musl):
             # The project's own crates are under its LICENSE.
             if package["id"] not in dependencies.linked or not package["source"]:
                 continue
-            files = licence_files(package)
+            # The crates of one repository may ship their common text only once.
+            kin = [
+                other
+                for other in dependencies.sorted(dependencies.all)
+                if other["repository"] and all(other[name] == package[name] for name in ("repository", "license"))
+            ]
+            files = next(filter(None, map(licence_files, [package, *kin])), None)
             if not files:
                 sys.exit(f"dist: {named} ships no licence text")
             listed.append(f"{named}: {spdx(package['license'])}")
