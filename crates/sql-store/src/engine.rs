@@ -17,11 +17,6 @@ use crate::wire::{Call, encode_reply};
 /// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed them.
 const BATCH_CALLS: usize = 256;
 const BATCH_BYTES: usize = 32 << 20;
-/// A commit costs far more than a call. After a smaller batch than this has written, the next one waits for more calls, unless they come
-/// singly.
-const GOOD_BATCH: usize = 64;
-/// That wait, for each call of the previous batch and at most.
-const GATHERING: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(2));
 /// How often the risks are looked at, since a setting or another session can add one at any time.
 const RISKS_PAUSE: Duration = Duration::from_secs(10);
 /// How often the room is checked and expired rows are deleted, unless there are more of them.
@@ -162,7 +157,7 @@ impl Engine {
 
 impl Worker {
     fn serve(mut self, queue: &Receiver<Queued>) {
-        let (mut next_tick, mut gather_until) = (Instant::now(), Instant::now());
+        let mut next_tick = Instant::now();
         loop {
             if Instant::now() >= next_tick {
                 let pause = self
@@ -171,22 +166,15 @@ impl Worker {
                 next_tick = Instant::now() + pause;
             }
             match queue.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-                Ok(first) => {
-                    std::thread::sleep(gather_until.saturating_duration_since(Instant::now()));
-                    let batch = take_batch(first, queue);
-                    let pause = gathering_after(batch.len());
-                    let has_written = self.carry_out(batch);
-                    gather_until = Instant::now() + if has_written { pause } else { Duration::ZERO };
-                }
+                Ok(first) => self.carry_out(take_batch(first, queue)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    /// Returns whether it has written.
-    fn carry_out(&mut self, mut batch: Vec<Queued>) -> bool {
-        let has_written = self.with_backend(|own, backend| {
+    fn carry_out(&mut self, mut batch: Vec<Queued>) {
+        self.with_backend(|own, backend| {
             let (now, mut jobs, mut waiting) = (Instant::now(), Vec::new(), Vec::new());
             for Queued { call, on_outcome, .. } in
                 batch.extract_if(.., |queued| now < queued.deadline && queued.call.job.is_some())
@@ -212,13 +200,9 @@ impl Worker {
                     now.map_or(Outcome::Unsent, |now| Outcome::Reply(encode_reply(call.nonce, now, None))),
                 );
             }
-            if own.unchecked >= BYTES_BETWEEN_CHECKS {
-                own.check_room(backend)?;
-            }
-            Ok(has_written)
+            if own.unchecked >= BYTES_BETWEEN_CHECKS { own.check_room(backend) } else { Ok(()) }
         });
         batch.into_iter().for_each(|queued| (queued.on_outcome)(Outcome::Unsent));
-        has_written == Some(true)
     }
 
     /// Returns whether all expired rows are gone.
@@ -291,12 +275,7 @@ impl Worker {
     }
 }
 
-fn gathering_after(calls: usize) -> Duration {
-    let (each, most) = GATHERING;
-    let few = u32::try_from(calls).ok().filter(|_| (2..GOOD_BATCH).contains(&calls));
-    few.map_or(Duration::ZERO, |calls| most.min(each * calls))
-}
-
+/// The calls that came during the previous commit. Waiting for more saves little processor time, and delays each of them.
 fn take_batch(first: Queued, queue: &Receiver<Queued>) -> Vec<Queued> {
     let bytes_of = |queued: &Queued| {
         queued.call.job.as_ref().map_or(0, |job| job.request.carried().len() + job.request.wanted().len())
