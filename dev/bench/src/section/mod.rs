@@ -33,6 +33,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("redis", redis::measure),
     ("detached", detached::measure),
     ("run", run::measure),
+    ("builds", run::builds::measure),
     ("scale", scale::measure),
     ("console", console::measure),
     ("mesh", mesh::measure),

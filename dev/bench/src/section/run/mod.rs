@@ -1,5 +1,6 @@
 //! What an execution costs through `idempotency run` with each store, in all of its processes.
 
+pub mod builds;
 mod by_hand;
 mod database;
 mod instance;
@@ -84,7 +85,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     // Only `run` creates a file.
     let unserved = new_databases();
     unserved.iter().try_for_each(|database| on("new", database).map(Instance::stop))?;
-    let served = unserved.map(|database| Served::start(&command, database));
+    let served = unserved.each_ref().map(|it| Served::start(&command, &it.address(), it.server()));
     let (folder, server) = (Scratch::new(), Postgres::start());
     let by_hand = [ByHand::sqlite(&folder.path().join("keys.db"))?, ByHand::postgres(&server.url())?];
 

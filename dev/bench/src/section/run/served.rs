@@ -13,7 +13,6 @@ use testkit::{ServiceStream, all_at_once};
 
 use super::BUSY;
 use super::by_hand::{DAY, RESPONSE_BYTES};
-use super::database::Database;
 use super::spent::{ENGINE_THREAD, Spent, of_thread, with_children};
 use crate::{Fallible, wait};
 
@@ -22,7 +21,8 @@ const STREAMS: u32 = 2;
 
 pub struct Served {
     service: StoreService,
-    database: Database,
+    /// The process of Redis, or the first one of PostgreSQL.
+    server: Option<u32>,
 }
 
 /// A client that waits for a reply.
@@ -33,13 +33,13 @@ struct Client {
 }
 
 impl Served {
-    pub fn start(binary: &Path, database: Database) -> Self {
+    pub fn start(binary: &Path, store: &str, server: Option<u32>) -> Self {
         let mut command = Command::new(binary);
-        command.args(["serve-store", "--no-token", "--store", &database.address()]);
+        command.args(["serve-store", "--no-token", "--store", store]);
         command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
         let service = wait(StoreService::spawn(command));
         wait(service.wait_ready());
-        Self { service, database }
+        Self { service, server }
     }
 
     /// Returns the number of executions that it has recorded.
@@ -68,7 +68,7 @@ impl Served {
     pub fn spent(&self) -> Spent {
         let pid = self.service.process.pid();
         let engine = of_thread(pid, ENGINE_THREAD);
-        let server = self.database.server().map(with_children).unwrap_or_default();
+        let server = self.server.map(with_children).unwrap_or_default();
         Spent { service: cpu_time(pid).saturating_sub(engine), engine, server, ..Spent::default() }
     }
 }
