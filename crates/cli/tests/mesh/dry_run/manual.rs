@@ -24,8 +24,8 @@ fn the_values_for_a_web_application_work_on_each_target() {
 fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
     let arguments = ["init", "--recipe", "stripe", "--inline", "--path", "/hooks/stripe", "-"];
     let file = output(Command::new(COMMAND).args(arguments), "").unwrap();
-    let mut recipe = value_of(&file)["rules"][0].take();
-    recipe["on_abandoned"] = json!("takeover");
+    let recipe = value_of(&file)["rules"][0].take();
+    assert_eq!(recipe["on_abandoned"], "takeover");
 
     let filter = validated(&resources("envoy-gateway", &values_in_manual("Webhooks"))).unwrap();
     assert_eq!(filter["rules"][0], recipe);
