@@ -39,7 +39,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         ],
         // Scripts for version 0.1.0 read this member, which warned of its near cache.
         more: serde_json::json!({ "warning": null }),
-        source: &source,
+        label_keys: source.label_keys(),
+        rules: source.rules.as_ref(),
     };
     change::run(&args.change, &job, &keys, &mut *source.open()?, output)
 }

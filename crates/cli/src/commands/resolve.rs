@@ -98,7 +98,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             refuses: &refuses,
             questions: [&question; 2],
             more,
-            source: &source,
+            label_keys: source.label_keys(),
+            rules: source.rules.as_ref(),
         }
     } else {
         Job {
@@ -109,7 +110,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 "release them, so that retries run the requests again?",
             ],
             more: serde_json::Value::Null,
-            source: &source,
+            label_keys: source.label_keys(),
+            rules: source.rules.as_ref(),
         }
     };
     change::run(&args.change, &job, &keys, &mut *records, output)

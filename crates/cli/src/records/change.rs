@@ -1,5 +1,6 @@
 //! Shows records, asks for a confirmation, and changes them.
 
+use idempotency::record::encryption::Protection;
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::locate::is_foreign;
 use idempotency_records::record::Found;
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use super::batch::Keys;
 use super::show;
-use super::source::Source;
+use super::source::Rules;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -59,7 +60,8 @@ pub struct Job<'a> {
     pub questions: [&'a str; 2],
     /// Further fields of the JSON output.
     pub more: serde_json::Value,
-    pub source: &'a Source,
+    pub label_keys: Protection,
+    pub rules: Option<&'a Rules>,
 }
 
 /// Changes each record in `keys` after one confirmation.
@@ -87,9 +89,7 @@ pub fn run(
             Err(failure) => return Err(failure),
         }
     }
-    for found in wanted
-        .iter()
-        .filter(|it| job.source.rules.as_ref().is_some_and(|rules| is_foreign(it, &rules.config.rules)))
+    for found in wanted.iter().filter(|it| job.rules.is_some_and(|rules| is_foreign(it, &rules.config.rules)))
     {
         output.warn(&format!(
             "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
@@ -143,7 +143,7 @@ fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Res
         return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
     }
     job.change.check(&found)?;
-    reveal_labels(&mut found, &job.source.label_keys());
+    reveal_labels(&mut found, &job.label_keys);
     match (job.refuses)(&found) {
         Some(why) => Err(Failure::refused(why)),
         None => Ok(Some(found)),
