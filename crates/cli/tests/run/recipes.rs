@@ -94,7 +94,9 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
                 .filter(|line| !line.is_empty() && !line.contains('#') && !line.contains("execut"));
             lines.map(str::to_owned).collect()
         };
-        assert!(settings(&usual) == settings(&inline) && inline.contains("execution: inline"), "{inline}");
+        assert_eq!(settings(&usual), settings(&inline));
+        let of_execution: Vec<_> = inline.lines().filter(|line| line.contains("execut")).collect();
+        assert_eq!(of_execution, ["  execution: inline"]);
         let (usual, inline) = (scratch.put("usual.yaml", &usual), scratch.put("inline.yaml", &inline));
         run(&["validate", "--strict", &inline]).expect(0, "ok, ");
         run(&["validate", "--strict", &usual, "--against", &inline]).expect(0, "ok, ");
