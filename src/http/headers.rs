@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(block.as_bytes(), b"\x02\0\0\0\x01\0\0\0\x02\0\0\0\x02\0\0\0\0\0\0\0a\0xy\0bc\0\0");
     }
 
-    /// D02: every line is there, whatever the case of its name, and in order.
+    /// Every line is there, whatever the case of its name, and in order.
     #[test]
     fn repeated_lines_stay_apart_and_in_order() {
         let block = HeaderBlock::from_pairs([("k", "1"), ("other", "x"), ("K", "2"), ("k", "")]);

@@ -443,7 +443,7 @@ mod tests {
         ["metadata", "filter_metadata", "envoy.filters.http.jwt_authn", "payload", claim]
     }
 
-    /// E10
+    /// See chuanghiduoc/nestjs-fastify-nx#168.
     #[test]
     fn the_same_subject_under_another_tenant_is_another_scope() {
         let parts = [claim("sub"), header("x-org")];
@@ -451,7 +451,7 @@ mod tests {
         assert_ne!(resolve(&parts, &request("1")).unwrap(), resolve(&parts, &request("2")).unwrap());
     }
 
-    /// E04
+    /// See RamaAditya49/titen#104.
     #[test]
     fn a_claim_survives_a_new_token_and_a_credential_does_not() {
         let request =
@@ -626,7 +626,6 @@ mod tests {
         );
     }
 
-    /// E09
     #[test]
     fn errors_and_debug_output_name_the_part_and_not_its_value() {
         let request = Request::new().line("x-account-id", "SECRET SECRET");

@@ -220,7 +220,6 @@ pub fn replay(
 mod tests {
     use super::*;
 
-    /// F03
     #[test]
     fn only_envoys_own_trailers_are_remarks() {
         let remarks =

@@ -77,15 +77,14 @@ fn every_test_that_is_named_exists() {
 
 #[test]
 fn every_row_of_the_evidence_cites_a_test() {
-    for page in ["docs/dev/evidence.md", "docs/dev/cases.md"] {
-        let text = read(page);
-        let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
-        let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
-        assert!(!rows.is_empty(), "{page} has no rows");
-        for row in rows {
-            let last_cell = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap();
-            assert!(last_cell.split('`').skip(1).step_by(2).any(is_path), "{page}: {row}");
-        }
+    let page = "docs/dev/evidence.md";
+    let text = read(page);
+    let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
+    let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
+    assert!(!rows.is_empty(), "{page} has no rows");
+    for row in rows {
+        let last_cell = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap();
+        assert!(last_cell.split('`').skip(1).step_by(2).any(is_path), "{page}: {row}");
     }
 }
 

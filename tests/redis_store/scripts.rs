@@ -36,7 +36,8 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
     assert!(redis.command(&["INFO", "commandstats"]).contains("cmdstat_eval:calls=1,"));
 }
 
-// H14: the names, fields and TTLs match exactly.
+/// The names, fields and TTLs match exactly.
+/// See fullstackhero/docs#240.
 #[test]
 fn a_record_is_a_hash_that_an_operator_can_read() {
     let redis = RedisServer::start();
@@ -73,7 +74,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     assert_eq!(redis.command(&["EXISTS", &name(&claim_ref(3, 1))]), "0");
 }
 
-// A10: every record expires, however it was created.
+// Every record expires, however it was created.
 #[test]
 fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
@@ -109,6 +110,7 @@ fn every_write_sets_the_records_end() {
     }
 }
 
+/// See johanhaleby/occurrent#659 and denoland/celld#132.
 #[test]
 fn a_lease_runs_out_in_redis_own_time() {
     const SHORT: Duration = Duration::from_millis(200);
@@ -194,6 +196,7 @@ fn dump(redis: &RedisServer, key: &str) -> String {
     }
 }
 
+/// See theam/facility#196 and constructorfabric/gears-rust#4712.
 #[test]
 fn fingerprints_of_another_version_are_not_compared() {
     let redis = RedisServer::start();

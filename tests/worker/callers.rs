@@ -94,6 +94,7 @@ fn a_method_in_another_case_is_refused() {
     assert_eq!(outcomes(&mut proxy, ["POST", "PUT", "get"].map(post)), ["forwarded"; 3]);
 }
 
+/// On the outcome of a call in its trailers, see the specification "gRPC over HTTP/2".
 #[test]
 fn no_header_takes_a_request_out_of_its_rule() {
     let grpc = |media_type| Request::post("k", "b").with("content-type", media_type);

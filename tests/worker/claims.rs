@@ -36,6 +36,7 @@ fn a_duplicate_of_a_live_execution_gets_409_with_retry_after() {
     assert_eq!(proxy.executions, [first]);
 }
 
+/// See stripe/stripe-ruby#431 and adcontextprotocol/adcp#1742.
 #[test]
 fn retry_after_follows_the_usual_execution_time() {
     let mut proxy = proxy();
@@ -101,6 +102,7 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
     assert_eq!(next.forwarded[&third].line("x-idempotency-attempt"), Some("3"));
 }
 
+/// See langwatch/langwatch#6511 and dotnetcore/CAP#1682.
 #[test]
 fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s"}));
@@ -208,6 +210,7 @@ fn a_full_table_takes_no_new_key_and_keeps_the_old_ones() {
     );
 }
 
+/// See the dispatcher of proxy-wasm/proxy-wasm-rust-sdk.
 #[test]
 fn a_claim_that_is_answered_after_its_client_left_is_released() {
     for is_answered_again in [false, true] {

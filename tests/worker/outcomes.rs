@@ -6,6 +6,7 @@ use simulation::proxy::{Call, Request};
 
 use crate::{proxy, with_rule};
 
+/// On replaying a failure, see KeeperHub/keeperhub#1840 and ietf-wg-httpapi/idempotency#46.
 #[test]
 fn a_failing_status_is_retained_or_released_as_the_rule_says() {
     for (on_failure, outcome, counter) in [
@@ -19,6 +20,7 @@ fn a_failing_status_is_retained_or_released_as_the_rule_says() {
 }
 
 /// A 409 or 422 of the service is passed on, and replayed, without the mark of a refusal.
+/// See ietf-wg-httpapi/idempotency#42.
 #[test]
 fn an_answer_is_replayed_whatever_its_status() {
     for status in [200, 206, 226, 300, 303, 400, 404, 409, 418, 422, 451] {
@@ -40,6 +42,7 @@ fn a_corrected_request_never_gets_the_answer_to_the_wrong_one() {
 }
 
 /// By default, preconditions are not fingerprinted.
+/// See RFC 9110 section 13.
 #[test]
 fn a_changed_precondition_is_what_the_rule_says() {
     for (rule, outcome) in [
@@ -56,6 +59,8 @@ fn a_changed_precondition_is_what_the_rule_says() {
     }
 }
 
+/// On a 503, see C-Address-Onboarding-Bridge/C-Address-Onboarding-Bridge-Backend#380.
+/// On a 429, see codatio/codat-docs#1842 and woocommerce/woocommerce-square#106.
 #[test]
 fn a_not_processed_status_gives_the_claim_back() {
     for status in [401, 407, 408, 421, 425, 429, 501, 503] {
@@ -194,6 +199,7 @@ fn a_503_in_an_encoding_is_unknown_where_an_envoy_may_have_made_it() {
 }
 
 /// A client that follows a redirect keeps its key.
+/// See RFC 9110 section 15.4.8.
 #[test]
 fn a_307_or_308_leaves_the_key_to_the_redirected_request() {
     for status in [307, 308] {

@@ -7,6 +7,7 @@ use simulation::proxy::{Call, Memory, Proxy, Request};
 use crate::redis::on_redis;
 use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
 
+/// See jox-sm/deepslate-rpg#104 and nensii21/devlink#773.
 #[test]
 fn two_callers_with_the_same_key_each_run() {
     let mut proxy = proxy();
@@ -23,6 +24,7 @@ fn two_callers_with_the_same_key_each_run() {
     assert_eq!(proxy.outcome(nobody), "400 invalid-scope");
 }
 
+/// On a key that a browser adds, see mdn/browser-compat-data#28219 and massif-press/compcon#3107.
 #[test]
 fn a_request_without_a_key_is_refused_or_passes_as_the_rule_says() {
     let keyless = Request::post("", "b").without("idempotency-key");
@@ -84,6 +86,7 @@ fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
     }
 }
 
+/// See envoyproxy/envoy#5302.
 #[test]
 fn a_body_over_the_limit_is_refused_before_any_claim() {
     let mut proxy = with_rule(json!({"max_request_body_bytes": 8}));
@@ -187,7 +190,7 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     }
 }
 
-/// G06: Envoy below 1.38.4 loses data if a buffered body resumes before its end.
+/// Envoy below 1.38.4 loses data if a buffered body resumes before its end.
 #[test]
 fn a_body_that_was_held_goes_on_only_whole() {
     let begun = |part: &str| {
@@ -260,6 +263,7 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
     assert!(!shown.windows(6).any(|window| window == b"secret"), "{}", shown.escape_ascii());
 }
 
+/// See gocardless/gocardless-pro-python#12 and stripe/stripe-php#637.
 #[test]
 fn the_log_tells_a_retry_from_a_request_with_a_new_key() {
     let mut proxy = proxy();

@@ -40,13 +40,12 @@ fn assert_all_differ(targets: &[&str]) {
     }
 }
 
-/// C01
+/// See theam/facility#196.
 #[test]
 fn the_query_counts() {
     assert_all_differ(&["/p", "/p?dry=1", "/p?to=a", "/p?to=b"]);
 }
 
-/// C02
 #[test]
 fn no_separator_can_move_between_pieces() {
     assert_all_differ(&[
@@ -71,7 +70,7 @@ fn no_separator_can_move_between_pieces() {
     );
 }
 
-/// C04
+/// See Universal-Commerce-Protocol/samples#239.
 #[test]
 fn bodyless_requests_to_two_paths_differ() {
     assert_ne!(of_target("/carts/1/cancel"), of_target("/carts/2/cancel"));
@@ -84,7 +83,6 @@ fn the_method_counts_as_it_is_written() {
     assert!(methods[0] != methods[1] && methods[0] != methods[2]);
 }
 
-/// E11
 #[test]
 fn the_authority_counts_without_case_unless_switched_off() {
     let off = FingerprintSpec { authority: AuthorityPart::Ignored, ..DEFAULT };
@@ -95,7 +93,7 @@ fn the_authority_counts_without_case_unless_switched_off() {
     assert_ne!(of(&off, ""), of(&DEFAULT, ""));
 }
 
-/// C05
+/// See theam/facility#196 and adcontextprotocol/adcp#2327.
 #[test]
 fn only_parameters_of_different_names_may_change_places() {
     assert_eq!(of_target("/p?a=1&b=2"), of_target("/p?b=2&a=1"));
@@ -104,7 +102,7 @@ fn only_parameters_of_different_names_may_change_places() {
     assert_ne!(of_target("/p?a=2&b&a=1"), of_target("/p?a=1&b&a=2"));
 }
 
-/// C05, with more pairs than an unstable sort keeps in order by chance.
+/// Uses more pairs than an unstable sort keeps in order by chance.
 #[test]
 fn repeated_names_keep_their_order_among_many() {
     let run = |name: &str| (0..500).map(|n| format!("{name}={n}")).collect::<Vec<_>>();
@@ -114,13 +112,14 @@ fn repeated_names_keep_their_order_among_many() {
     assert_eq!(of_target(format!("/p?{}", interleaved.join("&"))), grouped);
 }
 
-/// C06: no normalization, not even the equivalences that RFC 3986 section 6.2.2 offers.
+/// No normalization, not even the equivalences that RFC 3986 section 6.2.2 offers.
+/// See httpwg/http-extensions#1180 and JSONbored/loopover#2826.
 #[test]
 fn escapes_are_compared_as_they_are_written() {
     assert_all_differ(&["/~u", "/%7Eu", "/%7eu", "/a/b", "/a%2Fb", "/a%2fb", "/p?a+b", "/p?a%20b"]);
 }
 
-/// C08
+/// See RFC 3986 section 6.2.3.
 #[test]
 fn degenerate_queries_are_all_different() {
     assert_all_differ(&[
@@ -143,7 +142,7 @@ fn degenerate_queries_are_all_different() {
     assert_eq!(of_target("/p?&a"), of_target("/p?a&"));
 }
 
-/// C09
+/// See RFC 3986.
 #[test]
 fn malformed_targets_are_hashed_byte_by_byte() {
     assert_all_differ(&["/p?%zz", "/p?%", "/p?%C3%28", "/p?%00", "/p#frag", "/p", "/p#f?a", "/p?a#f"]);
@@ -151,7 +150,7 @@ fn malformed_targets_are_hashed_byte_by_byte() {
     assert_ne!(of_target(b"/p?\xff"), of_target("/p?\u{fffd}"));
 }
 
-/// C09: one name 5,000 times, 5,000 names in descending order, a long common prefix.
+/// One name 5,000 times, 5,000 names in descending order, a long common prefix.
 #[test]
 fn large_queries_are_hashed() {
     let descending: Vec<String> = (0..5000).rev().map(|n| format!("a{n:05}={n}")).collect();
@@ -163,7 +162,10 @@ fn large_queries_are_hashed() {
     assert_ne!(of_query("&".repeat(16384)), of_query("&".repeat(16383)));
 }
 
-/// C11, C22: a body is bytes, not the JSON it may be.
+/// A body is bytes, not the JSON it may be.
+/// On one JSON value in two spellings, see julik/idempo#21.
+/// On texts that a normalisation merges, see erdtman/canonicalize#26 and jinaga/jinaga.js#209.
+/// On a field that changes with each attempt, see asimons81/wp-chatgpt-publisher#14.
 #[test]
 fn a_body_spelled_differently_is_another_request() {
     assert_ne!(of_body(&[br#"{"a":1,"b":2}"#]), of_body(&[br#"{"b":2,"a":1}"#]));
@@ -178,7 +180,8 @@ fn without_body_only_the_head_counts() {
     assert_ne!(take(&head_only, &request, &[]), take(&DEFAULT, &request, &[]));
 }
 
-/// C16, C19, E10
+/// On the media type, see mikkelchokolate/Veil#65.
+/// On a method override, see tempesta-tech/tempesta#1369.
 #[test]
 fn listed_headers_count_and_others_do_not() {
     let policy = listing(&["x-http-method-override", "content-type"]);
@@ -217,7 +220,7 @@ fn lines_of_listed_headers_do_not_run_into_each_other() {
     assert_eq!(take(&policy, &Request::new().line("a", " x\t"), &[]), take(&policy, &requests[3], &[]));
 }
 
-/// J07: a change of the framing needs a new version.
+/// A change of the framing needs a new version.
 #[test]
 fn the_framing_of_this_version_is_frozen() {
     let request = Request::new().method("POST").authority("A").target("/p?b&a=1").line("h", "v");

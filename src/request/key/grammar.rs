@@ -331,14 +331,12 @@ mod tests {
         parse_key([line], policy).map(|key| key.unwrap().as_bytes().to_vec())
     }
 
-    /// D07
     #[test]
     fn no_line_is_no_key() {
         assert_eq!(parse_key([], &LENIENT), Ok(None));
         assert_eq!(parse_key([], &STRICT), Ok(None));
     }
 
-    /// D02
     #[test]
     fn two_lines_are_refused_in_either_order_even_when_equal() {
         for lines in [[&b"a"[..], b"b"], [b"b", b"a"], [b"a", b"a"], [b"a", b""], [b"", b"a"]] {
@@ -347,7 +345,7 @@ mod tests {
         }
     }
 
-    /// D02: joined lines are a list.
+    /// Joined lines are a list.
     #[test]
     fn a_comma_is_a_list_only_outside_quotes() {
         for (line, index) in [
@@ -366,7 +364,7 @@ mod tests {
         assert_eq!(parse(b"\"a\";v=\"x,y\""), Ok(b"a".to_vec()));
     }
 
-    /// D03
+    /// See section 2.1 of the Idempotency-Key draft.
     #[test]
     fn a_string_and_a_bare_token_are_the_same_key_unless_strict() {
         for key in ["abc", "ord.1", "a/b?c#d%+:*", "8e03978e-40d5-43e8-bc93-6894a57f9324", "@1", "a=b", "'k'"]
@@ -380,7 +378,7 @@ mod tests {
         assert_eq!(parse_with(b" k", &STRICT), Err(KeyError::NotAString { index: 1 }));
     }
 
-    /// D04
+    /// See RFC 9651.
     #[test]
     fn the_corners_of_the_string_grammar() {
         for (line, expected) in [
@@ -411,7 +409,7 @@ mod tests {
         }
     }
 
-    /// D04, RFC 9651 sections 4.2.3.1 and 4.2.3.2
+    /// See RFC 9651 sections 4.2.3.1 and 4.2.3.2.
     #[test]
     fn well_formed_parameters_are_ignored() {
         for parameters in [
@@ -441,7 +439,7 @@ mod tests {
         assert_eq!(parse(many.as_bytes()), Ok(b"k".to_vec()));
     }
 
-    /// D04, RFC 9651 sections 4.2.3.1 and 4.2.3.2
+    /// See RFC 9651 sections 4.2.3.1 and 4.2.3.2.
     #[test]
     fn malformed_parameters_are_refused() {
         for parameters in [
@@ -485,7 +483,7 @@ mod tests {
         }
     }
 
-    /// D06
+    /// See arun0009/idempotent#225 and saleor/saleor#15009.
     #[test]
     fn a_blank_key_is_an_error_never_a_value() {
         for line in [&b""[..], b" ", b"\t", b" \t ", b"\"\"", b" \"\" ", b"\"\";v=1"] {
@@ -495,7 +493,7 @@ mod tests {
         assert_eq!(parse(b"\" \""), Err(KeyError::Space { index: 1 }));
     }
 
-    /// H01: what could mean something to a store or a log is no part of a key.
+    /// What could mean something to a store or a log is no part of a key.
     #[test]
     fn spaces_controls_and_non_ascii_are_refused_bare_and_quoted() {
         for byte in (0..=0x20).chain(0x7f..=0xff) {
@@ -509,7 +507,7 @@ mod tests {
         }
     }
 
-    /// D09
+    /// See section 2.2 of the Idempotency-Key draft.
     #[test]
     fn keys_are_opaque_bytes() {
         assert_ne!(parse(b"K").unwrap(), parse(b"k").unwrap());
@@ -545,7 +543,7 @@ mod tests {
         assert_eq!(parse_with(b"\"abc\";v=\"longer than that\"", &policy), Ok(b"abc".to_vec()));
     }
 
-    /// E09: no error and no debug output gives the key away.
+    /// No error and no debug output gives the key away.
     #[test]
     fn errors_and_debug_output_hold_no_byte_of_the_key() {
         for line in

@@ -159,7 +159,6 @@ mod tests {
         resolve_scope(&rule, &fixture::Request::new().head()).unwrap()
     }
 
-    /// H01, E11
     #[test]
     fn store_keys_differ_where_namespace_scope_or_key_does() {
         let derived = [
@@ -177,7 +176,8 @@ mod tests {
         }
     }
 
-    /// H01: whatever the key, the store sees hexadecimal digits.
+    /// Whatever the key, the store sees hexadecimal digits.
+    /// See nicolasff/webdis#25 and biocore/redbiom#88.
     #[test]
     fn a_store_key_is_a_fixed_hash_in_hexadecimal() {
         let store_key = StoreKey::derive("", &constant_scope(&["tenant-a"]), &key("a/b?c#d%+:*"));
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(StoreKey::from_bytes(*store_key.bytes()), store_key);
     }
 
-    /// J07: records outlive a deploy, so what is derived must not change with the code.
+    /// Records outlive a deploy, so what is derived must not change with the code.
     #[test]
     fn the_derivation_of_store_keys_is_frozen() {
         let store_key = StoreKey::derive("ns", &constant_scope(&["tenant-a"]), &key("k"));

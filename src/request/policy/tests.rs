@@ -46,7 +46,8 @@ fn suffix(host: &str) -> HostPattern {
     HostPattern::Suffix(host.to_owned())
 }
 
-/// J04, J05, F10
+/// On HEAD, see caddyserver/cache-handler#112.
+/// On the methods, see ietf-wg-httpapi/idempotency#23 and ietf-wg-httpapi/idempotency#44.
 #[test]
 fn safe_methods_pass_even_where_the_route_names_a_rule() {
     let rules = [named("r", |rule| rule.matcher.methods = vec!["POST".to_owned(), "PUT".to_owned()])];
@@ -272,7 +273,6 @@ fn hosts_match_without_case_and_without_the_port() {
     assert!(covers_host(&[exact("x"), exact("a")], b"a"));
 }
 
-/// G22
 #[test]
 fn upgrades_are_recognised_on_every_protocol() {
     let upgrade = |request: Request| protocol_bypass(request.head().headers) == Some(Bypass::Upgrade);
@@ -291,7 +291,6 @@ fn upgrades_are_recognised_on_every_protocol() {
     assert!(!upgrade(Request::new().line("upgrade", "h2c").line("connection", "upgrades, close")));
 }
 
-/// F14
 #[test]
 fn grpc_is_recognised_by_its_media_type() {
     let bypass = |request: Request| protocol_bypass(request.head().headers);

@@ -163,7 +163,7 @@ mod tests {
         words.iter().map(|word| Cow::Borrowed(*word)).collect()
     }
 
-    /// H01, H02: no byte of a word can end it, begin a query or choose a format.
+    /// No byte of a word can end it, begin a query or choose a format.
     #[test]
     fn webdis_gets_one_command_with_every_byte_that_means_something_encoded() {
         let encoded = encode(Webdis, &argv(&[b"EVALSHA", b"a/b.c?d#e%f+g:h i\r\n\x00\x80", b""]));

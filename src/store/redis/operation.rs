@@ -279,6 +279,7 @@ mod tests {
         argv.iter().map(|argument| String::from_utf8(argument.to_vec()).unwrap()).collect()
     }
 
+    /// See kitokoh/leopardo-hr#8052 and adcontextprotocol/adcp#1856.
     #[test]
     fn a_claim_names_one_key_and_nothing_raw() {
         let operation = claim(Duration::from_secs(60), Duration::from_secs(1));
@@ -332,7 +333,7 @@ mod tests {
         [&[Value::Bulk(word.as_bytes())], rest].concat()
     }
 
-    // H08: nothing but what a script says is an answer.
+    // Nothing but what a script says is an answer.
     #[test]
     fn another_shape_is_no_answer() {
         let unexpected = Err(Fault::Unavailable(Cause::UnexpectedReply));

@@ -9,6 +9,7 @@ fn redirect(status: u16, to: &str) -> Behaviour {
     Behaviour::Respond(Reply::status(status).header("location", location).chunk("elsewhere"))
 }
 
+/// See envoyproxy/envoy#5123 and envoyproxy/envoy#44128.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once() {
     let route = |prefix: &str| {
@@ -41,7 +42,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             let key = unique_key();
             let request = Request::post(path).key(&key).body(body);
             let running = begin(&envoy, proto, &request).await;
-            // G20: the claim blocks duplicates, but not its own second pass.
+            // The claim blocks duplicates, but not its own second pass.
             barrier.wait_arrived(1, PATIENCE).await;
             for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
                 let duplicate = duplicate.unwrap();
@@ -148,7 +149,7 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             }
             assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
             let (_, request, first) = running.finish().await;
-            // F16: the inner hop's mark is not part of the record.
+            // The inner hop's mark is not part of the record.
             for replayed_by_outer in [2 * round - 1, 2 * round] {
                 assert_replayed(&outer, &origin, proto, &request, &first).await;
                 assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");

@@ -65,7 +65,7 @@ async fn first_and_replay(envoy: SocketAddr, proto: Protocol, path: &str, key: &
     assert_eq!(replay.status, first.status, "{what}: {replay:?}");
     assert!(replay.body == first.body, "{what}: {} bytes, then {}", first.body.len(), replay.body.len());
     assert_eq!(kept_lines(&replay, proto), kept_lines(&first, proto), "{what}");
-    // F03: the connection is still usable.
+    // The connection is still usable.
     let after = client.send(&Request::post("/after").key(unique_key()).body("b")).await.expect(&what);
     assert_eq!((after.status, after.header("idempotent-replayed")), (200, None), "{what}: {after:?}");
     (first, replay)
@@ -81,7 +81,9 @@ fn both_upstreams(builder: envoy::Builder, origin: SocketAddr) -> envoy::Builder
 
 const UPSTREAMS: [&str; 2] = ["/1/", "/2/"];
 
-/// F04, B10, G05, F01: whatever the bytes, the framing and the protocol.
+/// A replay has the same body, whatever the bytes, the framing and the protocol.
+/// On encodings, see VibeTensor/attestix#128 and svix/svix-webhooks#367.
+/// On tests that compare a replay's body, see mikkelchokolate/Veil#567.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_are_replayed_byte_for_byte() {
     let gzip: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
@@ -108,7 +110,7 @@ async fn bodies_are_replayed_byte_for_byte() {
             if *name == "gzip" {
                 reply = reply.header("content-encoding", "gzip");
             }
-            // G05: frames of 8 KiB, the last one short.
+            // Frames of 8 KiB, the last one short.
             for piece in body.chunks(8192) {
                 reply = reply.chunk(piece.to_vec());
             }
@@ -164,7 +166,12 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
     location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
     x-idempotency-note: mine\r\ncontent-language: de\r\nlink: </a>; rel=a\r\ncontent-length: 2\r\n\r\nhi";
 
-/// F01, F03, F06, F07, F08, F11: a replay preserves headers, adds none, and has no forbidden body.
+/// A replay preserves headers, adds none, and has no forbidden body.
+/// On `transfer-encoding`, see headroomlabs-ai/headroom#3019.
+/// On `Location`, `ETag` and `Link`, see VSN2015/concerns_on_rails#47.
+/// On repeated headers, see php-vcr/php-vcr#478 and fossasia/eventyay#1605.
+/// On the content type, see chuanghiduoc/nestjs-fastify-nx#127.
+/// On a replay without a body, see envoyproxy/envoy#36435.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heads_are_replayed_line_by_line() {
     let origin = RawOrigin::start_with(|seen, _| {
@@ -208,7 +215,8 @@ async fn heads_are_replayed_line_by_line() {
     envoy.assert_sound().await;
 }
 
-/// F13: trailers end a message, and a response is replayed with them.
+/// Trailers end a message, and a response is replayed with them.
+/// See corazawaf/coraza-proxy-wasm#288.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trailers_end_a_request_and_are_replayed_with_a_response() {
     let origin = Origin::start().await;
@@ -378,7 +386,8 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     envoy.assert_sound().await;
 }
 
-/// F03: a compressor nearer the client compresses the replay for the client that asks, from one and the same record.
+/// A compressor nearer the client compresses the replay for the client that asks, from one and the same
+/// record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     let compressor = json!({
@@ -417,7 +426,8 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     envoy.assert_sound().await;
 }
 
-/// G05: a length that disagrees with the bytes is never kept, however Envoy takes it.
+/// A length that disagrees with the bytes is never kept, however Envoy takes it.
+/// See envoyproxy/envoy#35884 and envoyproxy/envoy#36227.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_content_length_over_http2_is_not_kept() {
     let origin = Origin::start().await;

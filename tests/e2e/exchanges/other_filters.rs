@@ -22,7 +22,7 @@ fn routes(named: &[(&str, Value)]) -> Vec<Value> {
     routes
 }
 
-/// A08: the claim fixes a request's identity, so its retry finds the record despite later rewrites.
+/// The claim fixes a request's identity, so its retry finds the record despite later rewrites.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
     let rewrite = lua("function envoy_on_request(handle)
@@ -121,7 +121,7 @@ fn authenticating(plugin: Value) -> envoy::Builder {
     Envoy::builder().plugin(plugin).filters_before(vec![authentication()])
 }
 
-/// E04, E07: a verified subject is one caller across tokens. An unverified one is refused.
+/// A verified subject is one caller across tokens. An unverified one is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_verified_subject_is_one_caller_whatever_its_token() {
     let (envoy, origin) = authenticating(by_subject()).with_origin().await;
@@ -170,8 +170,8 @@ const ACCOUNTS: [(&str, bool); 5] = [
     ),
 ];
 
-/// E14: Envoy serializes object members in arbitrary order, so each retry would look like a new caller. It also reads
-/// 1152921504606846977 and …978 as one number.
+/// Envoy serializes object members in arbitrary order, so each retry would look like a new caller. It also
+/// reads 1152921504606846977 and …978 as one number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     let plugin = plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
@@ -191,7 +191,9 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     assert!(envoy.log_contains("rule payments, jwt claim account: not a string"));
 }
 
-/// E06: behind authentication and authorization a replay does not outlive the grant.
+/// Behind authentication and authorization a replay does not outlive the grant.
+/// On revoked access, see MCKRUZ/microsoft-agentic-harness#127.
+/// On one-time tokens, see openid/authzen#664.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
     let (mut envoy, origin) = authenticating(by_subject()).with_origin().await;
@@ -222,7 +224,8 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
     }
 }
 
-/// J04: a CORS preflight has no key, and CORS headers are generated per exchange.
+/// A CORS preflight has no key, and CORS headers are generated per exchange.
+/// See superseriousbusiness/gotosocial#1664.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
     let cors = json!({
@@ -270,7 +273,9 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
     }
 }
 
-/// F03: a body that a filter nearer the upstream unpacks or rewrites is kept as it was delivered, with its own length.
+/// A body that a filter nearer the upstream unpacks or rewrites is kept as it was delivered, with its own
+/// length.
+/// See meziantou/Meziantou.Framework#2155 and envoyproxy/envoy#31420.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     let decompressor = json!({
@@ -314,8 +319,9 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     envoy.assert_sound().await;
 }
 
-/// G18: a claim does not cover the router's retries. Retrying on a response runs the request again, but retrying an
-/// unsent request does not.
+/// A claim does not cover the router's retries. Retrying on a response runs the request again, but retrying
+/// an unsent request does not.
+/// See istio/istio#13851 and envoyproxy/envoy#68.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     let retries = |on: &str| {
@@ -348,8 +354,8 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     envoy.assert_sound().await;
 }
 
-/// G19: a hedged or mirrored request is sent more than once for one claim. Retries still get one answer, and are not
-/// copied.
+/// A hedged or mirrored request is sent more than once for one claim. Retries still get one answer, and are
+/// not copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
     let named = [

@@ -9,7 +9,8 @@ use tokio::net::TcpStream;
 use testkit::client::Framing;
 use testkit::*;
 
-/// G22: upgrades and CONNECT are tunnels; nothing of them is held, and their bytes flow.
+/// Upgrades and CONNECT are tunnels; nothing of them is held, and their bytes flow.
+/// See envoyproxy/envoy#47081 and envoyproxy/envoy#15790.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn websocket_upgrades_and_connect_pass_promptly() {
     let reply = b"HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\nhello";
@@ -154,7 +155,8 @@ async fn envoys_own_limit_claims_nothing_either() {
     envoy.assert_sound().await;
 }
 
-/// C18: an empty body has many encodings, and they are one request.
+/// An empty body has many encodings, and they are one request.
+/// See RFC 9112 section 6.3.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_encoding_of_no_body_is_one_request() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
@@ -177,7 +179,9 @@ async fn every_encoding_of_no_body_is_one_request() {
     }
 }
 
-/// G03, G06: a large body is held until the claim, then forwarded intact. A duplicate's body is not.
+/// A large body is held until the claim, then forwarded intact. A duplicate's body is not.
+/// On the last byte of a large body, see MisskeyIO/misskey#683.
+/// On chunks and frames, see corazawaf/coraza-proxy-wasm#252 and tetratelabs/proxy-wasm-go-sdk#414.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
@@ -198,10 +202,10 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             assert_eq!(first.status, 200, "{proto:?} {length} {framing:?}: {first:?}");
             assert_eq!(origin.executions_of(&key), 1);
             assert!(origin.requests().pop().unwrap().body == body, "{proto:?} {length} {framing:?}");
-            // C15: different chunking is still the same request.
+            // Different chunking is still the same request.
             let again = request.clone().chunked(&[8192]);
             assert_replayed(&envoy, &origin, proto, &again, &first).await;
-            // C14: only the last byte differs.
+            // Only the last byte differs.
             let mut other = body.clone();
             *other.last_mut().unwrap() ^= 1;
             let other = ask(&envoy, proto, &Request { body: other, ..request.clone() }).await;
@@ -228,8 +232,9 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     assert_replayed(&envoy, &origin, Protocol::Http2, &held, &first.finish().await.unwrap()).await;
 }
 
-/// G23: a client that waits for 100 (Continue) gets it, and every answer, without a deadlock.
+/// A client that waits for 100 (Continue) gets it, and every answer, without a deadlock.
 /// HTTP/1.1 only: the HTTP/2 clients that there are don't wait.
+/// See envoyproxy/envoy#2560 and lalinsky/dusty#163.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expect_100_continue_does_not_deadlock() {
     let (envoy, origin) = Envoy::builder().with_origin().await;

@@ -114,7 +114,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
 }
 
-// A10: after a crash, the key recovers when the lease expires, a day before the record would.
+// After a crash, the key recovers when the lease expires, a day before the record would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
     let (envoy, origin) = trapping_envoy().await;

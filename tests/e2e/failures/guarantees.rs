@@ -71,7 +71,7 @@ async fn assert_abandoned(
 
 // ---- each store
 
-/// A07, A17, A18, B01, B02, C21, H01, and the plain rows: whichever Envoy and whichever store is asked.
+/// A retry gets the answer that its record calls for, whichever Envoy and whichever store is asked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_store_gives_each_record_its_answer_on_every_envoy() {
     let routes = vec![
@@ -171,7 +171,8 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
     }
 }
 
-/// A18, J01: all waiters receive the execution's failure, and none of them runs.
+/// All waiters receive the execution's failure, and none of them runs.
+/// See novuhq/novu#12418.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
     const WAITERS: usize = 200;
@@ -219,7 +220,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
 
 // ---- crashes, and owners that fall silent
 
-/// A10, A14: the claim is in Redis, its reply never came, and its Envoy is dead: nothing ran.
+/// The claim is in Redis, its reply never came, and its Envoy is dead: nothing ran.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -321,8 +322,9 @@ async fn a_silent_owner(silence: Silence) {
     assert_eq!(envoy.metric("takeovers").await, 2);
 }
 
-/// A04: the late completion of an owner that lost its lease is fenced off; every later retry gets one and the same
+/// The late completion of an owner that lost its lease is fenced off; every later retry gets one and the same
 /// answer.
+/// See ArcadeData/arcadedb#5174.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::Asleep).await;
@@ -371,7 +373,8 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
 
 // ---- Envoy restarts
 
-/// A14, H14: records in Redis survive a restart, with the expected names and TTLs.
+/// Records in Redis survive a restart, with the expected names and TTLs.
+/// On a crash after the commit, see hyperb1iss/sibyl#349.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);

@@ -38,6 +38,7 @@ fn plugins() -> [Value; 2] {
     [default_plugin(), crate::execution::detached::detached_plugin(json!({}))]
 }
 
+/// See RFC 9113 section 8.7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_stream_runs_at_the_retry() {
     for plugin in plugins() {

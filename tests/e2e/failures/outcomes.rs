@@ -292,7 +292,11 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
     counted.collect()
 }
 
-/// B01, B02, B11, B15: what provably was not sent runs again, and everything else is kept as failed.
+/// What provably was not sent runs again, and everything else is kept as failed.
+/// On a timeout or an error after a commit, see ietf-wg-httpapi/idempotency#41.
+/// On an incomplete response, see apache/polaris#3803.
+/// On ending the claim however a response ends, see julik/idempo#22.
+/// On a claim whose request was never sent, see Particular/NServiceBus#5557.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     let faulty = Faulty::start(Envoy::builder()).await;
@@ -374,7 +378,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
     }
 }
 
-/// B02: a request rejected by a circuit breaker was not sent.
+/// A request rejected by a circuit breaker was not sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_overflow_is_released() {
     let origin = Origin::start().await;

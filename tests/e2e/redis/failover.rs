@@ -94,8 +94,10 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
     }
 }
 
-/// H06, H12: the documented limit. Replication lag is invisible until promotion. Then every key whose last write
-/// was lost counts as new.
+/// This is the documented limit. Replication lag is invisible until promotion. Then every key whose last
+/// write was lost counts as new.
+/// On the lost write, see redis/redis#6062.
+/// On reading from a replica that lags, see aembke/fred.rs#32 and envoyproxy/envoy#7496.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let mut pair = Pair::start(&[], vec![plugin(json!({})); 3]).await;
@@ -178,7 +180,7 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     assert_eq!((replay.is_replay(), replay.body, pair.origin.executions_of(&key)), (true, first.body, 1));
 }
 
-/// H06, H08: with `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a writable
+/// With `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a writable
 /// primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
@@ -218,8 +220,9 @@ async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
     panic!("20 MB were not enough");
 }
 
-/// H09: every record has an expiry, so `volatile-*` evicts claims like `allkeys-*` does, and a duplicate runs beside
-/// the execution. Under `noeviction` a full Redis refuses what is new, and keeps what it has.
+/// Every record has an expiry, so `volatile-*` evicts claims like `allkeys-*` does, and a duplicate runs
+/// beside the execution. Under `noeviction` a full Redis refuses what is new, and keeps what it has.
+/// See Aureliolo/synthorg#1693 and adcontextprotocol/adcp#1863.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {

@@ -131,6 +131,7 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
     }
 }
 
+/// On a client that disconnects, see envoyproxy/envoy-wasm#272 and tetratelabs/proxy-wasm-go-sdk#437.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_is_kept() {
     for link in Wiring::BOTH {

@@ -146,7 +146,8 @@ fn winners(replies: &[Vec<ClaimReply>]) -> Vec<usize> {
     replies.iter().map(winner).collect()
 }
 
-// G15: no claim is won twice, and a released key, whose place the host never forgets, is won once again.
+/// No claim is won twice, and a released key, whose place the host never forgets, is won once again.
+/// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_racing_claims_exactly_one_is_claimed() {
     let envoy = driver().await;

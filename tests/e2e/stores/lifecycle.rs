@@ -154,7 +154,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
     envoy.settled().await;
 }
 
-// A01.
+/// See mastodon/mastodon#37879.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn racing_duplicates_run_once_per_key_on_four_workers() {
     let (envoy, origin) = Envoy::builder().workers(4).with_origin().await;

@@ -183,7 +183,7 @@ const fn in_flight(fingerprint: Fingerprint, elapsed: Duration, remaining: Durat
     ClaimReply::InFlight { fingerprint, elapsed, remaining }
 }
 
-// A12: the claim was applied and its reply lost.
+// The claim was applied and its reply lost.
 fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     let (key, caller) = first_claim(subject);
     subject.advance(Duration::from_secs(1));
@@ -193,7 +193,7 @@ fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     assert_eq!(beside, in_flight(fingerprint(1), Duration::from_secs(1), Duration::from_secs(59)));
 }
 
-// I06: 500 ms and 1500 ms are not rounded.
+// 500 ms and 1500 ms are not rounded.
 fn elapsed_and_remaining_are_exact_to_the_millisecond(subject: &mut dyn Subject) {
     for lease in [500, 1_500] {
         let key = fresh_key();
@@ -234,7 +234,8 @@ fn its_own_owner_is_claimed_after_its_lease_too(subject: &mut dyn Subject) {
     caller.retaining().claimed(subject, 1);
 }
 
-// A10: every claim expires, even if writes are lost.
+/// Every claim expires, even if writes are lost.
+/// See getsentry/sentry#1509.
 fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
@@ -266,7 +267,9 @@ fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
     assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &response));
 }
 
-// I03: the record's life starts at its completion.
+/// The record's life starts at its completion.
+/// On when `record_ttl` begins, see restatedev/restate#1324.
+/// On a key after its expiry, see ietf-wg-httpapi/idempotency#35 and apache/iceberg#14196.
 fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
     let key = fresh_key();
     let caller = Caller::of(key);
@@ -281,7 +284,8 @@ fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
     Caller::of(key).with_fingerprint(2).claimed(subject, 1);
 }
 
-// B10: an empty body is a body, and a large one is kept whole.
+/// An empty body is a body, and a large one is kept whole.
+/// See Sidarthapati/one_day_delivery#61.
 fn empty_and_falsy_bodies_are_kept(subject: &mut dyn Subject) {
     let large: Vec<u8> = (0..=u16::MAX).flat_map(u16::to_le_bytes).collect();
     let bodies = [&b"\"\""[..], b"0", b"null", b"{}", &large].map(|body| response(200, body));
@@ -360,7 +364,7 @@ fn renewing_keeps_the_attempt_and_its_start(subject: &mut dyn Subject) {
     assert_eq!(reply, in_flight(fingerprint(1), Duration::from_secs(10), LEASE));
 }
 
-// A04, A07: only the acquirer ends a claim.
+// Only the acquirer ends a claim.
 fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
     for write in every_write() {
         let (key, first) = first_claim(subject);
@@ -383,7 +387,7 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
     }
 }
 
-// A07: a rejected duplicate's cleanup.
+// The cleanup of a rejected duplicate leaves the claim alone.
 fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
     let (key, holder) = first_claim(subject);
     let duplicate = Caller::of(key).with_fingerprint(2);
@@ -413,7 +417,7 @@ fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subje
     }
 }
 
-// A12, A20: a reply may be lost, the operation is sent again.
+// A reply may be lost, the operation is sent again.
 fn a_repeated_operation_is_the_same_as_once(subject: &mut dyn Subject) {
     let kept = response(200, b"kept");
     // Without a takeover, a late result is still stored.
@@ -518,7 +522,8 @@ fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subjec
     Caller::of(key).claimed(subject, 3);
 }
 
-// A17: exactly one of two payloads is executed and replayed.
+/// Exactly one of two payloads is executed and replayed.
+/// See jcagarcia/grape-idempotency#4.
 fn parallel_payloads_under_one_key_execute_once(subject: &mut dyn Subject) {
     let (key, first) = first_claim(subject);
     let second = Caller::of(key).with_fingerprint(2);
@@ -554,7 +559,7 @@ fn keys_do_not_touch_each_other(subject: &mut dyn Subject) {
     }
 }
 
-// A11: a record that expires between two reads results in a new claim.
+// A record that expires between two reads results in a new claim.
 fn claims_and_completions_follow_on_each_other(subject: &mut dyn Subject) {
     let key = fresh_key();
     for round in 0..10u8 {

@@ -96,13 +96,14 @@ fn redis_keeps_the_contract(call: Call, scripts: &Scripts) {
     suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::Fair));
 }
 
-// A12: every store operation is safe to repeat.
+/// Every store operation is safe to repeat.
+/// See redis/go-redis#2985.
 fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::RepliesLost));
 }
 
-// H11
+/// See CSenshi/nestjs-redis#15.
 fn redis_keeps_the_contract_where_it_forgets_every_script(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::ScriptsForgotten));

@@ -28,7 +28,6 @@ cases![redis_fault_tests in faults:
 
 const CLAIMED: Result<ClaimReply, StoreError> = Ok(ClaimReply::Claimed { attempt: 1 });
 
-// H11
 fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
@@ -50,7 +49,7 @@ fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call, scripts
     );
 }
 
-// H08: an error is neither "claimed" nor "taken".
+// An error is neither "claimed" nor "taken".
 fn out_of_memory_is_no_answer_and_changes_nothing(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
@@ -67,6 +66,7 @@ fn out_of_memory_is_no_answer_and_changes_nothing(call: Call, scripts: &Scripts)
     assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
 }
 
+/// See redis/redis#8623, redis/redis#9926 and mike-marcacci/node-redlock#11.
 fn a_redis_that_refuses_takes_no_claim(call: Call, scripts: &Scripts) {
     for (arguments, cause) in [
         // A replica without a primary serves what it has.
@@ -87,7 +87,7 @@ fn a_redis_that_refuses_takes_no_claim(call: Call, scripts: &Scripts) {
     assert_eq!(worker.context.take_causes(), [Cause::NotAllowed]);
 }
 
-// A12: repeating a claim whose reply was lost finds the same claim.
+// Repeating a claim whose reply was lost finds the same claim.
 fn a_claim_whose_reply_is_lost_finds_itself(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
