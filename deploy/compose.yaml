@@ -10,7 +10,7 @@
 services:
   envoy:
     # The version of .envoy-version.
-    image: envoyproxy/envoy:v1.40.0
+    image: envoyproxy/envoy:v1.40.2
     # The configuration names the module relative to this folder.
     working_dir: /etc/envoy
     command: [ envoy, -c, /etc/envoy/envoy.yaml, --reject-unknown-dynamic-fields ]

@@ -114,7 +114,7 @@ fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
 	@nice scripts/fuzz.sh "$(or $(SECONDS),$(SECONDS_PER_TARGET),20)" "$(TARGET)"
 
 # One of each minor version that is maintained or was lately; 1.38.3 of the Python package has no V8.
-VERSIONS ?= 1.36.4 1.37.0 1.38.2 1.39.3 1.40.0
+VERSIONS ?= 1.36.4 1.37.0 1.38.2 1.39.3 1.40.2
 
 .PHONY: e2e-matrix
 e2e-matrix: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks ## run the e2e tests on several versions of Envoy; VERSIONS=…

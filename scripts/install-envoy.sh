@@ -11,7 +11,7 @@ say() { printf '%s\n' "install-envoy: $*" >&2; }
 fail() { say "$@"; exit 1; }
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)
-default_version=1.40.0
+default_version=1.40.2
 if [ -r "$root/.envoy-version" ]; then
     default_version=$(tr -d '[:space:]' < "$root/.envoy-version")
 fi

@@ -3,7 +3,7 @@
 # The release's image of the command has no Envoy, and no C library with which a downloaded one could start. So copy the command
 # into Envoy's image, and push the result as registry.example/team/idempotency-run:
 #
-#   FROM envoyproxy/envoy:v1.40.0
+#   FROM envoyproxy/envoy:v1.40.2
 #   COPY --chmod=755 idempotency-linux-x86_64 /usr/local/bin/idempotency
 #
 # Set both images, the scope, the gateway's addresses and Redis, and then:
