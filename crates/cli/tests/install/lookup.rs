@@ -3,9 +3,11 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use testkit::Origin;
 use testkit::files::read;
+use testkit::process::run;
 
 use super::machine::Machine;
 use super::stand_in;
@@ -33,6 +35,16 @@ fn with_func_e() -> Machine {
     machine
 }
 
+/// As `pipx` and `uv tool` install it: in the folder `tool`, with a link on `PATH`.
+fn installed_as_a_tool(machine: &Machine) -> PathBuf {
+    let (program, on_path) = (machine.path("tool/idempotency"), machine.path("bin/idempotency"));
+    fs::create_dir(machine.path("tool")).unwrap();
+    // A file that this process has written could still be open in a child of another test, and then can't be executed.
+    run(Command::new("cp").arg(BINARY).arg(&program));
+    link(&program, &on_path);
+    on_path
+}
+
 fn pinned() -> String {
     read(".envoy-version").trim().to_owned()
 }
@@ -45,16 +57,18 @@ async fn the_envoy_of_func_e_protects_a_service() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_comes_from_the_variable_the_cache_the_path_or_func_e_in_this_order() {
+async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func_e_in_this_order() {
     let (machine, origin, pinned) = (with_func_e(), Origin::start().await, pinned());
+    let program = installed_as_a_tool(&machine);
     let places = [
         envoy(machine.path("named/envoy"), &pinned),
         envoy(machine.path(&format!("home/.cache/idempotency/envoy-{pinned}/envoy")), &pinned),
+        envoy(machine.path("tool/envoy"), &pinned),
         envoy(machine.path("bin/envoy"), "1.36.0"),
         envoy(in_func_e(&machine, "1.39.3"), "1.39.3"),
     ];
     for (nth, place) in places.iter().enumerate() {
-        let mut command = machine.run(BINARY, origin.addr());
+        let mut command = machine.run(&program, origin.addr());
         command
             .env("ENVOY_VERSION", "1.39.3")
             .env("ENVOY_PATH", if nth == 0 { "../named/envoy" } else { "" });
@@ -63,6 +77,15 @@ async fn envoy_comes_from_the_variable_the_cache_the_path_or_func_e_in_this_orde
         assert!(started.eq(&places[..=nth]), "{}: {output:?}", place.display());
         fs::remove_file(place).unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_path() {
+    let (machine, origin) = (Machine::new(), Origin::start().await);
+    let program = installed_as_a_tool(&machine);
+    let places = ["tool/envoy", "bin/envoy"].map(|place| envoy(machine.path(place), "1.39.3"));
+    machine.run(&program, origin.addr()).output().unwrap();
+    assert_eq!(places.map(|place| place.with_extension("started").exists()), [false, true]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -32,7 +32,12 @@ impl Version {
     /// Reads `PATH  version: COMMIT/1.40.0-dev/Clean/RELEASE/BoringSSL`.
     pub fn parse(printed: &str) -> Option<Self> {
         let (_, build) = printed.rsplit_once("version: ")?;
-        let mut numbers = build.split('/').nth(1)?.split('.');
+        Self::from_number(build.split('/').nth(1)?)
+    }
+
+    /// Reads `1.40.0`.
+    pub fn from_number(number: &str) -> Option<Self> {
+        let mut numbers = number.split('.');
         Some(Self { major: numbers.next()?.parse().ok()?, minor: numbers.next()?.parse().ok()? })
     }
 }
