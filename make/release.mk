@@ -25,10 +25,16 @@ install-test: setup build ## install the command from the last commit with Cargo
 	@$(CARGO_TEST) --test installed -- cargo_install
 
 .PHONY: dist-test
-dist-test: setup ## check that dist/ is reproducible, and that its archive, image and commands work (as root on Debian)
+dist-test: setup ## check that dist/ is reproducible, and that its archive, wheel, image and commands work (as root on Debian)
 	@[ -f dist/SHA256SUMS ] || { echo 'make: dist/ has no release: make dist' >&2; exit 1; }
-	@$(CARGO_TEST) --test installed -- the_archive
+	@scripts/require.sh venv
+	@$(CARGO_TEST) --test installed -- _of_the_release
 	@scripts/test-dist.sh
+
+.PHONY: publish
+publish: ## push the images of dist/ to REGISTRY=…, and attach its files to a draft release of TAG=v… on GitHub
+	@scripts/require.sh skopeo gh
+	@scripts/publish.sh dist "$(TAG)" "$(REGISTRY)"
 
 .PHONY: release-check
 release-check: ## build a release and run the long checks; PARTS='fuzz clients'

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Packs a release from a built module and command: archives, image layouts, chart, bills of materials, licences, dashboard, alerts, checksums.
+"""Packs a release from a built module and command: archives, wheels, image layouts, chart, bills of materials, licences, dashboard, alerts, checksums.
 
     scripts/dist.py pack --wasm dist/idempotency.wasm --out dist [--commands FOLDER [--certifi FOLDER]] [--native FOLDER] [--schema FILE] [--add FOLDER] [--runbooks https://…/runbooks]
     scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands FOLDER --certifi FOLDER      only what the chart needs
@@ -11,23 +11,21 @@ The same inputs give the same bytes: no time, user or path goes in.
 """
 
 import argparse
-import functools
 import json
 import pathlib
-import posixpath
 import re
 import shutil
 import subprocess
 import sys
 import uuid
-from collections.abc import Collection, Iterable, Iterator
 
+from dist_archive import archives, examples, manual
 from dist_chart import packaged_chart
-from dist_files import files_below, gzipped, mode_of, sha256, tar_of, to_json
+from dist_files import ROOT, files_below, mode_of, sha256, to_json
 from dist_images import Layout, command_image, module_image
 from dist_licences import is_allowed
+from dist_wheel import wheels
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
 MODULE = ("envoy-idempotency", ["wasm32-wasip1"])
 NATIVE = ("idempotency-native", ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"])
 COMMAND = ("idempotency-cli", ["x86_64-unknown-linux-musl", "aarch64-unknown-linux-musl"])
@@ -212,7 +210,8 @@ def third_party_licences(parts, musl):
     written = []
     for title, dependencies in parts.items():
         listed = []
-        for package in dependencies.sorted(dependencies.all):
+        packages = dependencies.sorted(dependencies.all)
+        for package in packages:
             named = f"{package['name']} {package['version']}"
             # The project's own crates are under its LICENSE.
             if package["id"] not in dependencies.linked or not package["source"]:
@@ -220,7 +219,7 @@ def third_party_licences(parts, musl):
             # The crates of one repository may ship their common text only once.
             kin = [
                 other
-                for other in dependencies.sorted(dependencies.all)
+                for other in packages
                 if other["repository"] and all(other[name] == package[name] for name in ("repository", "license"))
             ]
             files = next(filter(None, map(licence_files, [package, *kin])), None)
@@ -242,76 +241,6 @@ def third_party_licences(parts, musl):
     bar = "=" * 100
     written += [f"{bar}\n" + "\n".join(users) + f"\n{bar}\n\n{text}\n" for text, users in texts.items()]
     return "\n".join(written).encode()
-
-
-# --- the archive ----------------------------------------------------------------------------------------------------
-
-# The source of the small module that the examples with Redis contain.
-FRAMING = "crates/envoy-config/parts/framing.wat"
-
-# What the examples say about the repository, and what holds in a release instead.
-RELOCATIONS = [
-    (r"make (build|native) && ", ""),
-    (r"`make check-config`", "`idempotency validate`"),
-    (FRAMING, "examples/framing.wat"),
-    (r"the project's root", "the release's root"),
-    (r"\.\./dist/", "../../"),
-    (r"\bdist/", ""),
-    (r"SEARCH_PATH=dist\b", "SEARCH_PATH=native/linux-$(uname -m)"),
-    (r'"\$\(scripts/install-envoy\.sh\)"', "/path/to/envoy"),
-    (r"(?<![\w./-])(?=(envoy|deploy)/)", "examples/"),
-]
-
-
-def examples() -> Iterator[tuple[str, bytes]]:
-    """The programs of the guides, and the files of envoy/ and deploy/ with the paths that they have in a release."""
-    for name, data in files_below(ROOT / "examples", "examples/"):
-        # A try of an example leaves these behind.
-        if not re.search(r"__pycache__|\.db\b", name):
-            yield name, data
-    yield "examples/framing.wat", (ROOT / FRAMING).read_bytes()
-    for folder in ("envoy", "deploy"):
-        for name, data in files_below(ROOT / folder, f"examples/{folder}/"):
-            # It is about the repository's generator, which a release lacks.
-            if name == "examples/envoy/README.md":
-                continue
-            text = data.decode()
-            for pattern, replacement in RELOCATIONS:
-                text = re.sub(pattern, replacement, text)
-            yield name, text.encode()
-
-
-def manual(shipped: Iterable[str]) -> Iterator[tuple[str, bytes]]:
-    """The users' pages. Of a link to something that the release lacks, only the text remains."""
-    pages = {name: data for name, data in files_below(ROOT / "docs", "docs/") if not name.startswith("docs/dev/")}
-    known = {*pages, *shipped} - {"README.md"}
-    known |= {posixpath.dirname(name) for name in known}
-
-    def relinked(link: re.Match[str], folder: str) -> str:
-        text, path, anchor = link.groups()
-        target = posixpath.normpath(posixpath.join(folder, path))
-        found = [name for name in (target, f"examples/{target}") if name in known]
-        return f"[{text}]({posixpath.relpath(found[0], folder)}{anchor})" if found else text
-
-    for name, data in pages.items():
-        if name.endswith(".md"):
-            relink = functools.partial(relinked, folder=posixpath.dirname(name))
-            data = re.sub(r"\[([^][]+)\]\(([\w./-]+)((?:#[^)]*)?)\)", relink, data.decode()).encode()
-        yield name, data
-
-
-def archives(files: dict[str, bytes], commands: Collection[str], version: str) -> Iterator[tuple[str, bytes]]:
-    """For each command, one folder with that command as `idempotency`, and without the files for other machines."""
-    for command in commands:
-        platform = command.removeprefix("idempotency-")
-        content = {
-            name: data
-            for name, data in files.items()
-            if name not in commands and (not name.startswith("native/") or name.startswith(f"native/{platform}/"))
-        }
-        content["idempotency"] = files[command]
-        folder = f"idempotency-{version}-{platform}"
-        yield f"{folder}.tar.gz", gzipped(tar_of({f"{folder}/{name}": data for name, data in content.items()}), level=6)
 
 
 # --- the rest -------------------------------------------------------------------------------------------------------
@@ -425,12 +354,13 @@ def pack(options):
         json.loads(schema)
         files["idempotency.schema.json"] = schema
     images = {"image": module_image(wasm, project)}
+    licences = {name: files[name] for name in ("LICENSE", "THIRD-PARTY-LICENSES.txt")}
     if commands and options.certifi:
-        licences = {name: files[name] for name in ("LICENSE", "THIRD-PARTY-LICENSES.txt")}
         images["command-image"] = command_image(commands, options.certifi, licences, parts["the command"].project)
     files.update(chart(images))
     files.update(dict(manual(files)))
     files.update(dict(archives(files, commands, project["version"])))
+    files.update(dict(wheels(commands, licences, project)))
     files.update(image_files(images))
     write(files, out)
     packed = list(files)

@@ -8,6 +8,8 @@ import pathlib
 import tarfile
 from collections.abc import Iterator, Mapping
 
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+
 
 def sha256(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()

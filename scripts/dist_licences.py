@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+from dist_files import ROOT
 
 
 def is_allowed(expression: str) -> bool:

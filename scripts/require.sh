@@ -21,6 +21,7 @@ declare -A packages=(
     [postgres]=postgresql
     [redis-cli]=redis-tools
     [systemd-analyze]=systemd
+    [venv]=python3-venv
 )
 # What Debian doesn't have, or not in a version that will do.
 declare -A sources=(
@@ -34,6 +35,7 @@ is_present() {
         nginx | pgbouncer) PATH=$PATH:/usr/sbin command -v "$1" >/dev/null ;;
         postgres) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || command -v postgres >/dev/null ;;
         pip) python3 -m pip --version >/dev/null 2>&1 ;;
+        venv) python3 -c 'import ensurepip' 2>/dev/null ;;
         *) command -v "$1" >/dev/null ;;
     esac
 }

@@ -31,9 +31,11 @@ mcp            pypi    mcp==2.4.1
 mdbook         conda   mdbook,mdbook-mermaid mdbook==0.5.2 mdbook-mermaid==0.17.0
 mypy           pypi    mypy==2.5.0
 openai         pypi    openai==3.76.1
+pipx           pypi    pipx==1.21.8
 prometheus     script  install-prometheus.sh
 ruff           pypi    ruff==0.17.8
 stripe         pypi    stripe==17.2.0
+uv             pypi    uv==0.13.15
 uvicorn        pypi    uvicorn==0.58.0 websockets==17.4
 zigbuild       pypi    cargo-zigbuild==0.24.0 ziglang==0.15.2
 '

@@ -2,5 +2,6 @@
 
 pub mod hosts;
 pub mod mesh;
+pub mod publish;
 pub mod release;
 pub mod shipped_configurations;

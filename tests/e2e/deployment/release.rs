@@ -18,7 +18,7 @@ fn script(name: &str) -> Command {
 }
 
 /// A release of the module under test.
-fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
+pub(super) fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
     packed_by("pack", change)
 }
 

@@ -5,12 +5,13 @@
 mod machine;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use testkit::envoy::binary;
 use testkit::files::project;
 use testkit::process::run;
+use testkit::provided::installed;
 
 use crate::machine::Machine;
 
@@ -31,17 +32,50 @@ async fn cargo_install_gives_a_command_that_protects_a_service() {
         .current_dir(machine.path("empty"))
         .env_remove("IDEMPOTENCY_MODULE")
         .env_remove("CARGO_TARGET_DIR"));
-    assert_works(&machine, &machine.path("home/bin/idempotency")).await;
+    assert_works(&machine, &machine.path("home/bin/idempotency"), Some(binary())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_of_the_release_protects_a_service() {
     let machine = Machine::new();
-    assert_works(&machine, &machine.unpack(&project("dist")).join("idempotency")).await;
+    assert_works(&machine, &machine.unpack(&project("dist")).join("idempotency"), Some(binary())).await;
 }
 
-async fn assert_works(machine: &Machine, command: &Path) {
-    machine.assert_protects(command, Some(binary())).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wheel_of_the_release_brings_its_envoy_after_pip_install() {
+    let machine = Machine::new();
+    run(Command::new("python3").args(["-m", "venv"]).arg(machine.path("venv")));
+    run(Command::new(machine.path("venv/bin/pip")).arg("install").arg(Machine::wheel(&project("dist"))));
+    assert_works(&machine, &machine.path("venv/bin/idempotency"), None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wheel_of_the_release_brings_its_envoy_after_pipx_install() {
+    let machine = Machine::new();
+    run(Command::new("python3")
+        .args(["-m", "pipx", "install"])
+        .arg(Machine::wheel(&project("dist")))
+        .env("PYTHONPATH", installed("pipx").await)
+        .envs(
+            [("PIPX_HOME", "tools"), ("PIPX_BIN_DIR", "bin"), ("PIPX_MAN_DIR", "man")]
+                .map(|it| (it.0, machine.path(it.1))),
+        ));
+    assert_works(&machine, &machine.path("bin/idempotency"), None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wheel_of_the_release_brings_its_envoy_after_uv_tool_install() {
+    let machine = Machine::new();
+    run(Command::new(format!("{}/bin/uv", installed("uv").await))
+        .args(["tool", "install", "--no-python-downloads"])
+        .arg(Machine::wheel(&project("dist")))
+        .envs([("UV_TOOL_DIR", "tools"), ("UV_TOOL_BIN_DIR", "bin")].map(|it| (it.0, machine.path(it.1)))));
+    assert_works(&machine, &machine.path("bin/idempotency"), None).await;
+}
+
+/// Without `envoy`, the machine has no other than that of the installation, and can download none.
+async fn assert_works(machine: &Machine, command: &Path, envoy: Option<PathBuf>) {
+    machine.assert_protects(command, envoy).await;
     let inside = Command::new(command).args(["module", "-"]).output().unwrap().stdout;
     assert!(inside == fs::read(project("dist/idempotency.wasm")).unwrap(), "not the module of `make build`");
 }

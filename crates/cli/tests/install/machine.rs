@@ -39,6 +39,12 @@ impl Machine {
         self.path(&name)
     }
 
+    /// The wheel for this kind of machine in `release`.
+    pub fn wheel(release: &Path) -> PathBuf {
+        let (version, machine) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+        release.join(format!("envoy_idempotency-{version}-py3-none-manylinux_2_31_{machine}.whl"))
+    }
+
     /// `program run`, in front of `upstream`.
     pub fn run(&self, program: impl AsRef<OsStr>, upstream: SocketAddr) -> Command {
         let mut command = Command::new(program);

@@ -1,0 +1,74 @@
+//! What `make publish` asks of skopeo and `gh`, for which stand-ins keep their arguments.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use testkit::files::{project, read};
+use testkit::process::run;
+
+use super::release::packed;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+fn release(inputs: &Path) -> tempfile::TempDir {
+    for (name, text) in [
+        ("commands/idempotency-linux-x86_64", "\x7fELF"),
+        ("certifi/cacert.pem", "authorities"),
+        ("certifi-1.dist-info/licenses/LICENSE", "MPL"),
+    ] {
+        fs::create_dir_all(inputs.join(name).parent().unwrap()).unwrap();
+        fs::write(inputs.join(name), text).unwrap();
+    }
+    packed(|command| {
+        command.arg("--commands").arg(inputs.join("commands")).arg("--certifi").arg(inputs);
+    })
+}
+
+fn publish(release: &Path, tag: &str, seen: &Path) -> Output {
+    Command::new(project("scripts/publish.sh"))
+        .arg(release)
+        .args([tag, "127.0.0.1:1/Team/Repo"])
+        .env("PATH", format!("{}:{}", seen.display(), std::env::var("PATH").unwrap()))
+        .envs([("GH_TOKEN", "the-token"), ("REGISTRY_USER", "ann")])
+        .output()
+        .unwrap()
+}
+
+#[test]
+fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() {
+    let (inputs, seen) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (release, seen, tag) = (release(inputs.path()), seen.path(), format!("v{VERSION}"));
+    for program in ["gh", "skopeo"] {
+        symlink(project("tests/publish-stand-in.sh"), seen.join(program)).unwrap();
+    }
+    let refusal = |tag| String::from_utf8(publish(release.path(), tag, seen).stderr).unwrap();
+    assert!(refusal("v0.0.1").contains("v0.0.1 is not the version"));
+    assert!(!seen.join("calls").exists());
+
+    let output = publish(release.path(), &tag, seen);
+    assert!(output.status.success(), "{output:?}");
+    let calls = read(seen.join("calls"));
+    assert!(!calls.contains("the-token"), "{calls}");
+    let notes = read(seen.join("attached/notes.md"));
+    for image in ["envoy-idempotency", "envoy-idempotency-command"] {
+        let name = format!("127.0.0.1:1/team/repo/{image}:{VERSION}");
+        assert!(calls.contains(&format!("docker://{name}\n")) && notes.contains(&name), "{calls}{notes}");
+    }
+    let checked =
+        run(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(seen.join("attached")));
+    let attached: BTreeSet<&str> = checked.lines().map(|line| line.trim_end_matches(": OK")).collect();
+    let expected = [
+        "idempotency.wasm".to_owned(),
+        format!("idempotency-{VERSION}-linux-x86_64.tar.gz"),
+        format!("envoy_idempotency-{VERSION}-py3-none-manylinux_2_31_x86_64.whl"),
+        format!("envoy-idempotency-{VERSION}.tgz"),
+    ];
+    assert_eq!(attached, expected.iter().map(String::as_str).collect());
+
+    fs::write(release.path().join("idempotency.wasm"), "changed").unwrap();
+    assert!(refusal(&tag).contains("has changed since make dist"));
+    assert_eq!(read(seen.join("calls")), calls);
+}
