@@ -189,6 +189,7 @@ impl<'a> Contender<'a> {
 /// Prints and returns each contender's medians, and those of its ratios to those that it stands against.
 fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut rounds: Vec<Vec<Each>> = Vec::new();
+    let mut rates: Vec<Vec<f64>> = vec![Vec::new(); contenders.len()];
     let mut order: Vec<usize> = (0..contenders.len()).collect();
     for _ in 0..=effort.rounds {
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
@@ -196,7 +197,12 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
             (vec![0; order.len()], Instant::now() + effort.time * u32::try_from(order.len())?);
         while Instant::now() < end {
             fastrand::shuffle(&mut order);
-            order.iter().try_for_each(|&at| (contenders[at].turn)().map(|count| counts[at] += count))?;
+            for &at in &order {
+                let begin = Instant::now();
+                let count = (contenders[at].turn)()?;
+                counts[at] += count;
+                rates[at].push(f64::from(u32::try_from(count)?) / begin.elapsed().as_secs_f64());
+            }
         }
         rounds.push(
             contenders
@@ -213,7 +219,8 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let heads = PARTS.map(|part| format!("{part:>11}")).concat();
     println!("\n  {:<18}{heads}   the last three, times those of", "cpu µs");
     let row = |(at, Contender { name, against, .. }): (usize, &Contender)| {
-        let (mut row, mut line) = (json!({ "name": name }), format!("  {name:<18}"));
+        let mut row = json!({ "name": name, "executions_per_second": median(rates[at].clone()).round() });
+        let mut line = format!("  {name:<18}");
         for (part, word) in PARTS.into_iter().enumerate() {
             let time = middle(&|round| round[at][part]);
             row["cpu_us"][word] = json!(round(time, 1));
